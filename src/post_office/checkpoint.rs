@@ -195,12 +195,17 @@ impl PostOffice {
         let remove = |kind: Kind, id: u64| Change::Remove { key: records::key(kind, &[id]) };
         // Nearly all changes are of messages and of their places in inboxes. They come in the order of their keys, so that
         // there is next to nothing to sort below.
-        let mut waiting = Vec::new();
-        self.take_clients(&mut taken, &mut out, &mut waiting);
+        let (messages, mut places) = self.take_clients(&mut taken, &mut out);
         self.take_streams(&mut taken, &mut out);
         taken.gone.messages.sort_unstable();
         out.extend(taken.gone.messages.iter().map(|id| remove(Kind::Message, id.0)));
-        out.append(&mut waiting);
+        for (_, key) in messages {
+            let message = self.messages.get(key);
+            // Only what is durable is let go, so the content is there.
+            let content = self.messages.content(message).expect("a content that is not stored is held");
+            describe::message(message, content, &mut out);
+        }
+        out.append(&mut places);
         taken.touched.iter().for_each(|what| describe::touched(self, what, &mut out));
         for id in &taken.gone.registrations {
             out.push(remove(Kind::Registration, id.0));
@@ -256,8 +261,8 @@ impl PostOffice {
         self.messages.let_go(keep_bytes, self.changes.durable_up_to);
     }
 
-    /// Registrations and inboxes go to `out`, the messages and then their places to `waiting`.
-    fn take_clients(&mut self, taken: &mut Taken, out: &mut Vec<Change>, waiting: &mut Vec<Change>) {
+    /// Registrations and inboxes go to `out`. Gives the new messages by id and key, and the changes of their places.
+    fn take_clients(&mut self, taken: &mut Taken, out: &mut Vec<Change>) -> (Vec<(MessageId, u32)>, Vec<Change>) {
         let durable_up_to = self.changes.durable_up_to;
         let (mut inboxes, mut places) = (Vec::new(), Vec::new());
         let mut messages: Vec<(MessageId, u32)> = Vec::new();
@@ -310,20 +315,14 @@ impl PostOffice {
             }
         }
         messages.sort_unstable();
-        for (_, key) in messages {
-            let message = self.messages.get(key);
-            // Only what is durable is let go, so the content is there.
-            let content = self.messages.content(message).expect("a content that is not stored is held");
-            describe::message(message, content, waiting);
-        }
         out.append(&mut inboxes);
-        waiting.append(&mut places);
         for (registration, position) in &taken.holes {
             // What the floor has passed by now was removed as a range, and what has deregistered goes as a whole.
             if self.registry.find(*registration).is_some_and(|client| client.inbox.floor().0 < *position) {
                 out.push(Change::Remove { key: records::key(Kind::Slot, &[registration.0, *position]) });
             }
         }
+        (messages, places)
     }
 
     fn take_streams(&mut self, taken: &mut Taken, out: &mut Vec<Change>) {

@@ -32,6 +32,8 @@ pub(super) enum Id<'a> {
 const KEY_BYTES: usize = 3 + 2 * 8;
 /// Bytes of a plain message's record without its content, about. Most others have fewer.
 const HEAD_BYTES: usize = 64;
+/// Bytes of the record of a place in an inbox, at most: a version and an id.
+const SLOT_BYTES: usize = 1 + 10;
 
 /// Where records go.
 pub(super) trait Records {
@@ -42,7 +44,8 @@ pub(super) trait Records {
 impl Records for Vec<Change> {
     fn put(&mut self, kind: Kind, id: Id<'_>, record: &impl Serialize, content: Bytes) {
         // A cut has thousands of them, and everything else waits for it: they are not to be moved as they grow.
-        let (mut key, mut head) = (Vec::with_capacity(KEY_BYTES), Vec::with_capacity(HEAD_BYTES));
+        let head_bytes = if kind == Kind::Slot { SLOT_BYTES } else { HEAD_BYTES };
+        let (mut key, mut head) = (Vec::with_capacity(KEY_BYTES), Vec::with_capacity(head_bytes));
         put_key(&mut key, kind, id);
         records::put(&mut head, record);
         self.push(Change::Put { key, head, content });

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 use parking_lot::Mutex;
-use redb::{Builder, Database, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, TableDefinition};
+use redb::{Builder, CursorError, Database, ReadOnlyTable, ReadTransaction, TableDefinition};
+use redb::{ReadableDatabase as _, ReadableTable as _};
 
 use super::backend::Backend;
 use super::blocks::Blocks;
@@ -153,15 +154,21 @@ impl RedbFile {
                 transaction.set_durability(redb::Durability::None)?;
             }
             let mut state = transaction.open_table(STATE)?;
-            for change in changes {
-                match change {
-                    Change::Put { key, head, content } => put(&mut state, key, head, content)?,
-                    Change::Remove { key } => drop(state.remove(key.as_slice())?),
+            let mut rest = changes;
+            while let [first, following @ ..] = rest {
+                let done = match first {
+                    Change::Put { key, head, content } => {
+                        let is_new = put(&mut state, key, head, content)?;
+                        1 + if is_new { put_behind(&mut state, key, following)? } else { 0 }
+                    }
+                    Change::Remove { key } => remove_from(&mut state, key, rest)?,
                     Change::RemoveRange { from, to } if from < to => {
                         state.retain_in(from.as_slice()..to.as_slice(), |_, _| false)?;
+                        1
                     }
-                    Change::RemoveRange { .. } => {}
-                }
+                    Change::RemoveRange { .. } => 1,
+                };
+                rest = &rest[done..];
             }
             drop(state);
             if let Some(meta) = meta {
@@ -176,14 +183,59 @@ impl RedbFile {
     }
 }
 
-fn put(table: &mut redb::Table<'_, &[u8], &[u8]>, key: &[u8], head: &[u8], content: &[u8]) -> Result<(), StorageError> {
-    let crc = crc32c_append(crc32c_append(key_crc(key), head), content);
-    let mut value = table.insert_reserve(key, CRC_BYTES + head.len() + content.len())?;
-    let value = value.as_mut();
-    value[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
-    value[CRC_BYTES..][..head.len()].copy_from_slice(head);
-    value[CRC_BYTES + head.len()..].copy_from_slice(content);
-    Ok(())
+type TableMut<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
+
+/// Says whether the key is new.
+fn put(table: &mut TableMut<'_>, key: &[u8], head: &[u8], content: &[u8]) -> Result<bool, StorageError> {
+    Ok(table.insert(key, seal(&mut Vec::new(), key, head, content))?.is_none())
+}
+
+/// Applies the first of `changes` as long as they put ascending keys into the gap behind `last`, and says how many
+/// those were. The messages of a backlog are such a run. Through a cursor its pages are built once and full, instead
+/// of being looked for and split again and again.
+fn put_behind(table: &mut TableMut<'_>, last: &[u8], changes: &[Change]) -> Result<usize, StorageError> {
+    let mut cursor = table.lower_bound_mut(Bound::Excluded(last))?;
+    let (mut value, mut done) = (Vec::new(), 0);
+    while let Some(Change::Put { key, head, content }) = changes.get(done) {
+        match cursor.insert_before(key.as_slice(), seal(&mut value, key, head, content)) {
+            Ok(()) => done += 1,
+            Err(CursorError::UnorderedKey) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    cursor.close()?;
+    Ok(done)
+}
+
+/// Applies the first of `changes`, which removes `first`, and those that remove its neighbours one after the other.
+/// Says how many those were. As a range, a drained backlog goes page by page instead of key by key.
+fn remove_from(table: &mut TableMut<'_>, first: &[u8], changes: &[Change]) -> Result<usize, StorageError> {
+    let mut neighbours = 0;
+    for (change, stored) in changes.iter().zip(table.range(first..)?) {
+        let (stored, _) = stored?;
+        if !matches!(change, Change::Remove { key } if key == stored.value()) {
+            break;
+        }
+        neighbours += 1;
+    }
+    match &changes[..neighbours] {
+        [] => {}
+        [_] => drop(table.remove(first)?),
+        [.., last] => table.retain_in(first..=last.key(), |_, _| false)?,
+    }
+    Ok(neighbours.max(1))
+}
+
+/// A value as it is stored, behind its checksum. It takes the place of what is in `buffer`.
+fn seal<'a>(buffer: &'a mut Vec<u8>, key: &[u8], head: &[u8], content: &[u8]) -> &'a [u8] {
+    buffer.clear();
+    buffer.reserve(CRC_BYTES + head.len() + content.len());
+    for part in [&[0; CRC_BYTES], head, content] {
+        buffer.extend_from_slice(part);
+    }
+    let crc = crc32c_append(key_crc(key), &buffer[CRC_BYTES..]);
+    buffer[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
+    buffer
 }
 
 /// The checksum covers the key and its length, so that a value under a wrong key does not verify.
@@ -230,6 +282,26 @@ impl View {
         self.get_in(&self.state, key)
     }
 
+    /// The values of several keys. As long as they are neighbours, as in a backlog, none of them is looked for.
+    pub fn get_all(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let Some(first) = keys.first() else { return Ok(Vec::new()) };
+        let mut values = Vec::with_capacity(keys.len());
+        contain(|| {
+            for (key, next) in keys.iter().zip(self.state.range(first.as_slice()..)?) {
+                let (found, stored) = next?;
+                if found.value() != key {
+                    break;
+                }
+                values.push(Some(Bytes::copy_from_slice(check(key, stored.value())?)));
+            }
+            Ok(())
+        })?;
+        for key in &keys[values.len()..] {
+            values.push(self.get(key)?);
+        }
+        Ok(values)
+    }
+
     /// The meta value.
     pub fn meta(&self) -> Result<Option<Bytes>, StorageError> {
         self.get_in(&self.meta, META_KEY)
@@ -269,7 +341,7 @@ impl Iterator for Records {
                     return Some(Err(StorageError::damaged(&key, "the keys are out of order")));
                 }
                 self.range = Some(range);
-                self.last = Some(key.clone());
+                self.last.get_or_insert_default().clone_from(&key);
                 Some(value.map(|value| (key, value)))
             }
             Err(error) => Some(Err(error)),

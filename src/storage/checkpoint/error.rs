@@ -85,7 +85,7 @@ macro_rules! from_redb {
     };
 }
 
-from_redb!(StorageError, TableError, DatabaseError, CommitError);
+from_redb!(StorageError, TableError, DatabaseError, CommitError, CursorError);
 
 impl From<redb::TransactionError> for StorageError {
     fn from(error: redb::TransactionError) -> Self {

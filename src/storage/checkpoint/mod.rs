@@ -138,7 +138,7 @@ impl Checkpoint {
     /// # Errors
     /// Damage; the disk's.
     pub fn get_all(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.read(|view| keys.iter().map(|key| view.get(key)).collect())
+        self.read(|view| view.get_all(keys))
     }
 
     /// Reads from the latest state. A flush that finds no room costs its readers the file, and opens it again before it is over.

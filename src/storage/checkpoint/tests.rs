@@ -64,6 +64,31 @@ fn what_is_flushed_is_there_after_a_restart_and_ranges_are_removed() {
     checkpoint.close().unwrap();
 }
 
+/// Runs of neighbours are written, removed and read in ways of their own, which must end where something is between.
+#[test]
+fn runs_of_keys_end_where_others_are_in_between() {
+    let checkpoint = open(&FaultDisk::new()).unwrap();
+    let (mut state, mut dice) = (State::new(), Dice(11));
+    let run = |dice: &mut Dice| {
+        let (from, length, step) = (dice.below(400), dice.below(150), 1 + dice.below(3));
+        (from..from + length).step_by(step as usize).map(key)
+    };
+    for round in 0..100 {
+        let mut changes = Vec::new();
+        for _ in 0..4 {
+            let removes = dice.below(3) == 0;
+            let change = |key| if removes { Change::Remove { key } } else { put(key, vec![round; 200]) };
+            changes.extend(run(&mut dice).map(change));
+        }
+        checkpoint.flush(&changes, b"meta").unwrap();
+        apply(&mut state, &changes);
+        assert_eq!(contents(&checkpoint).unwrap(), state, "round {round}");
+        let keys: Vec<_> = run(&mut dice).chain(run(&mut dice)).collect();
+        let values: Vec<_> = keys.iter().map(|key| state.get(key).cloned()).collect();
+        assert_eq!(checkpoint.get_all(&keys).unwrap(), values, "round {round}");
+    }
+}
+
 /// A random flush and what it leads to.
 fn random_changes(dice: &mut Dice) -> Vec<Change> {
     let mut changes = Vec::new();
