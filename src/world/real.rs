@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{BoxFuture, Connection, Disk, File, Listener, Network, OpenMode, World};
 
@@ -94,6 +94,25 @@ mod seam {
         Err(failed)
     }
 
+    /// Connections that may wait to be accepted, as far as the system allows. When a server dies, all its clients come
+    /// to the others at once; beyond the usual 128 the system would drop them without a word.
+    const BACKLOG: u32 = 4096;
+
+    /// Listens on the first of a host's addresses that can be had.
+    async fn listen_on(host: &str) -> io::Result<TcpListener> {
+        let listen = |address: SocketAddr| {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            socket.listen(BACKLOG)
+        };
+        let mut listener = Err(io::Error::new(io::ErrorKind::NotFound, "its name has no address"));
+        for address in resolve(host.to_owned()).await? {
+            listener = listener.or_else(|_| listen(address));
+        }
+        listener
+    }
+
     impl rand::TryRng for RealRng {
         type Error = std::convert::Infallible;
 
@@ -148,7 +167,7 @@ mod seam {
     impl Network for RealNetwork {
         fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
             Box::pin(async move {
-                let listener = TcpListener::bind(address).await.map_err(|e| named(e, "cannot listen on", address))?;
+                let listener = listen_on(address).await.map_err(|e| named(e, "cannot listen on", address))?;
                 Ok(Box::new(RealListener(listener)) as Box<dyn Listener>)
             })
         }
@@ -430,6 +449,16 @@ mod tests {
         }
         let connecting = RealWorld::timeout(Duration::from_secs(60), connect_to_any(vec![silent, open]));
         assert_eq!(connecting.await.unwrap().unwrap().peer_addr().unwrap(), open);
+    }
+
+    #[tokio::test]
+    async fn a_crowd_that_comes_at_once_waits_to_be_accepted() {
+        let listener = RealNetwork.listen("127.0.0.1:0").await.unwrap();
+        let address = listener.address();
+        for _ in 0..300 {
+            // One that is closed again keeps its place.
+            RealWorld::timeout(Duration::from_secs(30), RealNetwork.connect(&address)).await.unwrap().unwrap();
+        }
     }
 
     #[tokio::test]
