@@ -68,6 +68,7 @@ pub const PLACES: &[Place] = &[
     told("a cluster joined with a new disk"),
     told("an incarnation given"),
     told("a leader elected"),
+    told("a leader that is back asked for votes"),
     told("a leader stepped down"),
     seen("a vote asked for or given", "vote", "committed=false"),
     seen("a disk taken in as a learner", "membership", "TakeIn"),

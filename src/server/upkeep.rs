@@ -2,6 +2,7 @@
 //! the next one.
 
 mod checkpoints;
+mod comeback;
 mod handing_over;
 mod touch;
 
@@ -13,6 +14,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use self::checkpoints::{Cleaning, HeldUp, too_much_in_memory};
 use self::handing_over::{Drain, FullDisk, HangingDisk};
 use self::touch::Touch;
+use super::Abort;
 use super::ghosts::Ghosts;
 use super::node::Node;
 use super::observer::Observer;
@@ -32,6 +34,7 @@ const CLOCK_KEPT: u64 = 60_000;
 /// Looks after the node for ever.
 pub(super) async fn upkeep<W: World>(node: Arc<Node<W>>) {
     let round = (node.settings.heartbeat / 2).max(Duration::from_millis(5));
+    let _comeback = Abort(W::spawn(comeback::come_back(node.clone())));
     let mut observer = Observer::default();
     let mut hanging = HangingDisk::default();
     let mut drain = Drain::new::<W>();
@@ -61,11 +64,22 @@ pub(super) async fn upkeep<W: World>(node: Arc<Node<W>>) {
         }
         cleaning.look(&node).await;
         held_up.look(&node);
+        release_entries(&node);
         if leads {
             ticks.look(&node);
             full.look(&node).await;
         }
     }
+}
+
+/// Lets entries leave memory that are applied here, and that no follower is waiting for.
+fn release_entries<W: World>(node: &Node<W>) {
+    let done = {
+        let metrics = node.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.replication.iter().flatten().fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
+    };
+    node.log.release_below(done.map_or(0, |id| id.index + 1));
 }
 
 /// Tells whoever watches how much there is of what has to go again.

@@ -71,7 +71,8 @@ impl Cleaning {
         // To a damaged checkpoint nothing is written: the log keeps it, for whoever gets the state from another server.
         let busy = self.checkpoints.is_writing() || node.office.damage().is_some();
         let short = since >= memory_is_short(node);
-        let cleans = !busy && (no_room || since >= most || short);
+        let left_over = self.checkpoints.is_due::<W>() && much_is_left_over(node);
+        let cleans = !busy && (no_room || since >= most || short || left_over);
         if cleans && !no_room && log_is_awaited(node).await {
             W::reached("the log kept for a server that catches up");
             self.checkpoints.take_if_due(node, written, short);
@@ -144,6 +145,20 @@ impl Checkpoints {
             self.writing = Some(Abort(W::spawn(node.office.clone().checkpoint())));
         }
     }
+}
+
+/// Whether the log is large for entries that were kept when it was last cleaned, and would not be now. Those of a heavy
+/// load may be gigabytes, which each start would read until light traffic has added up to the next cleaning.
+fn much_is_left_over<W: World>(node: &Node<W>) -> bool {
+    let (applied, stored) = {
+        let metrics = node.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.last_applied.map_or(0, |id| id.index), metrics.snapshot.map_or(0, |id| id.index))
+    };
+    // Only whole segments go.
+    let much = node.settings.segment_bytes.saturating_add(node.settings.checkpoint_log_bytes / 4);
+    applied.saturating_sub(stored) > node.settings.log_entries_kept.max(CLEANED_AT_ONCE)
+        && node.log.bytes_in_use() > much
 }
 
 /// Whether a server that is there would miss what is cleaned now. It is being sent the state, or catches up from the

@@ -153,8 +153,13 @@ impl Index {
 
     /// Forgets the oldest entries that are in memory and on disk, until no more than `limit` bytes are in memory.
     pub fn shrink(&mut self, limit: u64) {
+        self.shrink_below(u64::MAX, limit);
+    }
+
+    /// The same, but none from `index` on.
+    pub fn shrink_below(&mut self, index: u64, limit: u64) {
         self.cached_from = self.cached_from.max(self.base);
-        while self.cached_bytes > limit && self.cached_from < self.next() {
+        while self.cached_bytes > limit && self.cached_from < self.next().min(index) {
             let slot = &mut self.slots[(self.cached_from - self.base) as usize];
             if slot.place.is_none() {
                 break;
@@ -258,6 +263,8 @@ mod tests {
         for i in 0..7 {
             index.placed(i, tickets[i as usize], PLACE);
         }
+        index.shrink_below(4, 500);
+        assert_eq!(index.cached_bytes(), 1200, "six are still needed");
         index.shrink(500);
         assert_eq!(index.cached_bytes(), 600, "three are not on disk");
         index.drop_below(8);

@@ -314,6 +314,14 @@ impl<W: World> Log<W> {
         self.handle.shared.state.lock().written
     }
 
+    /// Says that entries below `index` will hardly be read again. Only the newest of them stay in memory, a sixteenth
+    /// of the cache, for a server that is a little behind when this one comes to lead. The memory of the others is
+    /// used again while the processor still has it at hand.
+    pub fn release_below(&self, index: u64) {
+        let shared = &self.handle.shared;
+        shared.state.lock().index.shrink_below(index, shared.settings.cache_bytes / 16);
+    }
+
     /// Bytes of its segments that have been written to, also before it was opened.
     pub fn bytes_in_use(&self) -> u64 {
         self.handle.shared.state.lock().ends.values().sum()
