@@ -6,32 +6,76 @@
     benches/growth.py measure body servers    some
     benches/growth.py draw                    docs/performance/*.svg out of docs/performance/growth.json
 
-Needs Python 3 and nothing else. Every point is a cluster of its own: `restante bench --local N … --json`. Points of a
+Needs Python 3 and nothing else. Every point is a cluster of its own, but for those of the steady load. Points of a
 curve are measured in an order that mixes small and large ones, so that a machine that grows busier bends no curve.
 """
 
 import json
 import math
-import pathlib
+import resource
 import statistics
 import subprocess
 import sys
+import time
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-BINARY = ROOT / "target/release/restante"
+from cluster import BINARY, ROOT, Cluster, result_of
+
 RESULTS = ROOT / "docs/performance/growth.json"
 RUNS = 3
+COUNTS = ("confirmed", "delivered", "lost", "dups", "disordered", "altered", "errors")
 
 KIB, MIB = 1024, 1024 * 1024
 
 
 def curve(title, x_label, points, panels, runs=RUNS):
-    """`points`: (x, arguments of the bench); `panels`: (workload, member, label, factor)."""
+    """`points`: (x, arguments of the bench), or a function that measures by itself and yields (x, result).
+    `panels`: (workload, member, label, factor)."""
     return {"title": title, "x": x_label, "points": points, "panels": panels, "runs": runs}
 
 
 def size(count):
     return f"{count // MIB} MiB" if count >= MIB else f"{count // KIB} KiB" if count >= KIB else f"{count} B"
+
+
+def connections():
+    """W1 with very many recipients. A process may open only so many files, so there are seven servers and eight load
+    generators, and the servers say what they do while all are connected."""
+    generators, look = 8, 10
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    # Fifteen busy processes on few cores wait for their turn longer than the usual timeouts.
+    settings = ["--connections", "16000", "--heartbeat", "500ms", "--election-timeout", "2s..3s", "--disk-patience", "10s"]
+    for count in (1000, 10_000, 100_000):
+        with Cluster("abcdefg", settings) as cluster:
+            load = ["w1", "--senders", 64 // generators, "--recipients", count // generators, "--silence", "30s",
+                    "--seconds", look + 4 + count // 3000]
+            benches = [cluster.bench(*load) for _ in range(generators)]
+            # Senders come when their recipients are there.
+            while cluster.total("streams") < 64 * len(cluster.names):
+                if any(bench.poll() is not None for bench in benches):
+                    raise SystemExit("a load generator ended before all were connected")
+                time.sleep(0.5)
+            time.sleep(1)
+            before, began, (cpu_before, _) = cluster.total("messages_accepted_total"), time.monotonic(), cluster.usage()
+            time.sleep(look)
+            accepted = cluster.total("messages_accepted_total") - before
+            seconds, (cpu, memory) = time.monotonic() - began, cluster.usage()
+            connected = cluster.total("connections", "session")
+            # A sender that is done closes its connection.
+            if connected < count + 64:
+                raise SystemExit(f"only {connected:.0f} of {count + 64} clients were connected to the end")
+            results = [result_of(bench) for bench in benches]
+            yield count, {"w": "w1", "acked_per_s": round(accepted / seconds), "rss_mb": round(memory),
+                          "broker_cpu_s_per_M": round((cpu - cpu_before) / accepted * 1e6, 1), "connections": connected,
+                          **{what: sum(one[what] for one in results) for what in COUNTS}}
+
+
+def steady():
+    """One cluster under W3 for ten minutes, looked at three times in each."""
+    with Cluster() as cluster:
+        for look in range(30):
+            measured = result_of(cluster.bench("w3", "--rate", 10_000, "--seconds", 20))
+            disk = cluster.total("log_size_bytes") + cluster.total("checkpoint_size_bytes")
+            yield 1 + look // 3, {**measured, "usage": {}, "disk_mb": round(disk / MIB), "rss_mb": round(cluster.usage()[1])}
 
 
 THROUGHPUT = [("w1", "acked_per_s", "receipted a second", 1), ("w1", "broker_cpu_s_per_M", "server CPU, µs a message", 1)]
@@ -48,6 +92,14 @@ CURVES = {
         "Recipients, each with a connection", "recipients",
         [(n, ["w1", "--recipients", str(n), "--seconds", "5"]) for n in (1, 10, 100, 1000, 5000)],
         THROUGHPUT + [("w1", "peak_rss_mb", "peak memory of three servers, MiB", 1)]),
+    "connections": curve(
+        "Recipients, each with a connection, at seven servers", "recipients", connections,
+        THROUGHPUT + [("w1", "rss_mb", "memory of seven servers, MiB", 1), ("w1", "connections", "connections open", 1)],
+        runs=1),
+    "steady": curve(
+        "10,000 messages a second for ten minutes", "minute", steady,
+        [("w3", "disk_mb", "data of three servers, MiB", 1), ("w3", "rss_mb", "memory of three servers, MiB", 1),
+         ("w3", "e2e.p50_us", "delivery p50, ms", 0.001), ("w3", "e2e.p99_us", "delivery p99, ms", 0.001)], runs=1),
     "senders": curve(
         "Senders, each with a connection", "senders",
         [(n, ["w1", "--senders", str(n), "--seconds", "4"]) for n in (1, 4, 16, 64, 256, 1024)],
@@ -58,13 +110,14 @@ CURVES = {
         THROUGHPUT + LONE),
     "backlog": curve(
         "Messages that wait (16-byte bodies)", "messages",
-        [(n, ["w4", "--backlog", str(n), "--body", "16"]) for n in (10_000, 100_000, 1_000_000, 3_000_000)],
+        [(n, ["w4", "--backlog", str(n), "--body", "16"]) for n in (10_000, 100_000, 1_000_000, 10_000_000)],
         [("w4", "fill_per_s", "filled, a second", 1), ("w4", "drain_per_s", "drained, a second", 1),
          ("w4", "peak_rss_mb", "peak memory of three servers, MiB", 1)], runs=1),
     "names": curve(
         "Registered names", "names",
         [(n, ["names", "--names", str(n)]) for n in (1000, 10_000, 100_000, 1_000_000)],
         [("names", "registered_per_s", "registered a second", 1), ("names", "bytes_per_name", "memory of a server for each, bytes", 1),
+         ("names", "snapshot_bytes", "a snapshot, MiB", 1 / MIB), ("names", "snapshot_ms", "a snapshot taken and read, ms", 1),
          ("names", "first_receipt_after_start_ms", "first receipt after all were killed, ms", 1),
          ("names", "longest_wait_ms", "longest wait for a receipt meanwhile, ms", 1)], runs=1),
 }
@@ -76,29 +129,30 @@ def measure(names):
         the = CURVES[name]
         of_it = results[name] = {}
         for run in range(the["runs"]):
-            points = the["points"][run % 2::2] + the["points"][1 - run % 2::2]
-            for x, arguments in points:
+            for x, measured in the["points"]() if callable(the["points"]) else on_own_servers(the["points"], run):
                 print(f"{name}: {x}, run {run + 1} of {the['runs']}", file=sys.stderr, flush=True)
-                local = [] if "--local" in arguments else ["--local", "3"]
-                ran = subprocess.run([BINARY, "bench", "--json", *local, *arguments], capture_output=True, text=True)
-                if ran.returncode:
-                    print(f"  ended with {ran.returncode}: {ran.stderr.strip().splitlines()[-1:]}", file=sys.stderr)
-                    continue
-                for line in ran.stdout.splitlines():
-                    result = json.loads(line)
-                    if result["w"] != "start":
-                        of_it.setdefault(str(x), []).append(slim(result, the))
+                of_it.setdefault(str(x), []).append(slim(measured, the))
                 RESULTS.parent.mkdir(exist_ok=True)
                 RESULTS.write_text(json.dumps(results, indent=1) + "\n")
+
+
+def on_own_servers(points, run):
+    for x, arguments in points[run % 2::2] + points[1 - run % 2::2]:
+        local = [] if "--local" in arguments else ["--local", "3"]
+        ran = subprocess.run([BINARY, "bench", "--json", *local, *arguments], capture_output=True, text=True)
+        if ran.returncode:
+            print(f"{x} ended with {ran.returncode}: {ran.stderr.strip().splitlines()[-1:]}", file=sys.stderr)
+            continue
+        yield from ((x, measured) for measured in map(json.loads, ran.stdout.splitlines()) if measured["w"] != "start")
 
 
 def slim(result, the):
     """What is drawn, and whether anything was lost."""
     kept = {"w": result["w"]}
-    for count in ("confirmed", "delivered", "lost", "dups", "disordered", "altered", "errors"):
+    for count in COUNTS:
         kept[count] = result.get(count)
     usage = result.get("usage", {})
-    kept["others"] = round(usage.get("other_cpu_frac", 0) + usage.get("steal_frac", 0), 3)
+    kept["others"] = round(usage.get("other_cpu_frac", 0) + usage.get("steal_frac", 0), 3) if usage else None
     for workload, path, _, _ in the["panels"]:
         if workload == result["w"]:
             kept[path] = member(result, path)

@@ -15,75 +15,11 @@ Needs Python 3 and nothing else. Prints an object of JSON for each.
 """
 
 import json
-import pathlib
 import shutil
-import signal
-import socket
-import subprocess
 import sys
-import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-BINARY = str(ROOT / "target/release/restante")
-NAMES = "abc"
-PATIENCE = 600
-
-
-class Cluster:
-    def __init__(self, directory):
-        self.directory = directory
-        self.ports = free_ports(len(NAMES))
-        self.servers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, self.ports))
-        self.processes = {}
-
-    def start(self, *names):
-        for name in names:
-            arguments = [BINARY, "serve", "--name", name, "--cluster", self.servers, "--data", str(self.data(name))]
-            log = open(self.directory / f"{name}.log", "a")
-            self.processes[name] = subprocess.Popen(arguments, stdout=log, stderr=log)
-
-    def data(self, name):
-        return self.directory / name
-
-    def kill(self, *names):
-        for name in names:
-            self.processes[name].send_signal(signal.SIGKILL)
-        for name in names:
-            self.processes.pop(name).wait()
-
-    def run(self, *arguments, **more):
-        command = [BINARY, *arguments, "--servers", ",".join(f"127.0.0.1:{port}" for port in self.ports)]
-        return subprocess.run(command, capture_output=True, text=True, **more)
-
-    def status(self):
-        try:
-            return json.loads(self.run("status", "--json").stdout)
-        except json.JSONDecodeError:
-            return {}
-
-    def until(self, what, is_so):
-        """Seconds until the status is so."""
-        begun = time.monotonic()
-        while time.monotonic() - begun < PATIENCE:
-            if is_so(self.status()):
-                return time.monotonic() - begun
-            time.sleep(0.02)
-        raise SystemExit(f"waited in vain for {what}")
-
-
-def free_ports(count):
-    sockets = [socket.socket() for _ in range(count)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
-
-
-def leads(status):
-    return bool(status.get("leader"))
+from cluster import Cluster, leads
 
 
 def is_even(name):
@@ -105,14 +41,10 @@ def main():
         print(__doc__, file=sys.stderr)
         return 2
     messages, size = [int(argument) for argument in sys.argv[1:] + ["1000000", "1024"][len(sys.argv) - 1:]]
-    directory = pathlib.Path(tempfile.mkdtemp(prefix="restante-restart-"))
-    cluster = Cluster(directory)
-    try:
-        cluster.start(*NAMES)
-        cluster.until("a leader", leads)
+    with Cluster() as cluster:
         for name in ("sender", "recipient"):
             cluster.run("register", name, check=True)
-        lines = directory / "lines"
+        lines = cluster.directory / "lines"
         with open(lines, "w") as file:
             for number in range(messages):
                 file.write(f"{number:0{size}}\n")
@@ -121,9 +53,9 @@ def main():
         tell("filled", seconds=time.monotonic() - begun, per_s=messages / (time.monotonic() - begun))
         lines.unlink()
 
-        cluster.kill(*NAMES)
+        cluster.kill(*cluster.names)
         begun = time.monotonic()
-        cluster.start(*NAMES)
+        cluster.start(*cluster.names)
         led = cluster.until("a leader", leads)
         while cluster.run("send", "--from", "sender", "--to", "sender", "still here").returncode:
             pass
@@ -141,9 +73,6 @@ def main():
         begun = time.monotonic()
         cluster.run("listen", "recipient", "--count", str(messages), check=True)
         tell("drained", seconds=time.monotonic() - begun, per_s=messages / (time.monotonic() - begun))
-    finally:
-        cluster.kill(*cluster.processes)
-        shutil.rmtree(directory)
     return 0
 
 

@@ -24,6 +24,7 @@ pub mod report;
 mod traffic;
 mod workloads;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ use self::traffic::Gap;
 /// The servers under test, for whom others care.
 pub trait Cluster {
     /// What can go wrong with them, or between them and a client.
-    type Error: From<client::Error>;
+    type Error: From<client::Error> + From<client::BackupError>;
 
     /// Where they are, as `host:port`.
     fn addresses(&self) -> Vec<String>;
@@ -145,6 +146,8 @@ pub struct Plan {
     pub reader_window: u32,
     /// Names that [`Workload::Names`] registers.
     pub names: usize,
+    /// See [`ClientSettings::silence`]. Connecting may take half of it.
+    pub silence: Duration,
 }
 
 /// How far it is, for whoever looks on.
@@ -173,7 +176,7 @@ impl Progress {
 
 /// How long requests wait for an answer: after a power cut, nobody answers for a while.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Requests that are under way at once while names are registered.
+/// Requests that are under way at once while names are registered, and while recipients come and go.
 const AT_ONCE: usize = 1000;
 
 /// One cluster, measured.
@@ -269,6 +272,8 @@ impl<'a, C: Cluster> Bench<'a, C> {
         }
         let mut settings = ClientSettings::new(servers);
         settings.timeout = PATIENCE;
+        settings.silence = self.plan.silence;
+        settings.connect_timeout = self.plan.silence / 2;
         settings.agent = concat!("restante-bench/", env!("CARGO_PKG_VERSION")).to_owned();
         Client::connect_with(settings).await
     }
@@ -327,7 +332,7 @@ impl<'a, C: Cluster> Bench<'a, C> {
 
     /// Messages that wait in these inboxes.
     async fn waiting(client: &Client, names: &[Name]) -> Result<u64, client::Error> {
-        let rows = client.who().await?;
+        let (rows, names) = (client.who().await?, names.iter().collect::<BTreeSet<_>>());
         Ok(rows.iter().filter(|row| names.contains(&row.name)).map(|row| row.waiting).sum())
     }
 }

@@ -75,6 +75,8 @@ const MEASURES: &[(&str, &str, &str, Unit)] = &[
     ("names", "registered_per_s", "registered", PerSecond),
     ("names", "broker_cpu_s_per_M", "server CPU per million", CpuSeconds),
     ("names", "bytes_per_name", "memory of a server for each", Bytes),
+    ("names", "snapshot_bytes", "a snapshot of them", Bytes),
+    ("names", "snapshot_ms", "taken and read in", Milliseconds),
     ("names", "alone.p50_us", "receipt p50 before", Microseconds),
     ("names", "meanwhile.p50_us", "receipt p50 meanwhile", Microseconds),
     ("names", "meanwhile.p99_us", "receipt p99 meanwhile", Microseconds),

@@ -174,17 +174,19 @@ impl Backup {
             _ = interrupt.next() => {}
             () = client.close() => {}
         }
-        let summary = saved.map_err(explain)?;
+        let summary = saved.map_err(Failure::from)?;
         self.output.print(&Row::new(&self.file, &summary), |row| format!("saved {}", row.text()))
     }
 }
 
-fn explain(error: BackupError) -> Failure {
-    match error {
-        BackupError::Client(error) => or_from_a_disk(Failure::from(error).while_doing("no backup was made")),
-        BackupError::File(error) => unwritten(&error),
-        error @ BackupError::Damaged(_) => {
-            Failure::new(Exit::Failed, format!("no backup was made: {}", with_causes(&error)))
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Client(error) => or_from_a_disk(Self::from(error).while_doing("no backup was made")),
+            BackupError::File(error) => unwritten(&error),
+            error @ BackupError::Damaged(_) => {
+                Self::new(Exit::Failed, format!("no backup was made: {}", with_causes(&error)))
+            }
         }
     }
 }

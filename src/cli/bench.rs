@@ -18,7 +18,7 @@ use super::local::Servers;
 use super::output::{self, Output, grouped, span};
 use super::reach::Reach;
 use super::table::{self, Side};
-use super::values::{Ports, Size};
+use super::values::{self, Ports, Size};
 use super::{children, files};
 use crate::bench::{self, Cluster, Plan, Progress, Workload, report};
 
@@ -115,6 +115,10 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = limits::READER_WINDOW_DEFAULT,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::READER_WINDOW_MAX)), help_heading = "Load")]
     reader_window: u32,
+    /// How long a client bears a silent server before it moves. It asks three times within that, which is a load of
+    /// its own where there are thousands
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = values::duration, help_heading = "Load")]
+    silence: Duration,
 
     #[command(flatten)]
     output: Output,
@@ -271,6 +275,7 @@ impl Bench {
             backlog: self.backlog,
             reader_window: self.reader_window,
             names: self.names as usize,
+            silence: self.silence,
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use restante::client;
 use restante::wire::Name;
 use restante::world::{RealWorld, World};
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::latency::Latency;
 use super::traffic::{Common, Gap, Recipient, Route, Sender, Sent};
-use super::{Bench, Cluster};
+use super::{AT_ONCE, Bench, Cluster};
 
 /// How long everybody is left alone before it begins.
 const SETTLE: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ impl<C: Cluster> Bench<'_, C> {
             let client = self.connect(number + 1).await?;
             Recipient::attach(client, name, window, senders, self.common()).await
         });
-        try_join_all(attaching).await
+        stream::iter(attaching).buffered(AT_ONCE).try_collect().await
     }
 
     /// Opens a stream for each sender.
@@ -87,9 +88,7 @@ impl<C: Cluster> Bench<'_, C> {
 
 /// Ends all of them.
 async fn stop(recipients: Vec<Recipient>) {
-    for recipient in recipients {
-        recipient.stop().await;
-    }
+    stream::iter(recipients).for_each_concurrent(AT_ONCE, Recipient::stop).await;
 }
 
 /// Senders at work.

@@ -15,8 +15,8 @@ use super::{Counts, SETTLE, extend, milliseconds, per_second, stop, tenths};
 const ALONE: u64 = 1000;
 
 impl<C: Cluster> Bench<'_, C> {
-    /// While the names are registered, one more client sends and waits for its receipt, again and again: a checkpoint
-    /// that is taken of all of them meanwhile must not make it wait.
+    /// While the names are registered and a snapshot of them is taken, one more client sends and waits for its
+    /// receipt, again and again: neither that nor a checkpoint must make it wait.
     pub(in super::super) async fn names(&mut self) -> Result<Value, C::Error> {
         let names = self.plan.names;
         self.progress.phase("names: registering the one that sends meanwhile");
@@ -37,17 +37,23 @@ impl<C: Cluster> Bench<'_, C> {
         let pids = self.cluster.pids();
         let before = meter::resident_mb(&pids);
         let metered = Meter::begin(&pids);
-        let registered = Arc::new(AtomicBool::new(false));
-        let asking = RealWorld::spawn(send_until(meanwhile, Arc::clone(&registered)));
+        let over = Arc::new(AtomicBool::new(false));
+        let asking = RealWorld::spawn(send_until(meanwhile, Arc::clone(&over)));
         let start = self.clock.now();
         let result = self.register("n", names).await;
         let end = self.clock.now();
-        registered.store(true, Relaxed);
-        let meanwhile = asking.await.unwrap_or_else(|error| super::panicked(&error));
-        result?;
         let usage = metered.end();
         RealWorld::sleep(SETTLE).await;
         let resident = meter::resident_mb(&pids);
+
+        self.progress.phase("names: a snapshot of them is taken");
+        let snapshot = match result {
+            Ok(_) => self.snapshot().await,
+            Err(error) => Err(error),
+        };
+        over.store(true, Relaxed);
+        let meanwhile = asking.await.unwrap_or_else(|error| super::panicked(&error));
+        let (snapshot_bytes, snapshot_ms) = snapshot?;
 
         self.progress.phase("names: all servers start again");
         self.cluster.kill_all().await?;
@@ -73,8 +79,22 @@ impl<C: Cluster> Bench<'_, C> {
                 "alone": sent[0].latency.json(), "meanwhile": sent[1].latency.json(),
                 "longest_wait_ms": milliseconds(sent[1].gap.longest),
                 "first_receipt_after_start_ms": milliseconds(served - killed), "usage": usage,
+                "snapshot_bytes": snapshot_bytes, "snapshot_ms": snapshot_ms,
             }),
         ))
+    }
+
+    /// Reads the whole state as a backup. Gives its bytes, and the milliseconds that it took.
+    async fn snapshot(&self) -> Result<(usize, f64), C::Error> {
+        let client = self.connect(0).await?;
+        let began = self.clock.now();
+        let (mut backup, mut bytes) = (client.backup().await?, 0);
+        while let Some(part) = backup.next().await? {
+            bytes += part.len();
+        }
+        let took = milliseconds(self.clock.now() - began);
+        client.close().await;
+        Ok((bytes, took))
     }
 }
 
