@@ -18,9 +18,9 @@ pub struct Aside;
 #[derive(Debug)]
 struct State {
     random: Stream,
-    /// The kinds of event that are kept, and those that were.
-    wanted: &'static [&'static str],
-    told: Vec<Event>,
+    /// The kind of event that is waited for, and the one that came.
+    wanted: Option<&'static str>,
+    told: Option<Event>,
 }
 
 thread_local! {
@@ -41,7 +41,7 @@ impl Aside {
             }
         }
         context::outside(|| {
-            STATE.set(Some(State { random: Stream::seed_from_u64(seed), wanted: &[], told: Vec::new() }));
+            STATE.set(Some(State { random: Stream::seed_from_u64(seed), wanted: None, told: None }));
             let _over = Over;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             match runtime {
@@ -51,13 +51,14 @@ impl Aside {
         })
     }
 
-    /// Events of these kinds are kept while `future` runs; all others are not even made.
-    pub async fn listen<F: Future>(wanted: &'static [&'static str], future: F) -> (F::Output, Vec<Event>) {
-        with(|state| state.wanted = wanted);
+    /// Keeps the first event of a kind while `future` runs. Later ones are not even made: that of an applied entry
+    /// takes a digest of the whole state.
+    pub async fn listen<F: Future>(kind: &'static str, future: F) -> (F::Output, Option<Event>) {
+        with(|state| state.wanted = Some(kind));
         let output = future.await;
         let told = with(|state| {
-            state.wanted = &[];
-            std::mem::take(&mut state.told)
+            state.wanted = None;
+            state.told.take()
         });
         (output, told)
     }
@@ -99,13 +100,13 @@ impl World for Aside {
     }
 
     fn observe(event: impl FnOnce() -> Event) {
-        if with(|state| state.wanted.is_empty()) {
+        if with(|state| state.wanted.is_none()) {
             return;
         }
         let event = event();
         with(|state| {
-            if state.wanted.contains(&event.kind) {
-                state.told.push(event);
+            if state.wanted == Some(event.kind) {
+                (state.wanted, state.told) = (None, Some(event));
             }
         });
     }

@@ -108,7 +108,7 @@ async fn begin(
     let (mut log, mut state_machine) = (LogStore::new(log, office.trouble.clone())?, StateMachine(office.clone()));
     // As Raft begins.
     let mut helper = StorageHelper::new(&mut log, &mut state_machine).with_id(incarnation);
-    let (begun, told) = Aside::listen(&["log.opened"], helper.get_initial_state()).await;
+    let (begun, told) = Aside::listen("log.opened", helper.get_initial_state()).await;
     begun.map_err(|error| match office.trouble.met() {
         Some(Cause::Damage(why)) => StartError::Damaged(why),
         _ => StartError::Other(ServerError::Stopped(error.to_string())),
@@ -119,7 +119,7 @@ async fn begin(
         entries.into_iter().take_while(|entry| is_committed(entry.log_id.index, entry.log_id.leader_id.term)).collect();
     state_machine.apply(stream::iter(committed.into_iter().map(|entry| Ok((entry, None))))).await?;
     states.extend(state(&office));
-    Ok((told.into_iter().next().map(|event| event.detail).unwrap_or_default(), states, contents))
+    Ok((told.map(|event| event.detail).unwrap_or_default(), states, contents))
 }
 
 /// The digest of the state as another server has it that is sent it as a snapshot, in chunks of any size.

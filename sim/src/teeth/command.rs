@@ -16,8 +16,8 @@ use crate::scenario::Scenario;
 /// Exit code 0: every sabotage was caught in every range of seeds, and without any the copy passed. Otherwise 1.
 #[derive(Debug, Args)]
 pub struct Teeth {
-    /// Only these sabotages; may be given several times. They are in `sim/teeth`.
-    #[arg(long)]
+    /// Only these sabotages; with commas, or several times. They are in `sim/teeth`.
+    #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The first seed, as `A..`.
     #[arg(long, default_value = "0..", value_parser = first_seed)]
@@ -34,6 +34,9 @@ pub struct Teeth {
     /// Searches at once.
     #[arg(long, default_value_t = cores())]
     jobs: usize,
+    /// How the scratch copy is built. `sim` takes longer to build, and searches faster.
+    #[arg(long, default_value = "dev", value_parser = ["dev", "sim"])]
+    profile: String,
     /// The tree.
     #[arg(long, default_value = ".")]
     tree: PathBuf,
@@ -103,7 +106,7 @@ impl Teeth {
     fn scratch(&self, patches: &Patches) -> Result<Scratch, String> {
         let mut files = scratch::files_of(&self.tree)?;
         patches.apply(&mut files)?;
-        let scratch = Scratch::new(&self.tree, "teeth");
+        let scratch = Scratch::new(&self.tree, "teeth").with_profile(&self.profile);
         scratch.write(files)?;
         Ok(scratch)
     }

@@ -61,6 +61,8 @@ pub(super) struct Scratch {
     cargo: OsString,
     /// What tells this copy from others, and what is built of it from what is built of them.
     name: &'static str,
+    /// The profile that cargo builds it with.
+    profile: String,
 }
 
 impl Scratch {
@@ -71,7 +73,13 @@ impl Scratch {
             target: std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| tree.join("target"), PathBuf::from),
             cargo: std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
             name,
+            profile: "dev".to_owned(),
         }
+    }
+
+    /// The same, built with another one of cargo's profiles.
+    pub(super) fn with_profile(self, profile: &str) -> Self {
+        Self { profile: profile.to_owned(), ..self }
     }
 
     /// Makes the copy be `files`, but for what its packages and its simulator are called.
@@ -98,7 +106,7 @@ impl Scratch {
     pub(super) fn cargo(&self, does: &str) -> Command {
         let mut command = Command::new(&self.cargo);
         command.args([does, "--quiet", "--manifest-path"]).arg(self.directory.join("Cargo.toml"));
-        command.arg("--target-dir").arg(&self.target);
+        command.arg("--target-dir").arg(&self.target).args(["--profile", &self.profile]);
         command
     }
 
@@ -123,7 +131,7 @@ impl Scratch {
 
     /// The simulator that `build` makes.
     pub(super) fn simulator(&self) -> PathBuf {
-        self.target.join("debug").join(self.binary())
+        self.target.join(if self.profile == "dev" { "debug" } else { &self.profile }).join(self.binary())
     }
 
     fn binary(&self) -> String {

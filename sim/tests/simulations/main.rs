@@ -18,3 +18,7 @@ mod story;
 mod suite;
 mod teeth;
 mod world;
+
+/// As in the command: a run makes and drops small things all the time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
