@@ -21,8 +21,8 @@ use super::observer::Observer;
 use super::whereabouts::Whereabouts;
 use crate::limits;
 use crate::raft::LogId;
-use crate::wire::Time;
 use crate::wire::command::Command;
+use crate::wire::{Refusal, Time};
 use crate::world::{Event, World};
 
 /// The least time between two ticks, in milliseconds: what is due is done so late at most, if nothing else happens.
@@ -91,7 +91,8 @@ fn tell_sizes<W: World>(node: &Node<W>) {
     let under_way = || {
         let books = node.hub.under_way(&node.office.post_office.lock());
         let (backups, segments) = (node.backups.under_way(), node.log.superfluous());
-        format!("{books} backups={backups} segments={segments} bodies={}", too_much_in_memory(node))
+        let lost = u8::from(node.hub.lock().closed_for == Some(Refusal::NoLeader));
+        format!("{books} backups={backups} segments={segments} bodies={} out-of-touch={lost}", too_much_in_memory(node))
     };
     W::observe(|| Event { kind: "under-way", who: None, detail: under_way() });
     W::observe(|| Event { kind: "own-streams", who: None, detail: node.hub.own_streams() });

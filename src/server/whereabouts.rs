@@ -68,9 +68,18 @@ impl Whereabouts {
         if is_there == Some(false) && !std::mem::replace(&mut self.logged, true) {
             tracing::info!(%address, "this server has another address than before: the others are told");
         }
+        if out_of_touch() {
+            // The leader may have moved. Its entries say so, and come all the same: this is the way back to it.
+            let listed: Vec<_> = status::servers_of(node).into_iter().map(|row| row.server).collect();
+            node.reachability.addresses.list(&listed);
+        } else if node.raft.is_leader() && node.member(node.me.incarnation).is_some_and(|me| me.address != address) {
+            // Who has no cluster yet takes no entries, and looks for everybody where they were at first.
+            let missing = status::servers_of(node).into_iter().filter(|row| !row.reachable);
+            W::spawn(tell_others(node.clone(), missing.map(|row| row.server).collect()));
+        }
         match (is_there, out_of_touch()) {
             // A founder may have moved before it was given its first entry, which would say where it is looked for.
-            (Some(false) | None, true) => drop(W::spawn(tell_others(node.clone()))),
+            (Some(false) | None, true) => drop(W::spawn(tell_others(node.clone(), others(node)))),
             (Some(false), false) => {
                 let enroll = Command::Enroll { server, address, disk: node.disk_id };
                 node.hub.tell_again(&mut self.said, &enroll);
@@ -90,14 +99,14 @@ fn is_copy<W: World>(node: &Node<W>) -> bool {
     books.batches.foreign || office.is_ahead_of(books.batches.origin, books.batches.next_sequence())
 }
 
-/// Tells the others where this server is, as those do that have no cluster yet. It matters only that they hear it.
-async fn tell_others<W: World>(node: Arc<Node<W>>) {
+/// Tells others where this server is, as those do that have no cluster yet. It matters only that they hear it.
+async fn tell_others<W: World>(node: Arc<Node<W>>, others: Vec<ServerAddress>) {
     let probe = Bootstrap::Probe { disk: node.disk_id, servers: node.settings.servers() };
     let tell = |other: ServerAddress| {
         let (node, probe) = (&node, &probe);
         async move { bootstrap::ask::<W>(&node.host, &node.me.name, &other, probe, ROUND).await }
     };
-    futures::future::join_all(others(&node).into_iter().map(tell)).await;
+    futures::future::join_all(others.into_iter().map(tell)).await;
 }
 
 /// All others that this server knows of. Those that its settings name may all be gone by now: it is told of one member when it joins.

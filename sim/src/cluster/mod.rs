@@ -166,6 +166,10 @@ impl Scenario for Cluster {
         let voters = servers.and_then(|servers| field(servers, "voters")).unwrap_or_default();
         for server in view.healthy.iter().filter(|server| voters.split(',').any(|voter| voter == *server)) {
             let under_way = view.observed.get(&(server.clone(), "under-way"));
+            // Clients do not notice: they go to another one.
+            if under_way.is_some_and(|told| field(told, "out-of-touch") == Some("1")) {
+                return Err(format!("{server} is still out of touch with the leader, and would serve nobody"));
+            }
             if let Some((left, all)) = under_way.and_then(|all| Some((left_behind(all)?, all))) {
                 return Err(format!("{server} holds {left} for nobody ({all})"));
             }
@@ -266,4 +270,20 @@ fn addresses(plan: &Plan, server: &str) -> Vec<String> {
 /// Where a server is now, as whoever runs it would say. Those that were told before have to find out.
 fn address(server: &str) -> String {
     format!("{server}:{}", PORT + context::with(|run| run.moved(server)).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn in_the_end_whoever_votes_is_in_touch() {
+        let judge = |under_way: &str| {
+            let told = [("apply", "index=3"), ("servers", "voters=a"), ("under-way", under_way)];
+            let observed = told.map(|(kind, detail)| (("a".to_owned(), kind), detail.to_owned())).into();
+            Cluster.deserted(&View { observed, plan: Arc::default(), healthy: vec!["a".to_owned()] })
+        };
+        assert_eq!(judge("sessions=1 requests=0 out-of-touch=0"), Ok(()));
+        assert!(judge("sessions=1 requests=0 out-of-touch=1").is_err());
+    }
 }
