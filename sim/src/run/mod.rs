@@ -55,6 +55,9 @@ const SETTLED: Duration = Duration::from_secs(20);
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// How long servers may hold something for clients that have left.
 const CLEARED_WITHIN: Millis = Millis(3000);
+/// And for so many syncs of a checkpoint more: bodies leave memory with the next one, which may have to wait until the
+/// file has been written anew.
+const CLEARED_SYNCS: u64 = 30;
 
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -278,7 +281,8 @@ impl Runner<'_> {
         self.enter_stage(Stage::Stop, "stop");
         let stop_within = Millis(STOP_WITHIN.as_millis() as u64);
         self.until(stop_within, "the clients are told to stop", |runner| runner.hosts.clients_missing())?;
-        self.until(CLEARED_WITHIN, "all clients have left", |runner| {
+        let cleared_within = Millis(CLEARED_WITHIN.0.saturating_add(self.plan.mix.flush.saturating_mul(CLEARED_SYNCS)));
+        self.until(cleared_within, "all clients have left", |runner| {
             runner.scenario.deserted(&runner.view(&all))?;
             let members = runner.hosts.running().filter(|host| !host.leaves && !host.has_retired());
             runner.office.lends_nothing(members.map(|host| host.name.as_str()))

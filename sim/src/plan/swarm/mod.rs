@@ -267,6 +267,8 @@ impl Plan {
             self.election = Millis(least)..=Millis(least * 2);
             // A receipt takes half a second there, so that small sockets carry next to nothing, and who has no patience gets none.
             (self.messages, self.mix.tuned, self.mix.socket) = (random.random_range(3..=15), 0, Mix::default().socket);
+            // Nor would a server that holds one command at a time get through more than two or three a second.
+            self.mix.pending = self.mix.pending.max(16 << 10);
             (self.patience.0, self.service.0) = (self.patience.0 + 4000, self.service.0 + 10_000);
             (self.core_liveness.0, self.liveness.0) = (self.core_liveness.0 + 60_000, self.liveness.0 + 60_000);
         }
