@@ -119,6 +119,13 @@ pub trait File: Debug + Send + Sync + 'static {
     /// The system's; what part was written is unknown.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// The same file for the only one who writes to it, within its length, and never before anything but zeros: a
+    /// write may take zeros along. Its writes go past the system's cache, and have to be synced all the same. `None`
+    /// where that cannot be had.
+    fn appender(&self) -> Option<Arc<dyn File>> {
+        None
+    }
+
     /// Grows the file to `bytes`, with zeros, and takes the room for them on the disk, so that a disk that fills up later is no
     /// obstacle to writing there. Nothing is written if the file system can do it without.
     ///

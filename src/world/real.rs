@@ -1,5 +1,8 @@
 //! The machine that you sit at.
 
+#[cfg(target_os = "linux")]
+mod direct;
+
 use std::any::Any;
 use std::future::Future;
 use std::io;
@@ -380,6 +383,13 @@ impl File for RealFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, offset).map_err(|e| on(e, "write", &self.path))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn appender(&self) -> Option<Arc<dyn File>> {
+        let direct = direct::DirectFile::of(self);
+        let direct = direct.inspect_err(|error| tracing::debug!(%error, path = ?self.path, "no direct writes"));
+        Some(Arc::new(direct.ok()?))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {

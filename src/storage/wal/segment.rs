@@ -39,6 +39,13 @@ pub struct Segment {
     pub file: Arc<dyn File>,
 }
 
+impl Segment {
+    /// The same for the one who appends to it, past the system's cache where that can be had. Blocks.
+    pub fn for_appending(&self) -> Self {
+        Self { file: self.file.appender().unwrap_or_else(|| self.file.clone()), ..*self }
+    }
+}
+
 /// The path of segment `number`.
 pub fn path(number: u64) -> String {
     format!("{DIRECTORY}/{number:020}.seg")

@@ -87,6 +87,7 @@ pub async fn open<W: World>(disk: Arc<dyn Disk>, mut settings: LogSettings) -> R
     let writer = Writer {
         shared: shared.clone(),
         current: recovered.end,
+        appending: None,
         touched: 0,
         bounds,
         next_batch: recovered.next_batch,
@@ -119,6 +120,8 @@ struct Writer {
     shared: Arc<Shared>,
     /// Where the next batch goes.
     current: Option<(Segment, u64)>,
+    /// That segment as it is written to, from its first batch in this run on: see [`Segment::for_appending`].
+    appending: Option<Segment>,
     /// Up to where that segment was written to, zeros counted, as far as is known.
     touched: u64,
     /// The log as it is on disk.
@@ -288,8 +291,10 @@ impl Writer {
         let number = self.next_batch;
         let touched = self.touched;
         let buffer = std::mem::take(&mut self.buffer);
+        let open = self.appending.take();
         let begun = W::now();
-        let (items, placed, bytes, touched, written, buffer) = W::blocking(move || {
+        let (items, placed, bytes, touched, written, buffer, segment) = W::blocking(move || {
+            let segment = open.filter(|open| open.number == segment.number).unwrap_or_else(|| segment.for_appending());
             let size = start.map_or(0, |_| record::START_BYTES)
                 + meta.values().chain(lazy.values()).map(|value| record::meta_bytes(value)).sum::<usize>()
                 + items.iter().map(Item::bytes).sum::<usize>();
@@ -310,9 +315,10 @@ impl Writer {
                 batch.resize((end - at) as usize, 0);
             }
             let written = write_batch(&segment, at, &batch);
-            ((items, lazy), placed, bytes, touched.max(at + batch.len() as u64), written, batch)
+            ((items, lazy), placed, bytes, touched.max(at + batch.len() as u64), written, batch, segment)
         })
         .await;
+        self.appending = Some(segment);
         self.touched = touched;
         if buffer.capacity() <= BUFFER_BYTES_MAX {
             self.buffer = buffer;

@@ -53,7 +53,11 @@ static ssize_t write_with(const char *name, int fd, const void *bytes, size_t le
     ssize_t (*real)(int, const void *, size_t, off_t) =
         (ssize_t(*)(int, const void *, size_t, off_t))dlsym(RTLD_NEXT, name);
     if (is_log(fd) && (told("fail-write") || (told("fail-once") && !__sync_lock_test_and_set(&once, 1)))) {
+        /* Past the cache only whole sectors can be written. */
+        int flags = fcntl(fd, F_GETFL);
+        fcntl(fd, F_SETFL, flags & ~O_DIRECT);
         real(fd, bytes, length / 2 + 100 < length ? length / 2 + 100 : length / 2, offset);
+        fcntl(fd, F_SETFL, flags);
         errno = EIO;
         return -1;
     }
