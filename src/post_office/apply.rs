@@ -258,6 +258,8 @@ impl PostOffice {
         let (messages, changes, holes) = (&mut self.messages, &mut self.changes, &mut self.holes);
         let (waiting, waiting_bytes, ends) = (&mut self.waiting, &mut self.waiting_bytes, &mut self.ends);
         let acknowledged = &mut self.acknowledged;
+        let due = client.inbox.messages_from(0).take_while(|(position, _)| *position <= up_to);
+        messages.prefetch(due.map(|(_, message)| message));
         client.inbox.acknowledge(up_to, ranges, holes, |position, message| {
             let released = if keeps && messages.get(message).notice().is_none() {
                 acknowledged.push((position, message));

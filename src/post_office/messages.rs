@@ -15,6 +15,8 @@ use crate::wire::{MessageId, Name, Number, StreamId, Time};
 
 /// The entry of a message whose content only the checkpoint has.
 pub(super) const NOT_HELD: u32 = u32::MAX;
+/// More messages than these would push each other out of the processor's cache again.
+const PREFETCH_MAX: usize = 4096;
 
 /// A message that waits in at least one inbox.
 #[derive(Debug)]
@@ -178,6 +180,12 @@ impl Messages {
         if let Some(open) = self.open.take() {
             self.leave_entry(open);
         }
+    }
+
+    /// Has the processor fetch messages that are about to be released. Those of one inbox lie far apart, and are long
+    /// gone from its cache: a loop that does nothing else waits for many of them at once, and not for each in turn.
+    pub fn prefetch(&self, keys: impl Iterator<Item = u32>) {
+        std::hint::black_box(keys.take(PREFETCH_MAX).fold(0, |seen, key| seen | self.get(key).inboxes));
     }
 
     /// A message waits in one inbox less.
