@@ -146,7 +146,9 @@ pub async fn serve_raft<W: World>(
                         heard.note_committed(request.leader_commit.map_or(0, |id| id.index));
                         let before = request.prev_log_id.map_or(0, |id| id.index);
                         let committed = request.leader_commit.is_some_and(|id| id.index > before);
-                        if !request.entries.is_empty() && !(gates.has_room)(frame.payload.len(), committed) {
+                        // The log knows nothing yet of those before it that openraft has still to hand on.
+                        let bytes = held + frame.payload.len();
+                        if !request.entries.is_empty() && !(gates.has_room)(bytes, committed) {
                             let text = "its disk takes nothing now".to_owned();
                             frame::put(&mut out, peer::UNAVAILABLE, &text, &[]);
                             return writer.send(&mut out).await;

@@ -400,8 +400,14 @@ impl Plan {
             return;
         }
         let (at, lasts) = (random.random_range(500..=1500), random.random_range(3000..=4000));
-        let fault = DiskFault::FullDisk(one(random, &self.servers), random.random_range(1..=64)).into_fault();
+        let server = one(random, &self.servers);
+        let fault = DiskFault::FullDisk(server.clone(), random.random_range(1..=64)).into_fault();
         self.faults.push(Interval { at: Millis(at), lasts: Millis(lasts), fault });
+        if random.random_bool(0.5) {
+            // It comes back to that disk, and is sent at once all that it has missed.
+            let fault = HostFault::Bounce(server).into_fault();
+            self.faults.push(Interval { at: Millis(at), lasts: Millis(lasts / 2), fault });
+        }
         self.faults.sort_by_key(|interval| interval.at);
         // A log notices it when it needs another segment, and what takes longer is on its way for longer.
         self.body = *self.body.start()..=(*self.body.end()).max(4000);
