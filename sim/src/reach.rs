@@ -2,7 +2,8 @@
 //!
 //! A suite that passes says nothing of code that it never ran. So every place of [`PLACES`] is counted in every run,
 //! from the run's events (counting changes no hash), a search prints how often it was reached, and the suite of fixed
-//! seeds fails if it misses one (`sim/tests/simulations/suite.rs`).
+//! seeds fails if it misses one (`sim/tests/simulations/suite.rs`). For places that those seeds come to
+//! too seldom there are plans in `sim/places/`, which must reach what they name.
 //!
 //! To add one: a line in [`PLACES`]. If no event shows it yet, `W::reached("its name")` where it is in `src/`, and
 //! [`told`] here.
@@ -40,7 +41,7 @@ const fn seen(name: &'static str, kind: &'static str, with: &'static str) -> Pla
 }
 
 impl Place {
-    /// Nice to have come to: too rare for the suite, or in need of something that its plans cannot say.
+    /// Too rare for the fixed seeds: a plan in `sim/places/` leads there, or the suite says why none does.
     const fn rare(self) -> Self {
         Self { must: false, ..self }
     }
@@ -223,6 +224,11 @@ impl Reach {
         PLACES.iter().zip(&self.counts).filter(|(place, _)| place.name == name).map(|(_, count)| count.times).sum()
     }
 
+    /// How many places were reached.
+    pub fn places(&self) -> usize {
+        self.counts.iter().filter(|count| count.times > 0).count()
+    }
+
     /// The places that must be reached and were not.
     pub fn missed(&self) -> Vec<&'static str> {
         let missed = PLACES.iter().zip(&self.counts).filter(|(place, count)| place.must && count.times == 0);
@@ -232,8 +238,7 @@ impl Reach {
 
 impl fmt::Display for Reach {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reached = self.counts.iter().filter(|count| count.times > 0).count();
-        writeln!(f, "reached {reached} of {} places", PLACES.len())?;
+        writeln!(f, "reached {} of {} places", self.places(), PLACES.len())?;
         writeln!(f, "  {:<52} {:>10} {:>8}", "", "times", "runs")?;
         for (place, count) in PLACES.iter().zip(&self.counts) {
             let never = if count.times == 0 { "  never" } else { "" };

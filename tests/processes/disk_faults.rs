@@ -43,9 +43,9 @@ fn start(cluster: &mut Cluster, number: usize) {
     cluster.start_server(number);
 }
 
-fn three() -> Cluster {
-    let mut cluster = Cluster::prepare(3);
-    (0..3).for_each(|number| start(&mut cluster, number));
+fn cluster_of(servers: usize) -> Cluster {
+    let mut cluster = Cluster::prepare(servers);
+    (0..servers).for_each(|number| start(&mut cluster, number));
     cluster.wait_for_leader();
     cluster
 }
@@ -83,7 +83,7 @@ fn incarnation(cluster: &Cluster, number: usize) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_hangs_is_the_problem_of_its_server_alone() {
-    let cluster = three();
+    let cluster = cluster_of(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
     traffic.goes_on(200);
     // The leader's first, then a follower's.
@@ -113,7 +113,7 @@ async fn a_disk_that_hangs_is_the_problem_of_its_server_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sync_or_write_stops_the_server_with_9_and_it_comes_back_with_its_data() {
-    let mut cluster = three();
+    let mut cluster = cluster_of(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
     for fault in ["fail-sync", "fail-once", "fail-write"] {
         traffic.goes_on(50);
@@ -135,6 +135,30 @@ async fn a_failed_sync_or_write_stops_the_server_with_9_and_it_comes_back_with_i
         start(&mut cluster, (victim + 1) % 3);
         settled(&cluster);
     }
+    traffic.finish().await;
+    cluster.wait_until_equal();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_five_disks_the_leaders_may_hang_while_another_one_fails() {
+    let mut cluster = cluster_of(5);
+    let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
+    traffic.goes_on(100);
+    let leader = cluster.wait_for_leader();
+    let other = (leader + 1) % 5;
+    tell(&cluster, leader, "hang");
+    tell(&cluster, other, "fail-sync");
+    assert_eq!(cluster.ends(other).code(), Some(9), "{}", cluster.log(other));
+    another_leads(&cluster, leader);
+    traffic.goes_on(100);
+    tell(&cluster, leader, "");
+    start(&mut cluster, other);
+    settled(&cluster);
+    // Now nothing goes on without these two.
+    let rest = [(leader + 2) % 5, (leader + 3) % 5];
+    rest.iter().for_each(|server| cluster.kill(*server));
+    traffic.goes_on(100);
+    rest.iter().for_each(|server| start(&mut cluster, *server));
     traffic.finish().await;
     cluster.wait_until_equal();
 }

@@ -11,6 +11,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use restante_sim::failure::Failure;
 use restante_sim::plan::Plan;
+use restante_sim::reach::PLACES;
 use restante_sim::run::{Verdict, run};
 use restante_sim::search::{Ran, Tally, Watch, all_cores, in_order};
 use restante_sim::trace::Lines;
@@ -122,8 +123,8 @@ impl fmt::Display for Count {
 fn bar(seeds: Option<u64>) -> ProgressBar {
     // Hidden where nobody looks: indicatif asks whether there is a terminal.
     let (bar, template) = match seeds {
-        Some(seeds) => (ProgressBar::new(seeds), "{bar:30} {pos}/{len} seeds  {per_sec}  {eta} to go  {msg}"),
-        None => (ProgressBar::new_spinner(), "{spinner} {pos} seeds  {per_sec}  {elapsed}  {msg}"),
+        Some(seeds) => (ProgressBar::new(seeds), "{bar:30} {pos}/{len} seeds  {per_sec}  {eta} to go\n{msg}"),
+        None => (ProgressBar::new_spinner(), "{spinner} {pos} seeds  {per_sec}  {elapsed}\n{msg}"),
     };
     // The templates are constants.
     bar.with_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()))
@@ -162,8 +163,10 @@ impl Watch<u64, Ran> for Progress<'_> {
         self.tally.add(seed, &ran);
         self.bar.inc(1);
         let failed: usize = self.tally.failed.values().map(Vec::len).sum();
-        let failures = if failed == 0 { String::new() } else { format!("{} failed", Count(failed)) };
-        self.bar.set_message(failures);
+        let failures = if failed == 0 { String::new() } else { format!(", {} failed", Count(failed)) };
+        let (hours, faults) = (self.tally.simulated.as_secs_f64() / 3600.0, self.tally.faults.values().sum::<u64>());
+        let (reached, places) = (self.tally.reach.places(), PLACES.len());
+        self.bar.set_message(format!("{hours:.2} h simulated, {faults} faults, {reached}/{places} places{failures}"));
         if ran.verdict == Verdict::Passed {
             return ControlFlow::Continue(());
         }

@@ -209,13 +209,16 @@ impl Plan {
         (kept > self.servers.len() / 2 && core.len() < self.servers.len()).then_some(core)
     }
 
-    /// What the plan says that will have no effect, a sentence each.
+    /// What the plan says that will have no effect, or not the one that is meant, a sentence each.
     pub fn warnings(&self) -> Vec<String> {
         let clients = self.client_names();
         let mut warnings = Vec::new();
         if !self.core.is_empty() && self.standing_core().is_none() {
             warnings
                 .push(format!("`core {}` is no majority that kept its disks, or is everybody", self.core.join(" ")));
+        }
+        if self.mix.streams_end() && self.mix.by_hand + self.mix.http + self.mix.request > 0 {
+            warnings.push("with `idle`, what `by-hand`, `http` and `request` send is judged wrongly".to_owned());
         }
         for interval in &self.faults {
             for host in interval.fault.hosts() {

@@ -1,7 +1,7 @@
 //! Restante's servers and clients in the simulated world: named faults, and every plan that once failed. Seeds are in
 //! `suite` and `fresh`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use restante_sim::cluster::Cluster;
 use restante_sim::history::What;
@@ -102,19 +102,26 @@ fn a_cluster_of_one_server() {
     }
 }
 
-#[test]
+/// The plans in a directory of the simulator's, each with its path and its text.
 #[expect(clippy::disallowed_methods, reason = "the plans lie on the real machine")]
-fn every_plan_that_once_failed() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions");
-    let mut plans: Vec<_> =
+pub fn plans_in(directory: &str) -> Vec<(PathBuf, String, Plan)> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let mut paths: Vec<_> =
         directory.read_dir().expect("the plans' directory").map(|entry| entry.expect("an entry").path()).collect();
-    plans.sort();
-    assert!(!plans.is_empty());
-    all(plans.into_iter(), all_cores(), |path| {
-        let text = std::fs::read_to_string(path).expect("a plan");
-        let plan: Plan = text.parse().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let outcome = run(&plan, &Cluster, Lines::Discard);
-        assert_eq!(outcome.verdict, Verdict::Passed, "{}", path.display());
+    paths.sort();
+    assert!(!paths.is_empty());
+    let read = |path: PathBuf| {
+        let text = std::fs::read_to_string(&path).expect("a plan");
+        let plan = text.parse().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        (path, text, plan)
+    };
+    paths.into_iter().map(read).collect()
+}
+
+#[test]
+fn every_plan_that_once_failed() {
+    all(plans_in("regressions").into_iter(), all_cores(), |(path, _, plan)| {
+        assert_eq!(run(plan, &Cluster, Lines::Discard).verdict, Verdict::Passed, "{}", path.display());
     });
 }
 

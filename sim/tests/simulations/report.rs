@@ -47,18 +47,24 @@ fn write(file: &Path, page: &str) {
     fs::write(file, page).expect("the page");
 }
 
-/// What the page sees of itself in a window of that size.
-fn seen(browser: &Path, page: &str, size: &str) -> Value {
+/// What the page sees of itself on a screen of that size.
+fn seen(browser: &Path, page: &str, (width, height): (u32, u32)) -> Value {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("page.html");
-    write(&file, page);
+    write(&directory.path().join("report.html"), page);
+    // No window of the browser is as narrow as a telephone. A frame is.
+    let frame = format!(
+        r#"<iframe src="report.html#selfcheck" width="{width}" height="{height}"></iframe><script>
+        setInterval(() => document.body.append(frames[0].document.getElementById("seen") ?? ""), 100)</script>"#
+    );
+    write(&file, &frame);
     let printed = Command::new(browser)
         .args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"])
         .args(["--disable-background-networking", "--disable-component-update", "--disable-sync"])
         .arg(format!("--user-data-dir={}", directory.path().join("profile").display()))
-        .arg(format!("--window-size={size}"))
+        .args(["--window-size=1400,1100", "--allow-file-access-from-files"])
         .args(["--virtual-time-budget=20000", "--dump-dom"])
-        .arg(format!("file://{}#selfcheck", file.display()))
+        .arg(format!("file://{}", file.display()))
         .stderr(Stdio::null())
         .output()
         .expect("the browser runs");
@@ -83,14 +89,14 @@ fn a_violation_is_shown_and_a_message_that_is_clicked_shows_its_content() {
     let plan: Plan = "seed 3\nclients 4\nmessages 20\nduration 3s\nat 1s for 600ms crash a".parse().expect("a plan");
     let (verdict, page) = page_of(&plan, &Toy { flaw: Some(Flaw::NoOrder) });
     let Verdict::Safety(violations) = &verdict else { panic!("{verdict}") };
-    for size in ["1280,800", "500,844"] {
+    for size in [(1280, 800), (390, 844)] {
         let seen = seen(&browser, &page, size);
         check_click(&seen);
         assert_eq!(seen["verdict"], "safety", "{seen:#}");
         assert_eq!(seen["focuses"], violations.len(), "{seen:#}");
         let violation = &seen["violation"];
         for what in ["isInPlot", "isInWindow", "isMarked"] {
-            assert_eq!(violation[what], true, "{size}: {what}: {seen:#}");
+            assert_eq!(violation[what], true, "{size:?}: {what}: {seen:#}");
         }
         assert_eq!(violation["sentence"], violations[0].to_string(), "{seen:#}");
     }
@@ -103,7 +109,7 @@ fn a_run_of_the_cluster_that_passes_is_shown() {
         "seed 7\nclients 3\nmessages 15\nduration 3s\nat 1.5s for 500ms crash leader\nat 2.2s for 300ms isolate b";
     let (verdict, page) = page_of(&plan.parse().expect("a plan"), &Cluster);
     assert_eq!(verdict, Verdict::Passed);
-    let seen = seen(&browser, &page, "1280,800");
+    let seen = seen(&browser, &page, (1280, 800));
     assert_eq!(seen["verdict"], "passed");
     assert_eq!(seen["focuses"], 0);
     check_click(&seen);
