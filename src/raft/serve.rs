@@ -105,7 +105,26 @@ pub async fn serve_raft<W: World>(
     let mut awaited: VecDeque<(usize, bool)> = VecDeque::new();
     // Bytes of all of them. Beyond their limit nothing more is read: a slow disk has them in memory until it has written them.
     let mut held = 0;
+    // A request that is not let in yet, with what `awaited` is to know of it.
+    let mut come: Option<(AppendEntriesRequest<TypeConfig<W>>, usize, bool)> = None;
     loop {
+        if let Some((request, bytes, is_awaited)) = come.take() {
+            let before = request.prev_log_id.map_or(0, |id| id.index);
+            let committed = request.leader_commit.is_some_and(|id| id.index > before);
+            // The log may know nothing yet of those before it. Or it counts them, too: so only one that is alone is
+            // refused, which also leaves no answer unsaid.
+            let is_alone = held == 0;
+            if request.entries.is_empty() || (gates.has_room)(held + bytes, committed && is_alone) {
+                awaited.push_back((bytes, is_awaited));
+                held += bytes;
+                next = Some(request);
+            } else if is_alone {
+                frame::put(&mut out, peer::UNAVAILABLE, &"its disk takes nothing now", &[]);
+                return writer.send(&mut out).await;
+            } else {
+                come = Some((request, bytes, is_awaited));
+            }
+        }
         tokio::select! {
             biased;
             reply = replies.next() => {
@@ -135,7 +154,7 @@ pub async fn serve_raft<W: World>(
                 room.send(request);
             }
             () = W::sleep(IDLE) => return Ok(()),
-            frame = reader.next(), if next.is_none() && held < limits::APPENDS_BYTES_MAX => {
+            frame = reader.next(), if next.is_none() && come.is_none() && held < limits::APPENDS_BYTES_MAX => {
                 let Some(frame) = frame? else { return Ok(()) };
                 if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) && !(gates.is_member)() {
                     return Ok(());
@@ -144,18 +163,7 @@ pub async fn serve_raft<W: World>(
                     peer::APPEND | peer::COMMITTED => {
                         let request = messages::take_append::<W>(&frame.payload).map_err(invalid)?;
                         heard.note_committed(request.leader_commit.map_or(0, |id| id.index));
-                        let before = request.prev_log_id.map_or(0, |id| id.index);
-                        let committed = request.leader_commit.is_some_and(|id| id.index > before);
-                        // The log knows nothing yet of those before it that openraft has still to hand on.
-                        let bytes = held + frame.payload.len();
-                        if !request.entries.is_empty() && !(gates.has_room)(bytes, committed) {
-                            let text = "its disk takes nothing now".to_owned();
-                            frame::put(&mut out, peer::UNAVAILABLE, &text, &[]);
-                            return writer.send(&mut out).await;
-                        }
-                        awaited.push_back((frame.payload.len(), frame.kind == peer::APPEND));
-                        held += frame.payload.len();
-                        next = Some(request);
+                        come = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
                     peer::VOTE => {
                         let request: VoteRequest<TypeConfig<W>> = take(&frame.payload)?;
