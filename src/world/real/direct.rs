@@ -164,7 +164,6 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the race is between real threads")]
     fn who_reads_meanwhile_finds_all_that_was_written() {
         const SECTORS: usize = 400;
         let Some((file, appender)) = file_of(2 * SECTORS * 512) else { return };
