@@ -15,14 +15,14 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use restante::limits;
-use restante::wire::client::{ClientRow, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante::wire::command::{self, Command};
-use restante::wire::frame::{self, Frame};
-use restante::wire::{
+use restante_proto::client::{ClientRow, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::command::{self, Command};
+use restante_proto::frame::{self, Frame};
+use restante_proto::limits;
+use restante_proto::{
     ClusterId, Epoch, Id, Name, Number, Position, Refusal, SendOutcome, SendRefusal, ServerAddress, StreamId, Time,
 };
-use restante::world::{Network as _, RealNetwork};
+use restante_runtime::{Network as _, RealNetwork};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
@@ -133,7 +133,7 @@ impl Session {
         frame::put(&mut self.out, REPLY_KIND, reply, &[]);
     }
 
-    fn refuse(&mut self, nonce: restante::wire::Nonce, refusal: Refusal) {
+    fn refuse(&mut self, nonce: restante_proto::Nonce, refusal: Refusal) {
         self.reply(&Reply::Refused { nonce: Some(nonce), refusal });
     }
 

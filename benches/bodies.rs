@@ -11,9 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use restante::post_office::Change;
-use restante::storage::Checkpoint;
-use restante::world::{Disk, File, OpenMode, RealDisk};
+use restante_runtime::{Disk, File, OpenMode, RealDisk};
+use restante_state::Change;
+use restante_storage::Checkpoint;
 
 const MESSAGES: u64 = 65_536;
 const INBOXES: u64 = 64;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::{BytesCount, ItemsCount};
-use restante::storage::{Log, LogEntry, LogSettings};
-use restante::world::{Disk, OpenMode, RealDisk, RealWorld};
+use restante_runtime::{Disk, OpenMode, RealDisk};
+use restante_storage::{Log, LogEntry, LogSettings};
 use tokio::sync::oneshot;
 
 const ENTRIES: u64 = 64;
@@ -20,7 +20,7 @@ fn main() {
 
 struct Bed {
     runtime: tokio::runtime::Runtime,
-    log: Log<RealWorld>,
+    log: Log,
     next: u64,
     _directory: tempfile::TempDir,
 }

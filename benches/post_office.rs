@@ -5,10 +5,10 @@
 
 use bytes::{Bytes, BytesMut};
 use divan::counter::ItemsCount;
-use restante::post_office::{Answer, Effect, PostOffice};
-use restante::wire::batch::{Batch, BatchHeader, encode_entry};
-use restante::wire::command::Command;
-use restante::wire::{Epoch, Number, Origin, Position, Quotas, RegistrationId, StreamId, Time};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::command::Command;
+use restante_proto::{Epoch, Number, Origin, Position, Quotas, RegistrationId, StreamId, Time};
+use restante_state::{Answer, Effect, PostOffice};
 
 const RECIPIENTS: u64 = 64;
 const ENTRY_COMMANDS: u64 = 256;

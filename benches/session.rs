@@ -3,24 +3,19 @@
 //! `cargo bench --bench session`. Every sample works through 1,024 messages of 256 bytes, 64 at a time, as a sender with
 //! 64 sends on their way does.
 
-// The session is private to the client: compiled here once more, as the fuzz target does.
-#[path = "../fuzz/src/client.rs"]
-mod client;
-
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use divan::Bencher;
 use divan::counter::ItemsCount;
-// By these names the session's files know their own crate.
-use restante::{limits, wire};
 
-use crate::client::session::{Answer, Next, Output, Sending, Session};
-use crate::client::{ClientSettings, Message};
-use crate::wire::client::{Delivery, REPLY_KIND, Reply};
-use crate::wire::command::{self, Command};
-use crate::wire::frame::{self, Frame};
-use crate::wire::{
+use restante_client::session::{Answer, Next, Output, Sending, Session};
+use restante_client::{ClientSettings, Message};
+use restante_proto::client::{Delivery, REPLY_KIND, Reply};
+use restante_proto::command::{self, Command};
+use restante_proto::frame::{self, Frame};
+use restante_proto::limits;
+use restante_proto::{
     CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Nonce, Number, Position, SendOutcome, ServerAddress, Time,
 };
 

@@ -5,10 +5,10 @@
 use bytes::{Bytes, BytesMut};
 use divan::Bencher;
 use divan::counter::{BytesCount, ItemsCount};
-use restante::wire::batch::{Batch, BatchHeader, decode_entry, encode_entry};
-use restante::wire::client::{Delivery, REPLY_KIND, Reply};
-use restante::wire::command::{Command, encode_content};
-use restante::wire::{Epoch, Id, Name, Number, Origin, Position, Time, frame};
+use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry};
+use restante_proto::client::{Delivery, REPLY_KIND, Reply};
+use restante_proto::command::{Command, encode_content};
+use restante_proto::{Epoch, Id, Name, Number, Origin, Position, Time, frame};
 
 const SENDS: usize = 1024;
 

@@ -1,6 +1,5 @@
 //! The `restante` command.
 
-mod bench;
 mod cli;
 
 fn main() -> std::process::ExitCode {

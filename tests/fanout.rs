@@ -1,13 +1,13 @@
 //! Messages to as many inboxes as may be: what they cost in memory and in the checkpoint, and where it ends.
 
 use bytes::{Bytes, BytesMut};
-use restante::limits;
-use restante::post_office::{Answer, Change, Effect, PostOffice};
-use restante::wire::batch::{Batch, BatchHeader, encode_entry};
-use restante::wire::client::SendFailure;
-use restante::wire::command::Command;
-use restante::wire::sharing::{Enlistment, Target, Terms};
-use restante::wire::{Number, Origin, Quotas, Refusal, SendOutcome, SendRefusal, StreamId, Time};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::client::SendFailure;
+use restante_proto::command::Command;
+use restante_proto::limits;
+use restante_proto::sharing::{Enlistment, Target, Terms};
+use restante_proto::{Number, Origin, Quotas, Refusal, SendOutcome, SendRefusal, StreamId, Time};
+use restante_state::{Answer, Change, Effect, PostOffice};
 
 const BODY: [u8; 1001] = [0; 1001];
 

@@ -14,18 +14,18 @@ const LONG_FILES: &[(&str, &str)] = &[];
 
 /// What only `src/world` may name, and what to use instead.
 const SEAMS: &[(&str, &str)] = &[
-    ("tokio::spawn", "World::spawn"),
-    ("task::spawn", "World::spawn"),
-    ("spawn_blocking", "World::blocking"),
-    ("block_in_place", "World::blocking"),
-    ("thread::spawn", "World::blocking"),
-    ("thread::sleep", "World::sleep"),
+    ("tokio::spawn", "runtime::spawn"),
+    ("task::spawn", "runtime::spawn"),
+    ("spawn_blocking", "runtime::blocking"),
+    ("block_in_place", "runtime::blocking"),
+    ("thread::spawn", "runtime::blocking"),
+    ("thread::sleep", "runtime::sleep"),
     ("std::fs", "world::Disk"),
     ("tokio::fs", "world::Disk"),
     ("tokio::net", "world::Network"),
     ("std::net::Tcp", "world::Network"),
-    ("Instant::now", "World::now"),
-    ("SystemTime", "World::unix_millis, or the cluster's time"),
+    ("Instant::now", "runtime::now"),
+    ("SystemTime", "runtime::unix_millis, or the cluster's time"),
     ("tokio::sync::watch", "world::watch"),
 ];
 /// Where the seams are, and where a person's own machine is meant: the command runs on no simulated one.

@@ -6,7 +6,7 @@
 //!
 //! **When a golden differs**, the format has changed, and other builds do not understand it. Either that was not
 //! meant (a field or variant that was put in the middle: move it to the end), or it needs a new version of the
-//! protocol ([`restante::wire::CLIENT_VERSION`], [`restante::wire::PEER_VERSION`]), and the old one has to be read on.
+//! protocol ([`restante_proto::CLIENT_VERSION`], [`restante_proto::PEER_VERSION`]), and the old one has to be read on.
 //!
 //! **When a golden is missing**, there is a new variant. Give it an example below, then
 //!
@@ -32,7 +32,7 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 use golden::Golden;
-use restante::wire::{Id, Name, ServerAddress, frame};
+use restante_proto::{Id, Name, ServerAddress, frame};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

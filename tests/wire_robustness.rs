@@ -10,13 +10,13 @@ use std::fmt::Debug;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use restante::limits;
-use restante::wire::batch::{Batch, BatchHeader, decode_entry, encode_entry, take_batch};
-use restante::wire::client::{Reply, Request};
-use restante::wire::command::{Command, decode_content, encode_content};
-use restante::wire::frame::{self, BadFrame, Frame};
-use restante::wire::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
-use restante::wire::{Epoch, Id, Name, Number, Origin, Position, Time};
+use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry, take_batch};
+use restante_proto::client::{Reply, Request};
+use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::frame::{self, BadFrame, Frame};
+use restante_proto::limits;
+use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
+use restante_proto::{Epoch, Id, Name, Number, Origin, Position, Time};
 
 /// Counts what each thread asks for.
 struct Counting;

@@ -5,7 +5,8 @@ use std::cell::RefCell;
 use std::future::Future;
 
 use rand::{Rng as _, SeedableRng};
-use restante::world::{Event, World};
+use restante_runtime as runtime;
+use restante_runtime::{AnyOutput, BlockingWork, BoxFuture, Event};
 
 use crate::context;
 use crate::disk::ambush;
@@ -43,6 +44,7 @@ impl Aside {
         context::outside(|| {
             STATE.set(Some(State { random: Stream::seed_from_u64(seed), wanted: None, told: None }));
             let _over = Over;
+            let _runtime = runtime::install(&Self);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             match runtime {
                 Ok(runtime) => runtime.block_on(future),
@@ -72,34 +74,28 @@ fn with<R>(f: impl FnOnce(&mut State) -> R) -> R {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
-impl World for Aside {
-    type Rng = Stream;
-
-    fn spawn<F>(future: F) -> tokio::task::JoinHandle<F::Output>
-    where
-        F: Future + Send + 'static,
-        F::Output: Send + 'static,
-    {
-        tokio::spawn(future)
+impl runtime::Runtime for Aside {
+    fn spawn(&self, task: BoxFuture<'static, AnyOutput>) -> tokio::task::JoinHandle<AnyOutput> {
+        tokio::spawn(task)
     }
 
-    async fn blocking<T, F>(work: F) -> T
-    where
-        F: FnOnce() -> T + Send + 'static,
-        T: Send + 'static,
-    {
-        work()
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, AnyOutput> {
+        Box::pin(std::future::ready(work()))
     }
 
-    fn rng() -> Stream {
-        Stream::seed_from_u64(with(|state| state.random.next_u64()))
+    fn random_u64(&self) -> u64 {
+        with(|state| state.random.next_u64())
     }
 
-    fn unix_millis() -> u64 {
+    fn fill_random(&self, bytes: &mut [u8]) {
+        with(|state| state.random.fill_bytes(bytes));
+    }
+
+    fn unix_millis(&self) -> u64 {
         0
     }
 
-    fn observe(event: impl FnOnce() -> Event) {
+    fn observe(&self, event: &mut dyn FnMut() -> Event) {
         if with(|state| state.wanted.is_none()) {
             return;
         }
@@ -111,7 +107,7 @@ impl World for Aside {
         });
     }
 
-    fn reached(_: &'static str) {
+    fn probe(&self, _: &'static str) {
         ambush::came_by();
     }
 }

@@ -1,6 +1,6 @@
 //! The state of the run that this thread is in.
 //!
-//! [`restante::world::World`] is made of static functions, so what they stand on must be found without an argument:
+//! [`restante_runtime::World`] is made of static functions, so what they stand on must be found without an argument:
 //! it hangs on the thread. The runner installs it and takes it away at the end, so runs in one process do not
 //! disturb each other, whether one after another or on several threads.
 
@@ -134,7 +134,10 @@ thread_local! {
 
 /// Takes the context off the thread when the run is over, however it ends.
 #[derive(Debug)]
-pub(crate) struct Installed(pub(crate) Rc<Context>);
+pub(crate) struct Installed(
+    pub(crate) Rc<Context>,
+    #[expect(dead_code, reason = "held until the run ends")] restante_runtime::RuntimeGuard,
+);
 
 impl Drop for Installed {
     fn drop(&mut self) {
@@ -206,7 +209,7 @@ impl Context {
             let before = slot.borrow_mut().replace(context.clone());
             assert!(before.is_none(), "a run was started inside another one");
         });
-        Installed(context)
+        Installed(context, restante_runtime::install(&crate::world::SimRuntime))
     }
 
     pub(crate) fn add_host(&self, name: &str) -> HostIndex {
@@ -408,7 +411,7 @@ impl Context {
         self.elapsed() + self.cost.get().all
     }
 
-    /// Tells that a disk operation runs. Outside of `World::blocking` it would hold up a thread of the real runtime.
+    /// Tells that a disk operation runs. Outside of `runtime::blocking` it would hold up a thread of the real runtime.
     pub(crate) fn count_disk_operation(&self) {
         if !self.in_blocking.get() {
             self.outside_blocking.set(self.outside_blocking.get() + 1);

@@ -20,9 +20,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use rand::RngExt;
-use restante::wire::peer::{self, Hello, Purpose};
-use restante::wire::{PEER_MAGIC, frame};
-use restante::world::{BoxFuture, Connection, Listener, Network, World as _};
+use restante_proto::peer::{self, Hello, Purpose};
+use restante_proto::{PEER_MAGIC, frame};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Connection, Listener, Network};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use turmoil::net::{TcpListener, TcpStream};
@@ -32,7 +33,6 @@ pub(crate) use self::buffer::Buffers;
 use crate::context;
 use crate::random::Stream;
 use crate::trace::Event;
-use crate::world::SimWorld;
 
 /// The network of the run that this thread is in.
 #[derive(Debug, Clone, Copy, Default)]
@@ -84,7 +84,7 @@ impl Listener for SimListener {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             // The other end may be gone before it is accepted, and a system may have no file descriptor left.
-            if SimWorld::rng().random_bool(ACCEPT_FAILS) {
+            if runtime::rng().random_bool(ACCEPT_FAILS) {
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }
             let peer = name_of(peer);
@@ -292,7 +292,7 @@ impl Reader {
             match wire.buffers.arrived(1 - wire.direction(), elapsed()) {
                 Ok(bytes) => break bytes.min(buffer.remaining()),
                 Err(wait) => {
-                    let coming = self.coming.get_or_insert_with(|| Box::pin(SimWorld::sleep(wait)));
+                    let coming = self.coming.get_or_insert_with(|| Box::pin(runtime::sleep(wait)));
                     std::task::ready!(coming.as_mut().poll(task));
                     self.coming = None;
                 }

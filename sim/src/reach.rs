@@ -5,7 +5,7 @@
 //! seeds fails if it misses one (`sim/tests/simulations/suite.rs`). For places that those seeds come to
 //! too seldom there are plans in `sim/places/`, which must reach what they name.
 //!
-//! To add one: a line in [`PLACES`]. If no event shows it yet, `W::reached("its name")` where it is in `src/`, and
+//! To add one: a line in [`PLACES`]. If no event shows it yet, `runtime::probe("its name")` where it is in `src/`, and
 //! [`told`] here.
 
 use std::fmt;
@@ -27,7 +27,7 @@ pub struct Place {
     pub must: bool,
 }
 
-/// The kind of the events that [`restante::world::World::reached`] makes.
+/// The kind of the events that [`restante_runtime::runtime::probe`] makes.
 const TOLD: &str = "place";
 
 /// The code itself says so.

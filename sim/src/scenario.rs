@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
-use restante::world::{BoxFuture, Disk, Host};
+use restante_runtime::{BoxFuture, Disk, Host};
 
 use crate::history::{Journal, Process};
 use crate::plan::Plan;
@@ -326,7 +326,7 @@ pub struct ClientSeat {
 /// What can be seen of the servers from outside.
 #[derive(Debug)]
 pub struct View {
-    /// The latest event that each host's code told of ([`restante::world::World::observe`]), by host and kind.
+    /// The latest event that each host's code told of ([`restante_runtime::runtime::observe`]), by host and kind.
     pub observed: BTreeMap<(String, &'static str), String>,
     /// The run's plan.
     pub plan: Arc<Plan>,

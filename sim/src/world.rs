@@ -4,7 +4,6 @@
 //! observed event is known as that host's; and it passes the host's gate, so that a host can stand still.
 
 use std::any::Any;
-use std::convert::Infallible;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
@@ -12,8 +11,9 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use rand::TryRng;
-use restante::world::{Event as Observed, Instant, World};
+use restante_runtime as runtime;
+use restante_runtime::{AnyOutput, BlockingWork, BoxFuture};
+use restante_runtime::{Event as Observed, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::context::Panicked;
@@ -21,75 +21,47 @@ use crate::context::{self, Context, Cost, HostIndex};
 use crate::trace::Event;
 
 /// The world of the run that this thread is in.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SimWorld;
+#[derive(Debug)]
+pub struct SimRuntime;
 
-/// Random numbers from the current host's stream. It holds nothing itself, so it may go wherever it likes.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SimRng;
-
-impl TryRng for SimRng {
-    type Error = Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        // The upper half: this generator's lowest bits are its weakest.
-        self.try_next_u64().map(|value| (value >> 32) as u32)
+#[expect(clippy::disallowed_methods, reason = "this implements the runtime")]
+impl runtime::Runtime for SimRuntime {
+    fn spawn(&self, task: BoxFuture<'static, AnyOutput>) -> tokio::task::JoinHandle<AnyOutput> {
+        tokio::task::spawn_local(Scoped::here(task))
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, AnyOutput> {
+        Box::pin(async move {
+            wait(context::expect(|run| run.draw_work_delay())).await;
+            let (value, cost) = context::expect(|run| run.run_blocking(work));
+            if context::expect(|run| run.is_dead(run.current())) {
+                // The machine stopped in the middle of this work: nobody learns how it went.
+                std::future::pending::<()>().await;
+            }
+            if !cost.all.is_zero() {
+                context::expect(|run| run.note_disk_wait(cost.all));
+                wait_for_disk(cost).await;
+            }
+            value
+        })
+    }
+
+    fn random_u64(&self) -> u64 {
         context::expect(|run| {
             let value = run.draw(rand::Rng::next_u64);
             run.trace(&Event::new("draw", "", &[("digest", value)]));
-            Ok(value)
+            value
         })
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn fill_random(&self, bytes: &mut [u8]) {
         context::expect(|run| {
             run.draw(|stream| rand::Rng::fill_bytes(stream, bytes));
             run.trace(&Event::new("draw", "", &[("bytes", bytes.len() as u64), ("digest", xxh3_64(bytes))]));
-            Ok(())
-        })
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
-impl World for SimWorld {
-    type Rng = SimRng;
-
-    fn spawn<F>(future: F) -> tokio::task::JoinHandle<F::Output>
-    where
-        F: Future + Send + 'static,
-        F::Output: Send + 'static,
-    {
-        // Not `tokio::spawn`: a runtime drops its tasks in an order that hangs on a process-wide task id, and the
-        // order of destructors is the order of the FINs that a crash sends.
-        tokio::task::spawn_local(Scoped::here(future))
+        });
     }
 
-    async fn blocking<T, F>(work: F) -> T
-    where
-        F: FnOnce() -> T + Send + 'static,
-        T: Send + 'static,
-    {
-        wait(context::expect(|run| run.draw_work_delay())).await;
-        let (value, cost) = context::expect(|run| run.run_blocking(work));
-        if context::expect(|run| run.is_dead(run.current())) {
-            // The machine stopped in the middle of this work: nobody learns how it went.
-            std::future::pending::<()>().await;
-        }
-        if !cost.all.is_zero() {
-            context::expect(|run| run.note_disk_wait(cost.all));
-            wait_for_disk(cost).await;
-        }
-        value
-    }
-
-    fn rng() -> SimRng {
-        SimRng
-    }
-
-    fn now() -> Instant {
+    fn now(&self) -> Instant {
         let now = Instant::now();
         let (ahead, _) = context::expect(Context::clock_drift);
         if ahead == 0.0 {
@@ -104,27 +76,23 @@ impl World for SimWorld {
         shifted.unwrap_or(now)
     }
 
-    fn sleep(duration: Duration) -> tokio::time::Sleep {
-        tokio::time::sleep(passes_in(duration))
+    fn timer_duration(&self, duration: Duration) -> Duration {
+        passes_in(duration)
     }
 
-    fn sleep_until(deadline: Instant) -> tokio::time::Sleep {
-        Self::sleep(deadline.saturating_duration_since(Self::now()))
+    fn sleep_until(&self, deadline: Instant) -> tokio::time::Sleep {
+        runtime::sleep(deadline.saturating_duration_since(self.now()))
     }
 
-    fn timeout<F: Future>(duration: Duration, future: F) -> tokio::time::Timeout<F> {
-        tokio::time::timeout(passes_in(duration), future)
-    }
-
-    fn unix_millis() -> u64 {
+    fn unix_millis(&self) -> u64 {
         context::expect(|run| run.unix_millis())
     }
 
-    fn wants_entry(index: u64) -> bool {
+    fn wants_entry(&self, index: u64) -> bool {
         context::with(|run| run.wants_entry(index)).unwrap_or(false)
     }
 
-    fn observe(event: impl FnOnce() -> Observed) {
+    fn observe(&self, event: &mut dyn FnMut() -> Observed) {
         context::with(|run| {
             let Observed { kind, who, mut detail } = event();
             if kind == "disk" {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use restante::backup::{Contents, FileError, Summary, check};
-use restante::client::{BackupError, Client};
-use restante::world::{RealWorld, World};
+use restante_broker::backup::{Contents, FileError, Summary, check};
+use restante_client::{BackupError, Client};
+use restante_runtime as runtime;
 use serde::Serialize;
 
 use super::failure::{Exit, Failure, with_causes};
@@ -144,7 +144,7 @@ impl Backup {
     pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
         if self.verify {
             let file = files::open_to_read(&self.file)?;
-            let contents = RealWorld::blocking(move || check(&file)).await;
+            let contents = runtime::blocking(move || check(&file)).await;
             let contents = contents.map_err(|error| {
                 Failure::new(Exit::BadData, format!("{}: {}", self.file.display(), with_causes(&error)))
             })?;

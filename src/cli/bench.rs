@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use restante::limits;
-use restante::world::{Instant, RealWorld, World};
+use restante_proto::limits;
+use restante_runtime as runtime;
+use restante_runtime::Instant;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -20,7 +21,7 @@ use super::reach::Reach;
 use super::table::{self, Side};
 use super::values::{self, Ports, Size};
 use super::{children, files};
-use crate::bench::{self, Cluster, Plan, Progress, Workload, report};
+use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
 
 /// Measure a cluster: throughput, latency, backlog, failover, power cut.
 ///
@@ -239,7 +240,7 @@ impl Bench {
         workloads: &[Workload],
         enough: &Notify,
     ) -> Result<Vec<Value>, Failure> {
-        let began = RealWorld::now();
+        let began = runtime::now();
         if let Measured::Own(own) = cluster {
             own.servers.start_all()?;
             own.servers.leader().await?;
@@ -281,7 +282,7 @@ impl Bench {
 
     fn start(&self, plan: &Plan, start_s: f64) -> Value {
         json!({
-            "w": "start", "start_s": start_s, "unix": RealWorld::unix_millis() / 1000,
+            "w": "start", "start_s": start_s, "unix": runtime::unix_millis() / 1000,
             "config": {
                 "version": env!("CARGO_PKG_VERSION"), "servers": self.local, "serve": self.serve_arg,
                 "receipt": "synced on a majority", "body_bytes": plan.body_bytes, "senders": plan.senders,
@@ -310,14 +311,14 @@ async fn watch<T>(progress: &Progress, run: u32, runs: u32, work: impl Future<Ou
             ProgressStyle::with_template("{spinner} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
         ProgressBar::new_spinner().with_style(style)
     });
-    let (mut stage, mut since): (String, Instant) = (String::new(), RealWorld::now());
+    let (mut stage, mut since): (String, Instant) = (String::new(), runtime::now());
     let mut work = std::pin::pin!(work);
     loop {
-        let look = RealWorld::timeout(LOOK, &mut work).await;
+        let look = runtime::timeout(LOOK, &mut work).await;
         let (now, receipts, deliveries) = progress.now();
         let changed = now != stage;
         if changed {
-            (stage, since) = (now, RealWorld::now());
+            (stage, since) = (now, runtime::now());
         }
         let which = if runs > 1 { format!("run {} of {runs}: ", run + 1) } else { String::new() };
         match &bar {

@@ -1,9 +1,9 @@
 //! `restante channel`: channels, who is in them, and patterns of their names.
 
 use clap::{Args, Subcommand};
-use restante::client::Client;
-use restante::wire::Name;
-use restante::wire::sharing::{is_channel, is_pattern};
+use restante_client::Client;
+use restante_proto::Name;
+use restante_proto::sharing::{is_channel, is_pattern};
 use serde::Serialize;
 
 use super::failure::{Failure, WhileDoing as _};
@@ -192,7 +192,7 @@ impl Command {
             Self::Members { channel, output } => {
                 let rows = client.members(channel).await;
                 let rows = rows.while_doing(format_args!("cannot list the members of {channel}"))?;
-                let row = |row: restante::client::Member| Member {
+                let row = |row: restante_client::Member| Member {
                     name: row.name.to_string(),
                     registration: row.registration.to_string(),
                 };

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use restante::wire::Name;
-use restante::world::{Network as _, RealNetwork, RealWorld, World};
+use restante_proto::Name;
+use restante_runtime as runtime;
+use restante_runtime::{Network as _, RealNetwork};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
@@ -143,7 +144,7 @@ pub async fn stop(children: &mut [&mut tokio::process::Child]) -> usize {
             drop(child.wait().await);
         }
     };
-    if RealWorld::timeout(GRACE, all).await.is_ok() {
+    if runtime::timeout(GRACE, all).await.is_ok() {
         return 0;
     }
     let mut killed = 0;

@@ -1,7 +1,7 @@
 //! `restante deregister`.
 
 use clap::Args;
-use restante::wire::Name;
+use restante_proto::Name;
 use serde::Serialize;
 
 use super::failure::{Failure, WhileDoing as _};

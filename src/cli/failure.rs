@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
-use restante::client;
+use restante_client as client;
 
 /// Exit codes. They are listed in `restante --help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use restante::world::{Disk, File, RealDisk};
+use restante_runtime::{Disk, File, RealDisk};
 
 use super::failure::{Exit, Failure};
 

@@ -8,7 +8,8 @@ use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use restante::world::{Network as _, RealNetwork, RealWorld, World};
+use restante_runtime as runtime;
+use restante_runtime::{Network as _, RealNetwork};
 
 use super::failure::{Exit, Failure};
 use super::reach::Reach;
@@ -54,14 +55,14 @@ pub async fn get(address: &str, path: &str, most: usize) -> Result<(StatusCode, 
 /// None can in time.
 pub async fn get_from_any(reach: &Reach, path: &str, most: usize) -> Result<(StatusCode, Bytes), Failure> {
     let servers = &reach.servers.0;
-    let begun = RealWorld::now();
-    let left = || reach.timeout.saturating_sub(RealWorld::now().saturating_duration_since(begun));
+    let begun = runtime::now();
+    let left = || reach.timeout.saturating_sub(runtime::now().saturating_duration_since(begun));
     loop {
         // One that says nothing leaves the others their time.
         let patience = left() / servers.len().max(1) as u32;
         let mut reasons = Vec::new();
         for address in servers {
-            let reason = match RealWorld::timeout(patience, get(address, path, most)).await {
+            let reason = match runtime::timeout(patience, get(address, path, most)).await {
                 Ok(Ok((StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT, _))) => "not now".to_owned(),
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(reason)) => reason,
@@ -73,6 +74,6 @@ pub async fn get_from_any(reach: &Reach, path: &str, most: usize) -> Result<(Sta
             let hint = format!("{}\nIs the cluster running? --servers names other servers.", reasons.join("\n"));
             return Err(Failure::new(Exit::Unavailable, "no server answers").hint(hint));
         }
-        RealWorld::sleep(AGAIN).await;
+        runtime::sleep(AGAIN).await;
     }
 }

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante::client::{Client, Delivery, InboxSettings, Overflow};
-use restante::limits;
-use restante::wire::{Name, Position};
+use restante_client::{Client, Delivery, InboxSettings, Overflow};
+use restante_proto::limits;
+use restante_proto::{Name, Position};
 use serde::Serialize;
 
 use super::failure::{Failure, WhileDoing as _};

@@ -1,9 +1,9 @@
 //! Ctrl-C and requests to terminate.
 
-use restante::world::{RealWorld, World};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::failure::{Exit, Failure};
+use restante_runtime as runtime;
 
 /// SIGINT and SIGTERM of this process. From its making on they no longer end the process by themselves.
 pub struct Interrupt {
@@ -46,7 +46,7 @@ impl Interrupt {
 
     /// Lets the next one end the process at once: for when nothing is left to do but to wait for others.
     pub fn ends_at_once(mut self) {
-        drop(RealWorld::spawn(async move {
+        drop(runtime::spawn(async move {
             self.next().await;
             std::process::exit(i32::from(Exit::Interrupted as u8));
         }));

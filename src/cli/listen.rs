@@ -1,9 +1,9 @@
 //! `restante listen` and `restante peek`.
 
 use clap::Args;
-use restante::client::{Delivery, Inbox};
-use restante::limits;
-use restante::wire::Name;
+use restante_client::{Delivery, Inbox};
+use restante_proto::Name;
+use restante_proto::limits;
 use serde::{Deserialize, Serialize};
 
 use super::failure::{Exit, Failure, WhileDoing as _};

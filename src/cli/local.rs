@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use restante::wire::client::{Status, StatusDetail};
-use restante::world::{RealWorld, World};
+use restante_proto::client::{Status, StatusDetail};
+use restante_runtime as runtime;
 use rustix::process::Signal;
 use tokio::process::Child;
 
@@ -138,8 +138,8 @@ impl Servers {
     /// A server ended, or it takes too long.
     pub async fn leader(&mut self) -> Result<(usize, u64), Failure> {
         let mut last = String::new();
-        let deadline = RealWorld::now() + PATIENCE;
-        while RealWorld::now() < deadline {
+        let deadline = runtime::now() + PATIENCE;
+        while runtime::now() < deadline {
             self.check()?;
             let answers = self.ask_all(StatusDetail::default()).await;
             let newest = answers.iter().flatten().filter(|answer| answer.leader.is_some()).max_by_key(|a| a.term);
@@ -154,7 +154,7 @@ impl Servers {
                 }
             }
             last = answers.iter().flatten().flat_map(|a| &a.problems).cloned().collect::<Vec<_>>().join("; ");
-            RealWorld::sleep(AGAIN).await;
+            runtime::sleep(AGAIN).await;
         }
         Err(Failure::new(Exit::Unavailable, format!("the servers have not agreed on a leader within {PATIENCE:?}"))
             .hint(if last.is_empty() { "None of them said why.".to_owned() } else { last }))
@@ -165,9 +165,9 @@ impl Servers {
     /// # Errors
     /// A server ended, or it takes too long.
     pub async fn equal(&mut self) -> Result<Vec<Status>, Failure> {
-        let deadline = RealWorld::now() + PATIENCE;
+        let deadline = runtime::now() + PATIENCE;
         let mut seen = String::new();
-        while RealWorld::now() < deadline {
+        while runtime::now() < deadline {
             self.check()?;
             let answers = self.ask_all(StatusDetail { digest: true, disk: false }).await;
             if let Some(all) = answers.iter().cloned().collect::<Option<Vec<_>>>()
@@ -188,7 +188,7 @@ impl Servers {
                 None => format!("{}: no answer", server.name),
             });
             seen = told.collect::<Vec<_>>().join("\n");
-            RealWorld::sleep(AGAIN).await;
+            runtime::sleep(AGAIN).await;
         }
         Err(Failure::new(Exit::CountsOff, format!("the servers' states are not equal after {PATIENCE:?}")).hint(seen))
     }

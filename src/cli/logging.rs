@@ -11,7 +11,7 @@ use super::failure::{Exit, Failure};
 pub struct Logging {
     /// What to log: a level (error, warn, info, debug, trace), or a list of TARGET=LEVEL
     ///
-    /// Servers log `info` by default, the other commands `error`. Example: --log info,restante::raft=debug
+    /// Servers log `info` by default, the other commands `error`. Example: --log info,restante_broker::raft=debug
     #[arg(long, value_name = "FILTER", env = "RESTANTE_LOG", global = true)]
     pub log: Option<String>,
     /// How log lines look
@@ -48,7 +48,7 @@ impl Logging {
         let filter = self.log.as_deref().unwrap_or(if serves { "info,openraft=off" } else { "error" });
         let filter = EnvFilter::try_new(filter).map_err(|error| {
             Failure::new(Exit::Usage, format!("the log filter {filter:?} does not parse: {error}"))
-                .hint("Give a level (error, warn, info, debug, trace) or a list like info,restante::raft=debug.")
+                .hint("Give a level (error, warn, info, debug, trace) or a list like info,restante_broker::raft=debug.")
         })?;
         let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
         // A line that cannot be written would be told of with `eprintln!`, which panics then, in whichever task of the

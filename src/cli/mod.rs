@@ -1,7 +1,7 @@
 //! The command line: one file per subcommand, and what they share.
 //!
-//! Whatever talks to a cluster does so through [`restante::client`]; `top` and `peek` only look, and do so by HTTP.
-//! `serve` hands over to [`restante::server`]. `cluster`, `demo` and `bench` run servers as child processes of this
+//! Whatever talks to a cluster does so through [`restante_client`]; `top` and `peek` only look, and do so by HTTP.
+//! `serve` hands over to [`restante_broker`]. `cluster`, `demo` and `bench` run servers as child processes of this
 //! very program.
 
 mod backup;

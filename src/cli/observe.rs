@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use restante::client::Client;
-use restante::wire::Name;
-use restante::wire::client::{Status, StatusDetail};
-use restante::world::{RealWorld, World};
+use restante_client::Client;
+use restante_proto::Name;
+use restante_proto::client::{Status, StatusDetail};
+use restante_runtime as runtime;
 
 use super::reach;
 
@@ -35,9 +35,9 @@ pub async fn ask(address: &str, patience: Duration, detail: StatusDetail) -> Ask
         client.close().await;
         status
     };
-    let answer = match RealWorld::timeout(patience + patience / 4, asking).await {
+    let answer = match runtime::timeout(patience + patience / 4, asking).await {
         Ok(Ok(status)) => Ok(status),
-        Ok(Err(restante::client::Error::Unreachable { cause, .. })) => {
+        Ok(Err(restante_client::Error::Unreachable { cause, .. })) => {
             // There is but one address that it can mean.
             Err(cause.strip_prefix(&format!("{address}: ")).unwrap_or(&cause).to_owned())
         }
@@ -115,8 +115,8 @@ fn one_answer_each(asked: Vec<Asked>) -> Vec<Asked> {
 /// Hand-made answers for tests.
 #[cfg(test)]
 pub mod made {
-    use restante::wire::client::{ServerRow, Status};
-    use restante::wire::{ClusterId, Name, ServerAddress, Time};
+    use restante_proto::client::{ServerRow, Status};
+    use restante_proto::{ClusterId, Name, ServerAddress, Time};
 
     /// A server's name.
     pub fn name(text: &str) -> Name {

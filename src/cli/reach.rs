@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use restante::client::{Client, ClientSettings};
-use restante::wire::Name;
+use restante_client::{Client, ClientSettings};
+use restante_proto::Name;
 
 use super::failure::Failure;
 use super::values::{self, Servers};

@@ -1,8 +1,8 @@
 //! `restante register`.
 
 use clap::Args;
-use restante::client::Error;
-use restante::wire::{Name, Refusal};
+use restante_client::Error;
+use restante_proto::{Name, Refusal};
 use serde::Serialize;
 
 use super::failure::{Failure, WhileDoing as _};

@@ -4,9 +4,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use restante::client::{Client, Delivery, Inbox, Message, RequestError, Requester, SendError, SendStream};
-use restante::limits;
-use restante::wire::{Name, SendRefusal};
+use restante_client::{Client, Delivery, Inbox, Message, RequestError, Requester, SendError, SendStream};
+use restante_proto::limits;
+use restante_proto::{Name, SendRefusal};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::failure::{Exit, Failure, WhileDoing as _};

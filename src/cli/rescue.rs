@@ -5,11 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use restante::backup::{Survivor, Unfinished, Untouched, check};
-use restante::raft::LogId;
-use restante::server::{ServerError, Settings, StartError, Stored};
-use restante::storage::{DataDirectory, Identity, OpenError};
-use restante::world::{Disk, RealDisk, RealWorld, World};
+use restante_broker::backup::{Survivor, Unfinished, Untouched, check};
+use restante_broker::raft::LogId;
+use restante_broker::{ServerError, Settings, StartError, Stored};
+use restante_runtime as runtime;
+use restante_runtime::{Disk, RealDisk};
+use restante_storage::{DataDirectory, Identity, OpenError};
 use serde::Serialize;
 
 use super::backup::{Row, progress, unwritten};
@@ -105,7 +106,7 @@ impl Saved {
 /// What is left of one server.
 struct Left {
     identity: Identity,
-    state: Survivor<RealWorld>,
+    state: Survivor,
     last: LogId,
     damage: Option<String>,
     /// As long as this is there no server can start with it.
@@ -127,7 +128,7 @@ impl Rescue<'_> {
             let text = format!("{} would be in {}, which is to stay as it is", self.file.display(), around.display());
             return Err(Failure::new(Exit::Usage, text).hint("Give the backup a place elsewhere."));
         }
-        let unfinished = Unfinished::<RealWorld>::create(self.disk.clone(), &self.name).await;
+        let unfinished = Unfinished::create(self.disk.clone(), &self.name).await;
         let unfinished = unfinished.map_err(|error| unwritten(&error))?;
         let (mut sources, mut disks) = (Vec::new(), BTreeSet::new());
         let mut furthest: Option<(usize, Left)> = None;
@@ -175,7 +176,7 @@ impl Rescue<'_> {
             return Err(Failure::new(Exit::BadData, text).hint(HALF_SET_ASIDE));
         }
         let opened = disk.clone();
-        let directory = RealWorld::blocking(move || DataDirectory::open_to_read::<RealWorld>(opened)).await;
+        let directory = runtime::blocking(move || DataDirectory::open_to_read(opened)).await;
         let directory = directory.map_err(|error| unopened(path, &error))?;
         let also = self.set_aside(path, &*disk)?;
         let nothing = |why: &str| {
@@ -217,7 +218,7 @@ impl Rescue<'_> {
         original: &Arc<dyn Disk>,
         directory: &DataDirectory,
         identity: &Identity,
-    ) -> Result<(Survivor<RealWorld>, Option<String>), Failure> {
+    ) -> Result<(Survivor, Option<String>), Failure> {
         let mut damage = None;
         let unread =
             |why: &str| Failure::new(Exit::Failed, format!("{} cannot be read: {why}", path.display())).hint(ROOM);
@@ -233,7 +234,7 @@ impl Rescue<'_> {
             let state = if log {
                 whole(disk, directory, identity).await
             } else {
-                Survivor::<RealWorld>::open_damaged(disk).await.map_err(StartError::from)
+                Survivor::open_damaged(disk).await.map_err(StartError::from)
             };
             match state {
                 Ok(state) if log => return Ok((state, None)),
@@ -265,7 +266,7 @@ impl Rescue<'_> {
     }
 
     /// Writes the file, reads it again, and gives it its name.
-    async fn write(&self, left: Left, unfinished: Unfinished<RealWorld>) -> Result<Row, Failure> {
+    async fn write(&self, left: Left, unfinished: Unfinished) -> Result<Row, Failure> {
         let bar = progress();
         let (cluster, server, file) = (left.identity.cluster, left.identity.name.clone(), unfinished.file());
         let written = left.state.write(cluster, server, file.clone(), |bytes| bar.set_position(bytes)).await;
@@ -273,7 +274,7 @@ impl Rescue<'_> {
         bar.finish_and_clear();
         // The state need not be in memory twice.
         drop(left);
-        let contents = RealWorld::blocking(move || check(&*file)).await.map_err(|error| {
+        let contents = runtime::blocking(move || check(&*file)).await.map_err(|error| {
             let text = format!("no backup was made: what was written does not read back: {}", with_causes(&error));
             Failure::new(Exit::Failed, text)
         })?;
@@ -286,16 +287,12 @@ impl Rescue<'_> {
 }
 
 /// The state that a server would come to that starts with this disk, if all of its log were committed.
-async fn whole(
-    disk: Arc<dyn Disk>,
-    directory: &DataDirectory,
-    identity: &Identity,
-) -> Result<Survivor<RealWorld>, StartError> {
+async fn whole(disk: Arc<dyn Disk>, directory: &DataDirectory, identity: &Identity) -> Result<Survivor, StartError> {
     let mut settings = Settings::new(identity.name.clone(), "", Vec::new());
     // Next to nothing is written to that log, and nobody needs it afterwards.
     (settings.segment_bytes, settings.disk_reserve_bytes) = (1 << 20, 0);
     let founding = identity.founding.clone();
-    let stored = Stored::<RealWorld>::open(disk.clone(), &settings, directory.seed(), founding).await?;
+    let stored = Stored::open(disk.clone(), &settings, directory.seed(), founding).await?;
     let Stored { log, checkpoint, post_office, .. } = stored;
     Ok(Survivor::open(disk, checkpoint, post_office, log).await?)
 }

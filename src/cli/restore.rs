@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use restante::backup::{RestoreError, Restored, restore};
-use restante::storage::OpenError;
-use restante::wire::Name;
-use restante::world::{RealDisk, RealWorld, World};
+use restante_broker::backup::{RestoreError, Restored, restore};
+use restante_proto::Name;
+use restante_runtime as runtime;
+use restante_runtime::RealDisk;
+use restante_storage::OpenError;
 use serde::Serialize;
 
 use super::backup::Row;
@@ -65,7 +66,7 @@ impl Restore {
         for directory in &directories {
             let file = files::open_to_read(&self.file)?;
             let disk = RealDisk::new(directory).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-            let restored = RealWorld::blocking(move || restore::<RealWorld>(&file, Arc::new(disk))).await;
+            let restored = runtime::blocking(move || restore(&file, Arc::new(disk))).await;
             let restored = restored.map_err(|error| self.explain(&error))?;
             if made.as_ref().is_some_and(|before| *before != restored) {
                 return Err(self.explain(&RestoreError::Changed));

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
-use restante::client::{Error, Fate, Message, PendingReceipt, Receipt, Recipients, SendError, SendStream, Tracked};
-use restante::limits;
-use restante::wire::{Name, SendRefusal};
+use restante_client::{Error, Fate, Message, PendingReceipt, Receipt, Recipients, SendError, SendStream, Tracked};
+use restante_proto::limits;
+use restante_proto::{Name, SendRefusal};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use restante::limits;
-use restante::server::{self, ServerError, Settings};
-use restante::storage::OpenError;
-use restante::wire::{Name, Quotas};
-use restante::world::{Host, RealDisk, RealNetwork};
+use restante_broker::{ServerError, Settings};
+use restante_proto::limits;
+use restante_proto::{Name, Quotas};
+use restante_runtime::{Host, RealDisk, RealNetwork};
+use restante_storage::OpenError;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::failure::{Exit, Failure, with_causes};
@@ -165,7 +165,7 @@ impl Serve {
             tracing::info!(signal, "stopping; once more stops at once");
             interrupt.ends_at_once();
         };
-        server::serve(settings, host, Box::pin(shutdown)).await.map_err(|error| explain(&error))
+        restante_server::run(settings, host, Box::pin(shutdown)).await.map_err(|error| explain(&error))
     }
 
     /// The settings of the server, if they fit each other.

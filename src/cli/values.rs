@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use restante::limits;
-use restante::wire::{Name, ServerAddress};
+use restante_proto::limits;
+use restante_proto::{Name, ServerAddress};
 
 /// Addresses of servers, `HOST:PORT,…`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::Args;
-use restante::client::{Client, Error, Presence, PresenceChange};
-use restante::wire::Time;
-use restante::wire::client::ClientRow;
-use restante::world::{RealWorld, World};
+use restante_client::{Client, Error, Presence, PresenceChange};
+use restante_proto::Time;
+use restante_proto::client::ClientRow;
+use restante_runtime as runtime;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -131,7 +131,7 @@ async fn next(presence: &mut Presence) -> Result<PresenceChange, Error> {
         match presence.next().await {
             Err(error @ (Error::TimedOut { .. } | Error::Unreachable { .. })) => {
                 output::aside(&format!("{error}; going on"));
-                RealWorld::sleep(AGAIN).await;
+                runtime::sleep(AGAIN).await;
             }
             change => return change,
         }
@@ -189,7 +189,7 @@ fn text(clients: &Clients) -> String {
 
 #[cfg(test)]
 mod tests {
-    use restante::wire::{Id, Name};
+    use restante_proto::{Id, Name};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Histories, drawn by proptest: everything small, so that commands meet.
 
 use proptest::prelude::*;
-use restante::wire::Quotas;
+use restante_proto::Quotas;
 
 use super::operation::{Batch, Operation, Step, Whom, opening};
 

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante::limits;
-use restante::post_office::{Answer, BatchVerdict, Effect};
-use restante::wire::client::SendFailure;
-use restante::wire::command::Command;
-use restante::wire::sharing::{Fate, InboxSettings, Notice};
-use restante::wire::{
+use restante_proto::client::SendFailure;
+use restante_proto::command::Command;
+use restante_proto::limits;
+use restante_proto::sharing::{Fate, InboxSettings, Notice};
+use restante_proto::{
     Epoch, Id, Name, Nonce, Number, Origin, Position, Quotas, RegistrationId, SendOutcome, SendRefusal, StreamId,
 };
+use restante_state::{Answer, BatchVerdict, Effect};
 
 use super::sharing::Later;
 

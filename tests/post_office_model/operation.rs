@@ -1,9 +1,9 @@
 //! What is done to the post office and the model alike. Few names, few contents, numbers and positions near the edge, so
 //! that commands meet. What refers to things that exist is resolved against the model when its turn comes.
 
-use restante::wire::command::Command;
-use restante::wire::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante::wire::{Epoch, Id, Number, Position, Quotas, Time};
+use restante_proto::command::Command;
+use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
+use restante_proto::{Epoch, Id, Number, Position, Quotas, Time};
 
 use super::model::Model;
 

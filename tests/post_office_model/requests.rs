@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use restante::limits::{self, KEPT_MESSAGES_MAX};
-use restante::post_office::{Answer, Effect};
-use restante::wire::command::Command;
-use restante::wire::sharing::{Enlistment, InboxSettings, is_channel, is_pattern};
-use restante::wire::{Epoch, Id, Name, Nonce, Origin, Position, Refusal, RegistrationId};
+use restante_proto::command::Command;
+use restante_proto::limits::{self, KEPT_MESSAGES_MAX};
+use restante_proto::sharing::{Enlistment, InboxSettings, is_channel, is_pattern};
+use restante_proto::{Epoch, Id, Name, Nonce, Origin, Position, Refusal, RegistrationId};
+use restante_state::{Answer, Effect};
 
 use super::model::{Channel, Client, Model, Stream, Told};
 

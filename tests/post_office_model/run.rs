@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use restante::post_office::{
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::client::{PresenceChange, PresenceEvent};
+use restante_proto::{Id, Name, Number, Origin, Position, Time, frame};
+use restante_state::{
     Answer, BatchVerdict, Change, Content, Effect, PostOffice, Reading, Waiting, content_key, content_of,
 };
-use restante::wire::batch::{Batch, BatchHeader, encode_entry};
-use restante::wire::client::{PresenceChange, PresenceEvent};
-use restante::wire::{Id, Name, Number, Origin, Position, Time, frame};
 
 use super::model::{Mail, Model, Told};
 use super::operation::{self, Ever, NAMES, Operation, Step, resolve};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use restante::post_office::Effect;
-use restante::wire::sharing::{Fate, InboxSettings, Notice, Overflow, Target, Terms, Unreached, fits};
-use restante::wire::{Id, Number, Origin, Position, RegistrationId, SendOutcome, SendRefusal, StreamId};
+use restante_proto::sharing::{Fate, InboxSettings, Notice, Overflow, Target, Terms, Unreached, fits};
+use restante_proto::{Id, Number, Origin, Position, RegistrationId, SendOutcome, SendRefusal, StreamId};
+use restante_state::Effect;
 
 use super::model::{Client, Mail, Model, Told, Tracked};
 
@@ -211,7 +211,7 @@ impl Model {
         }
         let outcome = match (refused, to, arrived.first()) {
             (Some(refusal), ..) => SendOutcome::Refused(refusal),
-            _ if is_later => SendOutcome::Scheduled(restante::wire::Time(due)),
+            _ if is_later => SendOutcome::Scheduled(restante_proto::Time(due)),
             (None, Target::Client(_), Some(Effect::Arrived { position, .. })) => SendOutcome::Accepted(*position),
             _ => SendOutcome::Reached { inboxes: reached.len() as u32, full },
         };

@@ -439,7 +439,7 @@ async fn a_batch_that_reaches_more_inboxes_than_one_log_entry_may_is_accepted_al
     let names: Vec<_> = (0..CLIENTS).map(|n| name(&format!("c{n}"))).collect();
     let registered = futures::future::join_all(names.iter().map(|name| registrar.register(name))).await;
     assert!(registered.iter().all(Result::is_ok));
-    let messages = restante::limits::FANOUT_ENTRY_MAX / CLIENTS + 50;
+    let messages = restante_proto::limits::FANOUT_ENTRY_MAX / CLIENTS + 50;
     let parts: Vec<Value> =
         (0..messages).map(|n| json!({ "to": { "all": "clients" }, "text": n.to_string() })).collect();
     let batch = json!({ "from": "c0", "messages": parts });

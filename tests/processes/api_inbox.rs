@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
 use std::net::TcpStream;
 
-use restante::wire::Epoch;
+use restante_proto::Epoch;
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
 
@@ -215,7 +215,7 @@ fn a_websocket_brings_messages_and_takes_acknowledgements_and_sends() {
     }
     // One that takes room, and has it back.
     for _ in 0..2 {
-        let large = "x".repeat(restante::limits::BODY_BYTES_MAX);
+        let large = "x".repeat(restante_proto::limits::BODY_BYTES_MAX);
         say(&mut alice, &json!({ "type": "send", "to": "alice", "text": large }));
         assert!(said(&mut alice, "sent").expect("a receipt")["position"].is_u64());
     }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use restante::client::{BackupError, Client, ClientSettings, Delivery, Error, SendStream};
-use restante::storage::Restoring;
-use restante::wire::client::{Reply, SendFailure};
-use restante::wire::command::Command;
-use restante::wire::{Nonce, Number, Position, Refusal, SendOutcome, StreamId};
-use restante::world::RealDisk;
+use restante_client::{BackupError, Client, ClientSettings, Delivery, Error, SendStream};
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::command::Command;
+use restante_proto::{Nonce, Number, Position, Refusal, SendOutcome, StreamId};
+use restante_runtime::RealDisk;
+use restante_storage::Restoring;
 
 use crate::support;
 use crate::support::http::hits;
@@ -386,7 +386,7 @@ async fn a_server_makes_few_backups_at_a_time_and_a_slow_one_holds_up_nobody() {
 }
 
 /// A place is free again once a client that left in the middle is gone.
-async fn wait_for_a_place(address: &str) -> restante::backup::Summary {
+async fn wait_for_a_place(address: &str) -> restante_broker::backup::Summary {
     let client = client(&[address.to_owned()], None).await;
     let deadline = std::time::Instant::now() + PATIENCE;
     loop {

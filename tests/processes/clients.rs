@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use bytes::BytesMut;
-use restante::client::{Client, Delivery, Error, SendError};
-use restante::limits;
-use restante::wire::client::{REQUEST_KIND, Reply, Request, SendFailure};
-use restante::wire::command::{self, Command, Headers};
-use restante::wire::{
+use restante_client::{Client, Delivery, Error, SendError};
+use restante_proto::client::{REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::command::{self, Command, Headers};
+use restante_proto::limits;
+use restante_proto::{
     CLIENT_MAGIC, CLIENT_VERSION, ClusterId, Epoch, Number, PEER_MAGIC, Position, Refusal, SendOutcome, SendRefusal,
     StreamId, frame,
 };

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use restante::client::Inbox;
+use restante_client::Inbox;
 
 use crate::support;
 use crate::support::traffic::{Plan, Traffic, client, name, within};
@@ -200,7 +200,7 @@ fn settled(cluster: &Cluster) {
 
 /// Fills the log: long messages from one client to another, which reads them at once.
 struct Ballast {
-    stream: restante::client::SendStream,
+    stream: restante_client::SendStream,
     inbox: Inbox,
     number: u64,
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use restante::client::{Client, ClientSettings, Doubt, SendError};
-use restante::wire::client::{Reply, SendFailure};
-use restante::wire::command::{self, Command, Headers};
-use restante::wire::{Number, Position, Refusal};
+use restante_client::{Client, ClientSettings, Doubt, SendError};
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::command::{self, Command, Headers};
+use restante_proto::{Number, Position, Refusal};
 use serde_json::json;
 
 use super::api::{call, is, message};

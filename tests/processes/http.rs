@@ -1,6 +1,6 @@
 //! The HTTP face over real ports: the contract of `docs/http.md`, by a plain client.
 
-use restante::limits;
+use restante_proto::limits;
 use serde_json::{Value, json};
 
 use crate::support::http::{Http, Response, ask, hits, post};

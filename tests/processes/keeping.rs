@@ -4,9 +4,9 @@
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use restante::client::{Client, InboxSettings, Message, Overflow, PresenceChange, Tracked};
-use restante::wire::sharing::Fate;
-use restante::wire::{Position, SendRefusal, Time};
+use restante_client::{Client, InboxSettings, Message, Overflow, PresenceChange, Tracked};
+use restante_proto::sharing::Fate;
+use restante_proto::{Position, SendRefusal, Time};
 use serde_json::{Value, json};
 
 use crate::support::Cluster;
@@ -29,7 +29,7 @@ async fn what_is_for_later_comes_in_its_time_though_all_servers_are_killed_meanw
     // The last one first, so that the order is that of their times.
     let Tracked { accepted, delivered } =
         stream.post_with_receipt(vec![name("bob"), name("dave")], later("third", 4500)).await.unwrap();
-    let news = restante::client::Recipients::Channel(name("news"));
+    let news = restante_client::Recipients::Channel(name("news"));
     // Both are on their way at once: the time between them is none of theirs.
     let second = stream.post(news, later("second", 4000)).await.unwrap();
     let third = accepted.await.unwrap();

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use restante::client::{Client, Error};
-use restante::wire::Refusal;
+use restante_client::{Client, Error};
+use restante_proto::Refusal;
 
 use crate::support;
 use crate::support::Cluster;
@@ -144,7 +144,7 @@ async fn what_would_do_harm_is_refused() {
     cluster.kill(down);
     // The leader notices after a while that it is not there.
     let at_leader = client(&cluster.addresses(), Some(name(&cluster.name(leader)))).await;
-    let is_missed = |status: &restante::wire::client::Status| {
+    let is_missed = |status: &restante_proto::client::Status| {
         status.servers.iter().any(|row| *row.server.name == *cluster.name(down) && !row.reachable)
     };
     let deadline = std::time::Instant::now() + support::PATIENCE;

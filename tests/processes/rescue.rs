@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use restante::client::Client;
-use restante::wire::Position;
+use restante_client::Client;
+use restante_proto::Position;
 
 use crate::support::mail::{alone, registered, take};
 use crate::support::traffic::{client, name, within};

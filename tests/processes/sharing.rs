@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use restante::client::{
+use restante_client::{
     Error, Message, NoDelivery, PresenceChange, Recipients, RequestError, Requester, SendError, Tracked,
 };
-use restante::wire::sharing::{Fate, Unreached};
-use restante::wire::{Name, Position, Refusal, SendRefusal};
+use restante_proto::sharing::{Fate, Unreached};
+use restante_proto::{Name, Position, Refusal, SendRefusal};
 
 use crate::support;
 use crate::support::http::ask;
@@ -90,7 +90,7 @@ async fn several_recipients_get_it_all_or_none_and_everybody_means_everybody() {
     assert_eq!(refused, Err(SendError::Refused(SendRefusal::Recipients(full))));
     let everybody = send(Recipients::Everybody).await.unwrap();
     assert_eq!((everybody.inboxes, everybody.full), (2, 1));
-    let waiting = |rows: Vec<restante::client::ClientRow>| rows.into_iter().map(|row| row.waiting).collect::<Vec<_>>();
+    let waiting = |rows: Vec<restante_client::ClientRow>| rows.into_iter().map(|row| row.waiting).collect::<Vec<_>>();
     assert_eq!(waiting(client.who().await.unwrap()), [1, 3, 2]);
 }
 

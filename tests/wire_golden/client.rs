@@ -1,11 +1,11 @@
 //! Frames between a client and a server, commands aside.
 
-use restante::wire::client::{
+use restante_proto::client::{
     ChannelRow, ClientRow, Delivery, DiskCondition, DiskStatus, Member, PresenceChange, PresenceEvent, REPLY_KIND,
     REQUEST_KIND, Reply, Request, SendFailure, ServerRow, SetAside, Status, StatusDetail,
 };
-use restante::wire::sharing::{Fate, InboxSettings, Notice, Overflow, Unreached};
-use restante::wire::{ClusterId, Epoch, Number, Position, Refusal, SendOutcome, SendRefusal, Time};
+use restante_proto::sharing::{Fate, InboxSettings, Notice, Overflow, Unreached};
+use restante_proto::{ClusterId, Epoch, Number, Position, Refusal, SendOutcome, SendRefusal, Time};
 
 use crate::{Golden, ID, NONCE, name, server, variants};
 

@@ -1,9 +1,9 @@
 //! Commands and contents.
 
 use bytes::BytesMut;
-use restante::wire::command::{Command, decode_content, encode_content};
-use restante::wire::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante::wire::{Epoch, Number, Position, Quotas, Time, frame};
+use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
+use restante_proto::{Epoch, Number, Position, Quotas, Time, frame};
 
 use crate::{Golden, ID, NONCE, variants};
 
@@ -118,7 +118,7 @@ fn commands() {
         let mut bytes = golden.check(&label, &encoded);
         let split = frame::split_bytes(&mut bytes).expect("a frame").expect("a frame");
         assert!(bytes.is_empty(), "{label}: bytes are left behind the frame");
-        assert_eq!(split.kind, restante::wire::command::KIND, "{label}");
+        assert_eq!(split.kind, restante_proto::command::KIND, "{label}");
         let (decoded, rest) = Command::decode(&split.payload).expect("the golden decodes");
         assert_eq!((decoded, &rest[..]), (command, content), "{label}");
     }

@@ -1,9 +1,9 @@
 //! Batches and log entries.
 
 use bytes::{Bytes, BytesMut};
-use restante::wire::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
-use restante::wire::command::Command;
-use restante::wire::{Number, Origin, Time, frame};
+use restante_proto::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
+use restante_proto::command::Command;
+use restante_proto::{Number, Origin, Time, frame};
 
 use crate::{Golden, ID};
 
@@ -41,7 +41,7 @@ fn batches_and_entries() {
         let Some(first) = batches.first() else { continue };
         // As a home server forwards it.
         let mut forwarded = BytesMut::new();
-        frame::put(&mut forwarded, restante::wire::peer::FORWARD, &first.header, &first.frames);
+        frame::put(&mut forwarded, restante_proto::peer::FORWARD, &first.header, &first.frames);
         let mut bytes = golden.check(&format!("forward.{label}"), &forwarded);
         let mut payload: Bytes = frame::split_bytes(&mut bytes).expect("a frame").expect("a frame").payload;
         assert_eq!(take_batch(&mut payload).expect("the golden decodes"), *first, "{label}");

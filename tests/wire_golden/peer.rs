@@ -1,9 +1,9 @@
 //! Frames between servers, and the numbers that tell them apart.
 
-use restante::wire::peer::{
+use restante_proto::peer::{
     self, Bootstrap, BootstrapReply, Founding, FoundingMember, Hello, HelloReply, PeerRefusal, Purpose, Question,
 };
-use restante::wire::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, PEER_MAGIC, PEER_VERSION, Quotas, client, command};
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, PEER_MAGIC, PEER_VERSION, Quotas, client, command};
 
 use crate::{Golden, NONCE, name, server, variants};
 
@@ -114,7 +114,7 @@ mod hello_reply {
 
 mod question {
     use super::*;
-    use restante::wire::Refusal;
+    use restante_proto::Refusal;
     variants!(Question: MayLeave, HandOver, IsDown, MayDrain, MaySetAside);
 
     #[test]

@@ -5,16 +5,16 @@ use std::sync::{Arc, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use restante::backup::format::{Encoder, Header};
-use restante::backup::{check, restore};
-use restante::post_office::PostOffice;
-use restante::storage::{Checkpoint, DataDirectory};
-use restante::wire::batch::{Batch, BatchHeader, encode_entry};
-use restante::wire::command::Command;
-use restante::wire::{ClusterId, Name, Origin, Time};
-use restante::world::{Disk as _, OpenMode};
+use restante_broker::backup::{check, restore};
+use restante_proto::backup::{Encoder, Header};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::command::Command;
+use restante_proto::{ClusterId, Name, Origin, Time};
+use restante_runtime::{Disk as _, OpenMode};
+use restante_state::PostOffice;
+use restante_storage::{Checkpoint, DataDirectory};
 
-use crate::testing::{FaultDisk, TestWorld};
+use restante_storage::testing::FaultDisk;
 
 const FRONT_BYTES: usize = 20;
 const HEAD_BYTES: usize = 9;
@@ -67,15 +67,15 @@ pub fn backup(data: &[u8]) {
     let taken = check(&*file).is_ok();
     assert!(!taken || sealed || bytes == good.concat(), "a changed backup was taken");
     let disk = FaultDisk::new();
-    let restored = restore::<TestWorld>(&*file, Arc::new(disk.clone()));
+    let restored = restore(&*file, Arc::new(disk.clone()));
     assert!(taken || restored.is_err(), "a backup that is refused was restored");
-    let opened = DataDirectory::open::<TestWorld>(Arc::new(disk.clone()));
+    let opened = DataDirectory::open(Arc::new(disk.clone()));
     match restored {
         Ok(restored) => {
             let seed = *opened.expect("a restored directory").seed().expect("it is restored");
             assert_eq!((seed.backup, seed.applied), (restored.contents.summary.digest, restored.applied));
             let checkpoint = Checkpoint::open(Arc::new(disk)).expect("a restored checkpoint");
-            restante::raft::load(&checkpoint).expect("a restored state");
+            restante_broker::raft::load(&checkpoint).expect("a restored state");
         }
         Err(_) => assert!(opened.is_ok_and(|directory| directory.seed().is_none()) || !disk.files().is_empty()),
     }

@@ -8,10 +8,10 @@ use std::sync::{Arc, Once, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante::post_office::Change;
-use restante::storage::{Checkpoint, StorageError};
+use restante_state::Change;
+use restante_storage::{Checkpoint, StorageError};
 
-use crate::testing::FaultDisk;
+use restante_storage::testing::FaultDisk;
 
 /// What a checkpoint holds: its records and its meta value.
 pub type Contents = (BTreeMap<Vec<u8>, Bytes>, Option<Bytes>);

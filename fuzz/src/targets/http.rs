@@ -1,9 +1,9 @@
 //! What the HTTP face reads: a request's method and target in the first line, its body behind it.
 
-use restante::http::fields::Fields;
-use restante::http::route::Route;
-use restante::limits;
-use restante::wire::{Name, Position};
+use restante_http::fields::Fields;
+use restante_http::route::Route;
+use restante_proto::limits;
+use restante_proto::{Name, Position};
 
 /// Takes `data` for a request.
 pub fn http(data: &[u8]) {

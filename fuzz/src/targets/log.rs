@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante::storage::{Log, LogEntry, LogSettings, MetaKey};
+use restante_storage::{Log, LogEntry, LogSettings, MetaKey};
 
-use crate::testing::{FaultDisk, TestWorld};
+use restante_storage::testing::{FaultDisk, TestRuntime};
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -90,7 +90,7 @@ fn apply(files: &mut Files, edit: Edit) {
 fn open_and_read(files: &Files) {
     let disk = FaultDisk::with(files);
     run(async {
-        let Ok(log) = Log::<TestWorld>::open(Arc::new(disk.clone()), settings()).await else { return };
+        let Ok(log) = Log::open(Arc::new(disk.clone()), settings()).await else { return };
         // An entry that does not verify when it is read is told as an error.
         if let Ok(entries) = log.read(0..u64::MAX, u64::MAX).await {
             let first = log.first_index().unwrap_or(0);
@@ -100,8 +100,7 @@ fn open_and_read(files: &Files) {
         log.append(vec![entry(next, 40)], Box::new(|_| {}));
         log.put(MetaKey::Vote, Bytes::from_static(b"vote")).await.expect("a log that opened takes a vote");
         drop(log);
-        let again =
-            Log::<TestWorld>::open(Arc::new(disk.kill()), settings()).await.expect("what opened once opens again");
+        let again = Log::open(Arc::new(disk.kill()), settings()).await.expect("what opened once opens again");
         assert_eq!(again.last(), Some(next));
         assert_eq!(again.get(MetaKey::Vote).as_deref(), Some(&b"vote"[..]));
     });
@@ -117,7 +116,7 @@ fn written() -> &'static Files {
     WRITTEN.get_or_init(|| {
         let disk = FaultDisk::new();
         run(async {
-            let log = Log::<TestWorld>::open(Arc::new(disk.clone()), settings()).await.expect("an empty disk");
+            let log = Log::open(Arc::new(disk.clone()), settings()).await.expect("an empty disk");
             for index in 1..=40u64 {
                 let index = if index > 30 { index - 1 } else { index };
                 log.append(vec![entry(index, index as usize * 53 % 1500)], Box::new(|_| {}));
@@ -134,7 +133,7 @@ fn written() -> &'static Files {
 }
 
 fn run(work: impl Future<Output = ()>) {
-    TestWorld::seed(1);
+    TestRuntime::install(1);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(work);
 }

@@ -17,7 +17,7 @@ mod run;
 mod sharing;
 
 use arbitrary::{Arbitrary, Result, Unstructured};
-use restante::wire::Quotas;
+use restante_proto::Quotas;
 
 use self::operation::{Batch, Operation, Step, Whom, opening};
 

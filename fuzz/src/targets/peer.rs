@@ -1,11 +1,11 @@
-//! Another server's connection. Raft's own messages are read by `restante::raft` alone, through their outline.
+//! Another server's connection. Raft's own messages are read by `restante_broker::raft` alone, through their outline.
 
 use bytes::{Bytes, BytesMut};
-use restante::limits;
-use restante::raft::{CheckpointMeta, Membership, Vote, outline};
-use restante::wire::batch::{decode_entry, encode_entry, take_batch};
-use restante::wire::frame;
-use restante::wire::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, Question, QuestionAnswer};
+use restante_broker::raft::{CheckpointMeta, Membership, Vote, outline};
+use restante_proto::batch::{decode_entry, encode_entry, take_batch};
+use restante_proto::frame;
+use restante_proto::limits;
+use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, Question, QuestionAnswer};
 
 use super::wire::comes_back;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
-use restante::post_office::{Change, PostOffice};
-use restante::wire::batch::{Batch, BatchHeader, encode_entry};
-use restante::wire::command::Command;
-use restante::wire::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante::wire::{Epoch, Id, Number, Origin, Position, Quotas, Time};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::command::Command;
+use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
+use restante_proto::{Epoch, Id, Number, Origin, Position, Quotas, Time};
+use restante_state::{Change, PostOffice};
 
 /// Few names, ids and numbers, so that commands meet.
 #[derive(Debug, Arbitrary)]

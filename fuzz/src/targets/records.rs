@@ -6,11 +6,11 @@ use std::sync::OnceLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
-use restante::post_office::{Change, PostOffice};
-use restante::wire::batch::{Batch, BatchHeader, encode_entry};
-use restante::wire::command::Command;
-use restante::wire::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante::wire::{Epoch, Id, Number, Origin, Position, Time};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::command::Command;
+use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
+use restante_proto::{Epoch, Id, Number, Origin, Position, Time};
+use restante_state::{Change, PostOffice};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use restante::limits;
-use restante::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, StatusDetail};
-use restante::wire::command::{self, Command};
-use restante::wire::frame::{self, Frame};
-use restante::wire::{CLIENT_MAGIC, ClusterId, Nonce, Position, SendOutcome};
+use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, StatusDetail};
+use restante_proto::command::{self, Command};
+use restante_proto::frame::{self, Frame};
+use restante_proto::limits;
+use restante_proto::{CLIENT_MAGIC, ClusterId, Nonce, Position, SendOutcome};
 
 use super::wild::{Wild, address, id, name};
-use crate::client::session::{Answer, Next, Operation, Output, Sending, Session};
-use crate::client::{ClientSettings, Message};
+use restante_client::session::{Answer, Next, Operation, Output, Sending, Session};
+use restante_client::{ClientSettings, Message};
 
 const STEPS_MAX: usize = 400;
 const WINDOW: u32 = 3;
@@ -364,7 +364,7 @@ impl Run {
     }
 
     fn sent(&mut self, frame: &Frame) {
-        let (command, _) = restante::post_office::check_command(command::KIND, &frame.payload).expect("a good command");
+        let (command, _) = restante_state::check_command(command::KIND, &frame.payload).expect("a good command");
         self.nonces.extend(command.nonce());
         match command {
             Command::Send { stream, number, .. } => {

@@ -6,11 +6,11 @@ use std::sync::OnceLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante::post_office::Change;
-use restante::storage::{Checkpoint, SnapshotWriter};
+use restante_state::Change;
+use restante_storage::{Checkpoint, SnapshotWriter};
 
 use super::checkpoint::{Contents, contain_redb, contents, open};
-use crate::testing::FaultDisk;
+use restante_storage::testing::FaultDisk;
 
 const CRC_AT: usize = 8;
 const BEHIND_CRC: usize = 12;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
-use restante::wire::client::{self, ClientRow, Reply, SendFailure};
-use restante::wire::{
+use restante_proto::client::{self, ClientRow, Reply, SendFailure};
+use restante_proto::{
     ClusterId, Epoch, Id, Name, Nonce, Number, Position, Refusal, SendOutcome, SendRefusal, ServerAddress, Time,
 };
 

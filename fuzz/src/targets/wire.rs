@@ -3,11 +3,11 @@
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use restante::limits;
-use restante::post_office::check_command;
-use restante::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante::wire::command::{self, Command, decode_content, encode_content};
-use restante::wire::frame;
+use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::command::{self, Command, decode_content, encode_content};
+use restante_proto::frame;
+use restante_proto::limits;
+use restante_state::check_command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

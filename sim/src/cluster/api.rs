@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::RngExt;
-use restante::world::World;
 use serde_json::{Value, json};
 
 use super::address;
@@ -14,10 +13,11 @@ use super::http::{ONCE, PATIENCE, PAUSE, Sender, nonce};
 use super::http_reader::{Reader, body_of};
 use crate::history::{Exchange, SendKey, What, Why};
 use crate::scenario::Stage;
+use restante_runtime as runtime;
 
 impl Sender {
     /// A send under a key, again and again until it is answered, and then perhaps again: every answer is the first one's.
-    pub(super) async fn send_with_key<W: World>(&mut self) -> Result<(), String> {
+    pub(super) async fn send_with_key(&mut self) -> Result<(), String> {
         let (sender, key) = (self.me.name.to_string(), nonce(&self.browser.seat));
         let send = self.unnumbered();
         let (to, text, digest) = self.message(&send);
@@ -29,7 +29,7 @@ impl Sender {
                 self.browser.write(What::Resent { send: send.clone() });
             }
             self.browser.key = Some(key.clone());
-            let (status, answer) = self.browser.insist::<W>("POST", "/v1/messages", &body).await;
+            let (status, answer) = self.browser.insist("POST", "/v1/messages", &body).await;
             self.browser.key = None;
             let refused = |why| What::Refused { send: send.clone(), why };
             let what = match (status, answer["code"].as_str()) {
@@ -38,7 +38,7 @@ impl Sender {
                 (_, Some("inbox_full")) => refused(Why::InboxFull),
                 // Nothing was done: the same key again, a little later.
                 (429, _) => {
-                    W::sleep(PAUSE).await;
+                    runtime::sleep(PAUSE).await;
                     continue;
                 }
                 _ => refused(Why::Other(format!("{status} {answer}"))),
@@ -50,15 +50,15 @@ impl Sender {
     }
 
     /// A send without a key or a number, once: what it is told of that has to be true, since it is all that anybody will know.
-    pub(super) async fn send_once<W: World>(&mut self) -> Result<(), String> {
-        if !self.browser.is_connected::<W>().await {
+    pub(super) async fn send_once(&mut self) -> Result<(), String> {
+        if !self.browser.is_connected().await {
             return Ok(());
         }
         let send = self.unnumbered();
         let (to, text, digest) = self.message(&send);
         self.browser.write(What::Invoked { send: send.clone(), to: to.clone(), digest });
         let body = json!({ "from": self.me.name.as_str(), "to": to, "text": text });
-        let part = match self.browser.ask::<W>("POST", "/v1/messages", Some(&body), ONCE).await {
+        let part = match self.browser.ask("POST", "/v1/messages", Some(&body), ONCE).await {
             Some((201, receipt)) => receipt,
             Some((_, problem)) => json!({ "problem": problem }),
             None => json!({ "problem": { "outcome": "unknown" } }),
@@ -69,8 +69,8 @@ impl Sender {
     }
 
     /// Several messages at once: under a key until each has its outcome, and then perhaps again; or without one, once.
-    pub(super) async fn send_batch<W: World>(&mut self) -> Result<(), String> {
-        if !self.browser.is_connected::<W>().await {
+    pub(super) async fn send_batch(&mut self) -> Result<(), String> {
+        if !self.browser.is_connected().await {
             return Ok(());
         }
         let (sender, stream) = (self.me.name.to_string(), self.browser.seat.journal.next_stream());
@@ -90,7 +90,7 @@ impl Sender {
         let (mut answers, wanted) = (0, 1 + self.browser.seat.random.random_range(0..=1));
         loop {
             self.browser.key = key.clone();
-            let answer = self.browser.ask::<W>("POST", "/v1/messages/batch", Some(&body), ONCE).await;
+            let answer = self.browser.ask("POST", "/v1/messages/batch", Some(&body), ONCE).await;
             self.browser.key = None;
             let parts: Vec<Value> = match &answer {
                 Some((200, answer)) => answer["outcomes"].as_array().cloned().unwrap_or_default(),
@@ -114,7 +114,7 @@ impl Sender {
                 return Ok(());
             }
             if open {
-                W::sleep(PAUSE).await;
+                runtime::sleep(PAUSE).await;
             }
             sends.iter().for_each(|send| self.browser.write(What::Resent { send: send.clone() }));
         }
@@ -139,8 +139,8 @@ impl Sender {
     }
 
     /// A request, once, since a repeat is another one. When the faults are over it loses interest, so that the cluster comes to rest.
-    pub(super) async fn request<W: World>(&mut self) -> Result<(), String> {
-        if !self.browser.is_connected::<W>().await {
+    pub(super) async fn request(&mut self) -> Result<(), String> {
+        if !self.browser.is_connected().await {
             return Ok(());
         }
         let sender = self.me.name.to_string();
@@ -152,7 +152,7 @@ impl Sender {
         let (target, body) =
             (format!("/v1/requests?wait={seconds}"), json!({ "from": sender, "to": to, "text": text }));
         let stages = self.browser.seat.stages.clone();
-        let asking = self.browser.ask::<W>("POST", &target, Some(&body), ONCE + Duration::from_secs(seconds));
+        let asking = self.browser.ask("POST", &target, Some(&body), ONCE + Duration::from_secs(seconds));
         let answer = match select(Box::pin(asking), Box::pin(stages.reached(Stage::Core))).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => None,
@@ -183,11 +183,11 @@ impl Sender {
 
 impl Reader {
     /// Looks behind the next messages, and posts what it is given for those that it is shown: the others are for the next reader.
-    pub(super) async fn read_ahead<W: World>(&mut self) -> Result<(), String> {
+    pub(super) async fn read_ahead(&mut self) -> Result<(), String> {
         let after = self.taken + self.browser.seat.random.random_range(1..=3);
         let inbox = format!("/v1/clients/{}/inbox", self.name());
         let target = format!("{inbox}?reader={}:{}&after={after}", self.registration, self.epoch);
-        let Some((200, answer)) = self.browser.ask::<W>("GET", &target, None, PATIENCE).await else { return Ok(()) };
+        let Some((200, answer)) = self.browser.ask("GET", &target, None, PATIENCE).await else { return Ok(()) };
         self.browser.write(What::Passed { session: self.session, inbox: self.name(), to: after });
         let shown = self.seen.len();
         self.take(&answer)?;
@@ -195,25 +195,23 @@ impl Reader {
         let to = self.taken;
         self.browser.write(What::Acknowledged { session: self.session, inbox: self.name(), from, to });
         // Whether it is heard is told by what the next reader is shown.
-        self.browser
-            .ask::<W>("POST", &format!("{inbox}/acknowledgements"), Some(&answer["acknowledge"]), PATIENCE)
-            .await;
+        self.browser.ask("POST", &format!("{inbox}/acknowledgements"), Some(&answer["acknowledge"]), PATIENCE).await;
         Ok(())
     }
 
     /// Waits for what it is told, as a look does. `None` if it was told nothing: then it looks for itself.
-    pub(super) async fn listen<W: World>(&mut self, wait: Duration) -> Option<(u64, Value)> {
+    pub(super) async fn listen(&mut self, wait: Duration) -> Option<(u64, Value)> {
         let mut feed = match self.feed.take() {
             Some(feed) => feed,
             None => {
-                let (server, connection, _) = self.browser.connect::<W>().await?;
+                let (server, connection, _) = self.browser.connect().await?;
                 let (inbox, registration, epoch, after) = (self.name(), self.registration, self.epoch, self.taken);
                 let target = format!("/v1/clients/{inbox}/inbox/events?reader={registration}:{epoch}&after={after}");
                 let host = address(&server);
-                W::timeout(PATIENCE, Feed::open(connection, &host, &target, None)).await.ok()?.ok()?.ok()?
+                runtime::timeout(PATIENCE, Feed::open(connection, &host, &target, None)).await.ok()?.ok()?.ok()?
             }
         };
-        let (event, said) = W::timeout(wait, feed.next()).await.ok()?.ok()?;
+        let (event, said) = runtime::timeout(wait, feed.next()).await.ok()?.ok()?;
         if event == "end" {
             return Some((said["status"].as_u64()?, said)).filter(|(status, _)| !matches!(status, 429 | 503 | 504));
         }
@@ -223,17 +221,17 @@ impl Reader {
     }
 
     /// Stops in good order. Whether it does makes no difference to anybody but the next reader.
-    pub(super) async fn detach<W: World>(&mut self) {
+    pub(super) async fn detach(&mut self) {
         let (inbox, registration, epoch, taken) = (self.name(), self.registration, self.epoch, self.taken);
         let mut target = format!("/v1/clients/{inbox}/inbox/reader?reader={registration}:{epoch}");
         if self.browser.seat.random.random_bool(0.5) {
             target += &format!("&delivered={taken}");
         }
-        self.browser.ask::<W>("DELETE", &target, None, PATIENCE).await;
+        self.browser.ask("DELETE", &target, None, PATIENCE).await;
     }
 
     /// Acknowledges what was seen since the last time, or all of it but one in the middle: that one stays, for now.
-    pub(super) async fn acknowledge_some<W: World>(&mut self, all: bool) -> (u64, Value) {
+    pub(super) async fn acknowledge_some(&mut self, all: bool) -> (u64, Value) {
         let seen = std::mem::take(&mut self.seen);
         let random = &mut self.browser.seat.random;
         let left_out =
@@ -250,6 +248,6 @@ impl Reader {
         let ranges: Vec<Value> = ranges.iter().map(|(from, to)| json!({ "from": from, "to": to })).collect();
         let body = json!({ "registration": self.registration, "epoch": self.epoch, "up_to": up_to, "ranges": ranges });
         let target = format!("/v1/clients/{}/inbox/acknowledgements", self.name());
-        self.browser.insist::<W>("POST", &target, &body).await
+        self.browser.insist("POST", &target, &body).await
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use restante::client::{Client, Presence, PresenceChange, StatusDetail};
-use restante::wire::client::ClientRow;
-use restante::world::World;
+use restante_client::{Client, Presence, PresenceChange, StatusDetail};
+use restante_proto::client::ClientRow;
+use restante_runtime as runtime;
 
 use super::client::{Rest, SERVICES, again, sleep_in_faults};
 use super::{locker, page, wild};
@@ -19,12 +19,12 @@ const NEWS: Duration = Duration::from_millis(300);
 /// How often whoever watches is compared with the truth, which may have changed just then.
 const LOOKS: u32 = 20;
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, client: Client, rest: Arc<Rest>) -> Result<(), String> {
     let presence = client.presence();
     let mut watcher = Watcher { number: seat.journal.next_question(), presence, believes: BTreeMap::new() };
     loop {
         let pause = Duration::from_millis(seat.random.random_range(20..1500));
-        sleep_in_faults::<W>(&seat.stages, pause).await;
+        sleep_in_faults(&seat.stages, pause).await;
         // A question who is there goes through the log, and nothing is to be written while the cluster heals.
         if seat.stages.have_reached(Stage::Core) {
             break;
@@ -46,28 +46,28 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>, rest:
 }
 
 /// Follows who comes and goes.
-struct Watcher<W: World> {
+struct Watcher {
     /// Counts those who watch, over the whole run.
     number: u64,
-    presence: Presence<W>,
+    presence: Presence,
     /// Who is there by all that it was told: each registration's name, home, and whether it is online.
     believes: BTreeMap<u64, (String, String, bool)>,
 }
 
-impl<W: World> Watcher<W> {
+impl Watcher {
     /// For a while.
     async fn watch(&mut self, seat: &mut ClientSeat) -> Result<(), String> {
-        let until = W::now() + Duration::from_millis(seat.random.random_range(1..1500));
+        let until = runtime::now() + Duration::from_millis(seat.random.random_range(1..1500));
         // Looking at everybody goes through the log, too.
         while !seat.stages.have_reached(Stage::Core)
-            && self.hear(seat, until.saturating_duration_since(W::now())).await?
+            && self.hear(seat, until.saturating_duration_since(runtime::now())).await?
         {}
         Ok(())
     }
 
     /// Hears the next change, if one comes within `patience`.
     async fn hear(&mut self, seat: &ClientSeat, patience: Duration) -> Result<bool, String> {
-        let Ok(change) = W::timeout(patience, self.presence.next()).await else { return Ok(false) };
+        let Ok(change) = runtime::timeout(patience, self.presence.next()).await else { return Ok(false) };
         let (row, how) = match change {
             Ok(PresenceChange::Registered(row)) => (row, Came::Registered),
             Ok(PresenceChange::Online(row)) => (row, Came::Online),
@@ -75,7 +75,7 @@ impl<W: World> Watcher<W> {
             Ok(PresenceChange::Moved { row, .. }) => (row, Came::Moved),
             Ok(PresenceChange::Deregistered(row)) => (row, Came::Deregistered),
             Err(error) => {
-                again::<W>("watching who comes and goes", error).await?;
+                again("watching who comes and goes", error).await?;
                 return Ok(true);
             }
         };
@@ -92,7 +92,7 @@ impl<W: World> Watcher<W> {
     }
 
     /// Once nothing more is told, it believes what is so.
-    async fn compare(&mut self, seat: &ClientSeat, client: &Client<W>) -> Result<(), String> {
+    async fn compare(&mut self, seat: &ClientSeat, client: &Client) -> Result<(), String> {
         let mut differs = String::new();
         for look in 1..=LOOKS {
             // It may still be on its way through everybody, which takes long where servers are far away and tell of one at a time.
@@ -109,7 +109,7 @@ impl<W: World> Watcher<W> {
                         format!("registration {id} is {:?}, and believed to be {:?}", is.get(id), believes(id))
                     });
                 }
-                Err(error) => again::<W>("asking who is there", error).await?,
+                Err(error) => again("asking who is there", error).await?,
             }
         }
         Err(format!("whoever was told of every change does not know who is there: {differs}"))
@@ -127,7 +127,7 @@ fn is_written_down(name: &str) -> bool {
 }
 
 /// Asks who is there.
-async fn list<W: World>(seat: &ClientSeat, client: &Client<W>) -> Result<(), String> {
+async fn list(seat: &ClientSeat, client: &Client) -> Result<(), String> {
     let question = seat.journal.next_question();
     seat.journal.write(&seat.process, What::Asking { question });
     match client.who().await {
@@ -141,12 +141,12 @@ async fn list<W: World>(seat: &ClientSeat, client: &Client<W>) -> Result<(), Str
             seat.journal.write(&seat.process, What::Listed { question, clients });
             Ok(())
         }
-        Err(error) => again::<W>("asking who is there", error).await,
+        Err(error) => again("asking who is there", error).await,
     }
 }
 
 /// Asks a server how it stands.
-async fn look<W: World>(seat: &ClientSeat, client: &Client<W>) -> Result<(), String> {
+async fn look(seat: &ClientSeat, client: &Client) -> Result<(), String> {
     match client.status_with(StatusDetail { digest: true, disk: false }).await {
         Ok(status) => {
             // A state that changes all the time has no digest to be compared.
@@ -161,6 +161,6 @@ async fn look<W: World>(seat: &ClientSeat, client: &Client<W>) -> Result<(), Str
             seat.journal.write(&seat.process, told);
             Ok(())
         }
-        Err(error) => again::<W>("asking for the status", error).await,
+        Err(error) => again("asking for the status", error).await,
     }
 }

@@ -4,18 +4,17 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use restante::client::{BackupError, Client, Error};
-use restante::wire::Refusal;
-use restante::world::World;
+use restante_client::{BackupError, Client, Error};
+use restante_proto::Refusal;
 
 use super::client::{again, sleep_in_faults};
 use crate::history::{Backup, What};
 use crate::scenario::{ClientSeat, Stage};
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, client: Client) -> Result<(), String> {
     loop {
         let pause = Duration::from_millis(seat.random.random_range(200..5000));
-        sleep_in_faults::<W>(&seat.stages, pause).await;
+        sleep_in_faults(&seat.stages, pause).await;
         // It is made of a state that is up to date, which goes through the log, and nothing is to be written while the cluster heals.
         if seat.stages.have_reached(Stage::Core) {
             return Ok(());
@@ -35,14 +34,14 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>) -> Re
                 | Refusal::DiskFull
                 | Refusal::Stopping,
             ))) => {}
-            Err(BackupError::Client(error)) => again::<W>("making a backup", error).await?,
+            Err(BackupError::Client(error)) => again("making a backup", error).await?,
             Err(error) => return Err(format!("making a backup: {error}")),
         }
     }
 }
 
 /// `None` if it is forgotten.
-async fn save<W: World>(seat: &mut ClientSeat, client: &Client<W>) -> Result<Option<Vec<u8>>, BackupError> {
+async fn save(seat: &mut ClientSeat, client: &Client) -> Result<Option<Vec<u8>>, BackupError> {
     let slow = if seat.random.random_bool(0.3) { seat.random.random_range(1..500) } else { 0 };
     let forgets = seat.random.random_bool(0.3);
     let (mut backup, mut bytes) = (client.backup().await?, Vec::new());
@@ -51,7 +50,7 @@ async fn save<W: World>(seat: &mut ClientSeat, client: &Client<W>) -> Result<Opt
             return Ok(None);
         }
         bytes.extend_from_slice(&part);
-        sleep_in_faults::<W>(&seat.stages, Duration::from_millis(slow)).await;
+        sleep_in_faults(&seat.stages, Duration::from_millis(slow)).await;
     }
     Ok(Some(bytes))
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use rand::{Rng, RngExt};
-use restante::wire::client::{Reply, SendFailure};
-use restante::wire::command::{Command, encode_content};
-use restante::wire::{Id, Number, Refusal, SendOutcome, SendRefusal, StreamId};
-use restante::world::World;
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::command::{Command, encode_content};
+use restante_proto::{Id, Number, Refusal, SendOutcome, SendRefusal, StreamId};
+use restante_runtime as runtime;
 
 use super::client::{Me, Rest, SERVICES, sleep_in_faults};
 use super::line::Line;
@@ -24,22 +24,22 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// Sends during the faults.
 const SENDS: u32 = 40;
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
     let stages = seat.stages.clone();
     let turn = seat.random.random_range(0..seat.plan.servers.len());
     let mut hand = Hand { seat, me, stream: None, line: None, turn };
     for _ in 0..SENDS {
         let pause = Duration::from_millis(hand.seat.random.random_range(0..300));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
-        hand.send::<W>().await;
+        hand.send().await;
     }
     for (healing, service) in SERVICES {
         rest.until(&stages, healing, service).await;
         if stages.current() == service {
-            hand.send::<W>().await;
+            hand.send().await;
         }
         rest.at(service);
     }
@@ -75,8 +75,8 @@ enum Answer {
 
 impl Hand {
     /// Sends the next number, until it is answered, and then perhaps again.
-    async fn send<W: World>(&mut self) {
-        let stream = self.open::<W>().await;
+    async fn send(&mut self) {
+        let stream = self.open().await;
         let clients = self.seat.plan.inbox_names();
         let to = clients[self.seat.random.random_range(0..clients.len())].clone();
         let number = stream.last + 1;
@@ -96,12 +96,12 @@ impl Hand {
                 self.write(What::Resent { send: send.clone() });
             }
             too_early += u32::from(stream.last - confirmed >= self.seat.plan.mix.window);
-            let answer = self.ask::<W>(stream.id, number, confirmed, &to, &content).await;
+            let answer = self.ask(stream.id, number, confirmed, &to, &content).await;
             match answer {
                 // It goes to another server next, and there it may be known or not.
                 None => {
                     self.line = None;
-                    W::sleep(PAUSE).await;
+                    runtime::sleep(PAUSE).await;
                     continue;
                 }
                 Some(Answer::Outcome(SendOutcome::Accepted(position))) => {
@@ -143,11 +143,11 @@ impl Hand {
             }
         }
         self.stream = Some(Stream { last: number, confirmed, ..stream });
-        self.forge::<W>(stream, number, &to, &send, too_early).await;
+        self.forge(stream, number, &to, &send, too_early).await;
     }
 
     /// Another message under a number that is used: never taken for new, nor for the one that used it.
-    async fn forge<W: World>(&mut self, stream: Stream, number: u64, to: &str, send: &SendKey, too_early: u32) {
+    async fn forge(&mut self, stream: Stream, number: u64, to: &str, send: &SendKey, too_early: u32) {
         if !self.seat.random.random_bool(0.3) {
             return;
         }
@@ -156,7 +156,7 @@ impl Hand {
         Command::Send { stream: stream.id, number: Number(number), confirmed: Number(0), to }.put(&mut frame, &content);
         // An answer to the number is not one to this: an earlier copy of what used it may still have to be answered. Were
         // this taken for new, it would be delivered, and nobody sent such a body.
-        let failure = self.call::<W, _>(frame, |reply| match reply {
+        let failure = self.call::<_>(frame, |reply| match reply {
             Reply::SendFailed { stream: of, number: n, reason } if *of == stream.id && n.0 == number => {
                 Some(reason.clone())
             }
@@ -175,7 +175,7 @@ impl Hand {
     }
 
     /// The stream that is open, or another one.
-    async fn open<W: World>(&mut self) -> Stream {
+    async fn open(&mut self) -> Stream {
         if let Some(stream) = self.stream {
             return stream;
         }
@@ -184,7 +184,7 @@ impl Hand {
             let name = self.me.name.clone();
             let mut frame = BytesMut::new();
             Command::OpenStream { nonce, name: &name }.put(&mut frame, &[]);
-            let opened = self.call::<W, _>(frame, |reply| match reply {
+            let opened = self.call::<_>(frame, |reply| match reply {
                 Reply::StreamOpened { nonce: of, stream, .. } if *of == nonce => Some(Ok(*stream)),
                 Reply::Refused { nonce: Some(of), refusal } if *of == nonce => Some(Err(refusal.clone())),
                 _ => None,
@@ -199,21 +199,14 @@ impl Hand {
                 Some(Err(Refusal::NotRegistered)) => {}
                 Some(Err(_)) | None => self.line = None,
             }
-            W::sleep(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
     }
 
-    async fn ask<W: World>(
-        &mut self,
-        stream: Id,
-        number: u64,
-        confirmed: u64,
-        to: &str,
-        content: &[u8],
-    ) -> Option<Answer> {
+    async fn ask(&mut self, stream: Id, number: u64, confirmed: u64, to: &str, content: &[u8]) -> Option<Answer> {
         let mut frame = BytesMut::new();
         Command::Send { stream, number: Number(number), confirmed: Number(confirmed), to }.put(&mut frame, content);
-        let answer = self.call::<W, _>(frame, |reply| match reply {
+        let answer = self.call::<_>(frame, |reply| match reply {
             Reply::Receipts { stream: of, first, outcomes } if *of == stream => {
                 let place = number.checked_sub(first.0)?;
                 outcomes.get(usize::try_from(place).ok()?).map(|outcome| Answer::Outcome(*outcome))
@@ -228,7 +221,7 @@ impl Hand {
     }
 
     /// Sends a frame and waits for the answer to it, at some server. `None` if none came.
-    async fn call<W: World, A>(&mut self, frame: BytesMut, answer: impl Fn(&Reply) -> Option<A>) -> Option<A> {
+    async fn call<A>(&mut self, frame: BytesMut, answer: impl Fn(&Reply) -> Option<A>) -> Option<A> {
         let mut line = match self.line.take() {
             Some(line) => line,
             None => {
@@ -237,7 +230,7 @@ impl Hand {
                 let server = servers[self.turn % servers.len()].clone();
                 self.turn += 1;
                 let connect = Line::connect(&self.seat, &server);
-                W::timeout(PATIENCE, connect).await.ok()?.ok()?
+                runtime::timeout(PATIENCE, connect).await.ok()?.ok()?
             }
         };
         let answered = async {
@@ -253,7 +246,7 @@ impl Hand {
                 }
             }
         };
-        let answered: io::Result<A> = W::timeout(PATIENCE, answered).await.ok()?;
+        let answered: io::Result<A> = runtime::timeout(PATIENCE, answered).await.ok()?;
         let answered = answered.ok()?;
         self.line = Some(line);
         Some(answered)

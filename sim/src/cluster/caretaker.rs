@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rand::RngExt;
-use restante::world::{BoxFuture, World};
+use restante_runtime::BoxFuture;
 use serde_json::json;
 
 use super::client::{branch, sleep_in_faults};
@@ -17,7 +17,7 @@ use crate::scenario::{ClientSeat, Stage};
 /// So soon he notices it.
 const NOTICES: Duration = Duration::from_millis(20);
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
     let plan = seat.plan.clone();
     for interval in &plan.faults {
         let Fault::Host(HostFault::Pause(server)) = &interval.fault else { continue };
@@ -28,7 +28,7 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
         if others.is_empty() || others.len() == plan.servers.len() {
             continue;
         }
-        sleep_in_faults::<W>(&seat.stages, until).await;
+        sleep_in_faults(&seat.stages, until).await;
         if seat.stages.have_reached(Stage::Core) {
             break;
         }
@@ -40,7 +40,7 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
             browser.avoid(server);
             // Whether it comes about makes no difference to anybody but that client.
             moves.push(Box::pin(async move {
-                drop(browser.ask::<W>("POST", "/check_and_move", Some(&body), PATIENCE).await);
+                drop(browser.ask("POST", "/check_and_move", Some(&body), PATIENCE).await);
             }));
         }
         join_all(moves).await;

@@ -9,9 +9,10 @@ use futures::future::{Either, select, try_join_all};
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
-use restante::client::{Client, ClientSettings, Delivery, Error, Registration};
-use restante::wire::{Name, Refusal};
-use restante::world::{BoxFuture, Instant, World};
+use restante_client::{Client, ClientSettings, Delivery, Error, Registration};
+use restante_proto::{Name, Refusal};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
@@ -26,15 +27,15 @@ use crate::scenario::{ClientSeat, Stage, Stages};
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// See `start_server` for why it is boxed here.
-pub(super) fn start<W: World>(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run::<W>(seat))
+pub(super) fn start(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(seat))
 }
 
-async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
+async fn run(mut seat: ClientSeat) -> Result<(), String> {
     let (me, asked) = Me::new(&seat)?;
     let me = Arc::new(me);
     let mix = seat.plan.mix.clone();
-    let client = connect::<W>(&mut seat).await?;
+    let client = connect(&mut seat).await?;
     me.register(&client).await?;
     let has_a_locker = me.comes_by && mix.locker > 0;
     let others = [
@@ -55,65 +56,65 @@ async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
         // The first one shares the reader's connection, and others may: they wait for the same room then, and their receipts come
         // between each other's.
         let shared = program == 0 || seat.random.random_bool(0.5);
-        let own = if shared && !me.quits { client.clone() } else { connect::<W>(&mut seat).await? };
+        let own = if shared && !me.quits { client.clone() } else { connect(&mut seat).await? };
         let share = u64::from(seat.plan.messages) / mix.programs;
         let messages = if program == 0 { u64::from(seat.plan.messages) - share * (mix.programs - 1) } else { share };
-        parts.push(boxed(sender::run::<W>(branch(&mut seat), own, me.clone(), rest.clone(), messages)));
+        parts.push(boxed(sender::run(branch(&mut seat), own, me.clone(), rest.clone(), messages)));
     }
     if me.browses {
-        parts.push(boxed(http_reader::run::<W>(branch(&mut seat), me.clone())));
-        parts.push(boxed(http::run::<W>(branch(&mut seat), me.clone(), rest.clone())));
+        parts.push(boxed(http_reader::run(branch(&mut seat), me.clone())));
+        parts.push(boxed(http::run(branch(&mut seat), me.clone(), rest.clone())));
     } else {
-        parts.push(boxed(reader::run::<W>(branch(&mut seat), client.clone(), me.clone())));
+        parts.push(boxed(reader::run(branch(&mut seat), client.clone(), me.clone())));
     }
     for n in 2..=mix.inboxes {
         let other = Arc::new(me.other_inbox(n)?);
         other.register(&client).await?;
-        parts.push(boxed(reader::run::<W>(branch(&mut seat), client.clone(), other)));
+        parts.push(boxed(reader::run(branch(&mut seat), client.clone(), other)));
     }
     if me.shares {
-        let own = if seat.random.random_bool(0.5) { client.clone() } else { connect::<W>(&mut seat).await? };
-        parts.push(boxed(sharing::run::<W>(branch(&mut seat), own, me.clone(), rest.clone())));
+        let own = if seat.random.random_bool(0.5) { client.clone() } else { connect(&mut seat).await? };
+        parts.push(boxed(sharing::run(branch(&mut seat), own, me.clone(), rest.clone())));
     }
     if me.sends_by_hand {
-        parts.push(boxed(by_hand::run::<W>(branch(&mut seat), me.clone(), rest.clone())));
+        parts.push(boxed(by_hand::run(branch(&mut seat), me.clone(), rest.clone())));
     }
     if me.is_wild {
-        parts.push(boxed(wild::run::<W>(branch(&mut seat), rest.clone())));
+        parts.push(boxed(wild::run(branch(&mut seat), rest.clone())));
     }
     if me.renews {
-        parts.push(boxed(renewal::run::<W>(branch(&mut seat), client.clone(), me.clone())));
+        parts.push(boxed(renewal::run(branch(&mut seat), client.clone(), me.clone())));
     }
     if me.asks {
-        parts.push(boxed(asking::run::<W>(branch(&mut seat), client.clone(), rest.clone())));
+        parts.push(boxed(asking::run(branch(&mut seat), client.clone(), rest.clone())));
     }
     if me.has_a_page {
-        parts.push(boxed(page::run::<W>(branch(&mut seat), client.clone(), me.clone(), rest.clone())));
+        parts.push(boxed(page::run(branch(&mut seat), client.clone(), me.clone(), rest.clone())));
     }
     if me.comes_by {
-        parts.push(boxed(visitor::run::<W>(branch(&mut seat), me.clone(), rest.clone())));
+        parts.push(boxed(visitor::run(branch(&mut seat), me.clone(), rest.clone())));
     }
     if has_a_locker {
-        parts.push(boxed(locker::run::<W>(branch(&mut seat), client.clone(), me.clone(), rest.clone())));
+        parts.push(boxed(locker::run(branch(&mut seat), client.clone(), me.clone(), rest.clone())));
     }
     if me.comes_by && mix.caretaker > 0 {
-        parts.push(boxed(caretaker::run::<W>(branch(&mut seat))));
+        parts.push(boxed(caretaker::run(branch(&mut seat))));
     }
     if me.saves {
-        parts.push(boxed(backups::run::<W>(branch(&mut seat), client.clone())));
+        parts.push(boxed(backups::run(branch(&mut seat), client.clone())));
     }
     if me.requests {
-        let own = if seat.random.random_bool(0.5) { client.clone() } else { connect::<W>(&mut seat).await? };
-        parts.push(boxed(requests::ask::<W>(branch(&mut seat), own, me.clone(), rest)));
+        let own = if seat.random.random_bool(0.5) { client.clone() } else { connect(&mut seat).await? };
+        parts.push(boxed(requests::ask(branch(&mut seat), own, me.clone(), rest)));
     }
     if mix.request > 0 {
-        parts.push(boxed(requests::reply::<W>(branch(&mut seat), client.clone(), me.clone(), asked)));
+        parts.push(boxed(requests::reply(branch(&mut seat), client.clone(), me.clone(), asked)));
     }
     if me.speaks_v1 && (me.asks || me.browses) {
-        parts.push(boxed(onlooker::run::<W>(branch(&mut seat))));
+        parts.push(boxed(onlooker::run(branch(&mut seat))));
     }
     // The first that fails ends the client, and with it the run: what the others miss for it would hide the reason.
-    let ends = |part| async { W::spawn(part).await.map_err(|error| error.to_string())? };
+    let ends = |part| async { runtime::spawn(part).await.map_err(|error| error.to_string())? };
     try_join_all(parts.into_iter().map(ends)).await?;
     client.close().await;
     Ok(())
@@ -220,17 +221,17 @@ impl Me {
     }
 
     /// Registers until it is so. An earlier life of this client may have done it.
-    pub(super) async fn register<W: World>(&self, client: &Client<W>) -> Result<(), String> {
+    pub(super) async fn register(&self, client: &Client) -> Result<(), String> {
         let (name, question) = (self.name.to_string(), self.journal.next_question());
         loop {
             self.write(What::Registering { name: name.clone(), question });
-            let registration = match in_time::<W, _>(self.pen(), "registering", client.register(&self.name)).await {
+            let registration = match in_time::<_>(self.pen(), "registering", client.register(&self.name)).await {
                 Ok(registration) => registration,
                 Err(Error::Refused(Refusal::AlreadyRegistered { registration: id })) => {
                     Registration { name: self.name.clone(), id, home: self.name.clone() }
                 }
                 Err(error) => {
-                    again::<W>("registering", error).await?;
+                    again("registering", error).await?;
                     continue;
                 }
             };
@@ -258,11 +259,11 @@ impl Me {
     }
 
     /// After an error: waits a little and registers again if that may help; any other error is returned.
-    pub(super) async fn recover<W: World>(&self, client: &Client<W>, what: &str, error: Error) -> Result<(), String> {
+    pub(super) async fn recover(&self, client: &Client, what: &str, error: Error) -> Result<(), String> {
         if !self.expects(&error) {
-            return again::<W>(what, error).await;
+            return again(what, error).await;
         }
-        W::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
         self.register(client).await
     }
 
@@ -323,22 +324,22 @@ pub(super) fn chance(random: &mut Stream, share: u64) -> bool {
 }
 
 /// Waits so long, or until the faults are over.
-pub(super) async fn sleep_in_faults<W: World>(stages: &Stages, duration: Duration) {
-    let sleep = W::sleep(duration);
+pub(super) async fn sleep_in_faults(stages: &Stages, duration: Duration) {
+    let sleep = runtime::sleep(duration);
     if let Either::Right(_) = select(std::pin::pin!(sleep), std::pin::pin!(stages.reached(Stage::Core))).await {}
 }
 
 /// Waits until then, or until the run ends. Says whether it does.
-pub(super) async fn sleep_in_run<W: World>(stages: &Stages, until: Instant) -> bool {
+pub(super) async fn sleep_in_run(stages: &Stages, until: Instant) -> bool {
     let ended = std::pin::pin!(stages.reached(Stage::Stop));
-    matches!(select(ended, Box::pin(W::sleep_until(until))).await, Either::Left(_))
+    matches!(select(ended, Box::pin(runtime::sleep_until(until))).await, Either::Left(_))
 }
 
 /// Waits until a reader is to leave: at that moment if there is one, and else when the run ends.
-pub(super) async fn until_leaving<W: World>(stages: &Stages, leaves: Option<Instant>) {
+pub(super) async fn until_leaving(stages: &Stages, leaves: Option<Instant>) {
     match leaves {
         Some(moment) => {
-            sleep_in_run::<W>(stages, moment).await;
+            sleep_in_run(stages, moment).await;
         }
         None => stages.reached(Stage::Stop).await,
     }
@@ -361,7 +362,7 @@ pub(super) fn fork(random: &mut Stream) -> Stream {
 }
 
 /// A client that knows some of the servers and may prefer one.
-pub(super) async fn connect<W: World>(seat: &mut ClientSeat) -> Result<Client<W>, String> {
+pub(super) async fn connect(seat: &mut ClientSeat) -> Result<Client, String> {
     let mut servers = seat.plan.servers.clone();
     servers.shuffle(&mut seat.random);
     servers.truncate(seat.random.random_range(1..=servers.len()));
@@ -395,7 +396,7 @@ pub(super) async fn connect<W: World>(seat: &mut ClientSeat) -> Result<Client<W>
             Ok(client) => return Ok(client),
             Err(Error::Unreachable { .. }) => {
                 settings.servers = all_servers(seat);
-                W::sleep(PAUSE).await;
+                runtime::sleep(PAUSE).await;
             }
             Err(Error::NoSuchHome { .. }) => settings.home = None,
             Err(error) => return Err(format!("connecting: {error}")),
@@ -424,35 +425,35 @@ fn all_servers(seat: &ClientSeat) -> Vec<String> {
 const LONGEST: Duration = Duration::from_secs(20);
 
 /// Waits for what the library says has an end, whatever goes wrong: if it has not, the run fails.
-pub(super) async fn in_time<W: World, T>(
+pub(super) async fn in_time<T>(
     (journal, process): (&Journal, &Process),
     what: &'static str,
     asked: impl Future<Output = T>,
 ) -> T {
     let question = journal.next_question();
     journal.write(process, What::Waiting { question, what });
-    let answer = in_the_end::<W, T>(what, asked).await;
+    let answer = in_the_end::<T>(what, asked).await;
     journal.write(process, What::Waited { question });
     answer
 }
 
-async fn in_the_end<W: World, T>(what: &'static str, asked: impl Future<Output = T>) -> T {
+async fn in_the_end<T>(what: &'static str, asked: impl Future<Output = T>) -> T {
     let mut asked = std::pin::pin!(asked);
     // A process that stood still finds all its times over at once: the library, too, has some more then.
     for patience in [LONGEST, LONGEST / 5, LONGEST / 5] {
-        if let Ok(answer) = W::timeout(patience, asked.as_mut()).await {
+        if let Ok(answer) = runtime::timeout(patience, asked.as_mut()).await {
             return answer;
         }
     }
-    W::observe(|| restante::world::Event { kind: "overdue", who: None, detail: what.to_owned() });
+    runtime::observe(|| restante_runtime::Event { kind: "overdue", who: None, detail: what.to_owned() });
     asked.await
 }
 
 /// Waits a little after an error that says to ask again; any other is returned.
-pub(super) async fn again<W: World>(what: &str, error: Error) -> Result<(), String> {
+pub(super) async fn again(what: &str, error: Error) -> Result<(), String> {
     match error {
         Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. } => {
-            W::sleep(PAUSE).await;
+            runtime::sleep(PAUSE).await;
             Ok(())
         }
         other => Err(format!("{what}: {other}")),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use restante::world::Connection;
+use restante_runtime::Connection;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use restante::raft::{EntryContent, EntryOutline, Outline, outline};
-use restante::wire::batch::{Batch, decode_entry, take_batch};
-use restante::wire::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante::wire::command::{self, Command, decode_content};
-use restante::wire::frame::{self, Frame};
-use restante::wire::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
-use restante::wire::{
+use restante_broker::raft::{EntryContent, EntryOutline, Outline, outline};
+use restante_proto::batch::{Batch, decode_entry, take_batch};
+use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::command::{self, Command, decode_content};
+use restante_proto::frame::{self, Frame};
+use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
+use restante_proto::{
     CLIENT_MAGIC, Incarnation, Nonce, Number, PEER_MAGIC, Position, RegistrationId, SendOutcome, StreamId,
 };
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
-use restante::world::{Connection, World};
+use restante_runtime as runtime;
+use restante_runtime::Connection;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -49,18 +50,18 @@ impl Browser {
     }
 
     /// Asks until there is an answer that is not "not now".
-    pub(super) async fn insist<W: World>(&mut self, method: &str, target: &str, body: &Value) -> Answer {
+    pub(super) async fn insist(&mut self, method: &str, target: &str, body: &Value) -> Answer {
         loop {
             let body = Some(body).filter(|body| !body.is_null());
-            match self.ask::<W>(method, target, body, PATIENCE).await {
+            match self.ask(method, target, body, PATIENCE).await {
                 Some(answer) if answer.0 != 503 && answer.0 != 504 => return answer,
-                _ => W::sleep(PAUSE).await,
+                _ => runtime::sleep(PAUSE).await,
             }
         }
     }
 
     /// Asks once. `None` if there was no answer: what was asked may have come about all the same.
-    pub(super) async fn ask<W: World>(
+    pub(super) async fn ask(
         &mut self,
         method: &str,
         target: &str,
@@ -69,7 +70,7 @@ impl Browser {
     ) -> Option<Answer> {
         let (server, mut connection, mut buffer) = match self.line.take() {
             Some(line) => line,
-            None => self.connect::<W>().await?,
+            None => self.connect().await?,
         };
         let mut request = format!("{method} {target} HTTP/1.1\r\nhost: {}\r\n", address(&server));
         if let Some(key) = &self.key {
@@ -91,7 +92,7 @@ impl Browser {
             }
             answer(&mut connection, &mut buffer).await
         };
-        let answered = W::timeout(patience, asking).await;
+        let answered = runtime::timeout(patience, asking).await;
         let Ok(Ok((answer, closes))) = answered else {
             self.silent.insert(server);
             return None;
@@ -115,14 +116,14 @@ impl Browser {
     }
 
     /// Connects unless it is connected. Nothing is sent.
-    pub(super) async fn is_connected<W: World>(&mut self) -> bool {
+    pub(super) async fn is_connected(&mut self) -> bool {
         if self.line.is_none() {
-            self.line = self.connect::<W>().await;
+            self.line = self.connect().await;
         }
         self.line.is_some()
     }
 
-    pub(super) async fn connect<W: World>(&mut self) -> Option<(String, Connection, Vec<u8>)> {
+    pub(super) async fn connect(&mut self) -> Option<(String, Connection, Vec<u8>)> {
         let mut servers = self.seat.plan.server_hosts();
         servers.retain(|server| !self.silent.contains(server));
         if servers.is_empty() {
@@ -132,7 +133,7 @@ impl Browser {
         let server = servers[self.seat.random.random_range(0..servers.len())].clone();
         let at = address(&server);
         let connecting = self.seat.host.network.connect(&at);
-        match W::timeout(PATIENCE, connecting).await {
+        match runtime::timeout(PATIENCE, connecting).await {
             Ok(Ok(connection)) => Some((server, connection, Vec::new())),
             Ok(Err(_)) | Err(_) => {
                 self.silent.insert(server);
@@ -208,39 +209,39 @@ async fn answer(connection: &mut Connection, buffer: &mut Vec<u8>) -> io::Result
 }
 
 /// Sends, numbered and not.
-pub(super) async fn run<W: World>(seat: ClientSeat, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(seat: ClientSeat, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
     let stages = seat.stages.clone();
     let mut sender = Sender::new(seat, me);
     for _ in 0..SENDS {
         let pause = Duration::from_millis(sender.browser.seat.random.random_range(0..300));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
         let requests = sender.browser.seat.plan.mix.request / 3;
         if sender.me.speaks_v1 && chance(&mut sender.browser.seat.random, requests) {
-            sender.request::<W>().await?;
+            sender.request().await?;
             continue;
         }
         let batches = sender.browser.seat.plan.mix.batches;
         if sender.me.speaks_v1 && batches > 0 && chance(&mut sender.browser.seat.random, batches) {
-            sender.send_batch::<W>().await?;
+            sender.send_batch().await?;
             continue;
         }
         match sender.browser.seat.random.random_range(0..10) {
-            0..5 => sender.put::<W>().await?,
-            8 | 9 if sender.me.speaks_v1 => sender.send_once::<W>().await?,
+            0..5 => sender.put().await?,
+            8 | 9 if sender.me.speaks_v1 => sender.send_once().await?,
             // A key is of one registration.
-            5.. if sender.me.speaks_v1 && !sender.me.renews => sender.send_with_key::<W>().await?,
-            5.. if sender.me.speaks_v1 => sender.put::<W>().await?,
-            5..=8 => sender.share::<W>().await?,
-            _ => sender.moves::<W>().await?,
+            5.. if sender.me.speaks_v1 && !sender.me.renews => sender.send_with_key().await?,
+            5.. if sender.me.speaks_v1 => sender.put().await?,
+            5..=8 => sender.share().await?,
+            _ => sender.moves().await?,
         }
     }
     for (healing, service) in SERVICES {
         rest.until(&stages, healing, service).await;
         if stages.current() == service {
-            sender.put::<W>().await?;
+            sender.put().await?;
         }
         rest.at(service);
     }
@@ -276,8 +277,8 @@ impl Sender {
     }
 
     /// A numbered send, again and again until it is answered, and then perhaps again.
-    async fn put<W: World>(&mut self) -> Result<(), String> {
-        let (stream, name, last) = self.open::<W>().await?;
+    async fn put(&mut self) -> Result<(), String> {
+        let (stream, name, last) = self.open().await?;
         let send = SendKey { sender: self.me.name.to_string(), stream: name, number: last + 1 };
         let (to, text, mut digest) = self.message(&send);
         let seat = &mut self.browser.seat;
@@ -307,7 +308,7 @@ impl Sender {
                 }
             };
             self.browser.plain = plain.clone();
-            let (status, answer) = self.browser.insist::<W>("PUT", &target, &body).await;
+            let (status, answer) = self.browser.insist("PUT", &target, &body).await;
             self.browser.plain = None;
             let refused = |why| What::Refused { send: send.clone(), why };
             let what = match (status, answer["reason"].as_str().or(answer["code"].as_str())) {
@@ -346,8 +347,8 @@ impl Sender {
     }
 
     /// A send without a number, once.
-    async fn share<W: World>(&mut self) -> Result<(), String> {
-        if !self.browser.is_connected::<W>().await {
+    async fn share(&mut self) -> Result<(), String> {
+        if !self.browser.is_connected().await {
             return Ok(());
         }
         let sender = self.me.name.to_string();
@@ -355,7 +356,7 @@ impl Sender {
         let (to, text, digest) = self.message(&send);
         self.browser.write(What::Invoked { send: send.clone(), to: to.clone(), digest });
         let body = json!({ "sender_id": sender, "receiver_id": to, "message": text });
-        let answer = self.browser.ask::<W>("POST", "/share", Some(&body), ONCE).await;
+        let answer = self.browser.ask("POST", "/share", Some(&body), ONCE).await;
         let refused = |why| What::Refused { send: send.clone(), why };
         let what = match &answer {
             None | Some((504, _)) => What::Unknown { send },
@@ -373,7 +374,7 @@ impl Sender {
     }
 
     /// Asks to be moved, or registers again at another server, as old clients do.
-    async fn moves<W: World>(&mut self) -> Result<(), String> {
+    async fn moves(&mut self) -> Result<(), String> {
         let seat = &mut self.browser.seat;
         let servers = seat.plan.servers.clone();
         let server = &servers[seat.random.random_range(0..servers.len())];
@@ -381,7 +382,7 @@ impl Sender {
         // A registration that ends by its client's own wish must not begin again by this one.
         let again = !self.me.renews && seat.random.random_bool(0.5);
         let target = if again { "/register" } else { "/check_and_move" };
-        let answer = self.browser.ask::<W>("POST", target, Some(&body), PATIENCE).await;
+        let answer = self.browser.ask("POST", target, Some(&body), PATIENCE).await;
         match &answer {
             None | Some((200 | 503 | 504, _)) => Ok(()),
             // That server may be down or gone as well.
@@ -392,7 +393,7 @@ impl Sender {
     }
 
     /// The stream that is open, or another one.
-    async fn open<W: World>(&mut self) -> Result<(u64, u64, u64), String> {
+    async fn open(&mut self) -> Result<(u64, u64, u64), String> {
         if let Some(stream) = self.stream {
             return Ok(stream);
         }
@@ -402,7 +403,7 @@ impl Sender {
             false => ("/streams", json!({ "client_id": client, "nonce": nonce })),
         };
         loop {
-            let (status, answer) = self.browser.insist::<W>("POST", target, &body).await;
+            let (status, answer) = self.browser.insist("POST", target, &body).await;
             match (status, answer["stream"].as_u64()) {
                 (200 | 201, Some(id)) => {
                     let stream = (id, self.browser.seat.journal.next_stream(), 0);
@@ -410,8 +411,8 @@ impl Sender {
                     return Ok(stream);
                 }
                 // The library registers it again.
-                (404, _) if self.me.renews => W::sleep(PAUSE).await,
-                (429, _) => W::sleep(PAUSE).await,
+                (404, _) if self.me.renews => runtime::sleep(PAUSE).await,
+                (429, _) => runtime::sleep(PAUSE).await,
                 _ => return Err(format!("a stream was asked for, and the answer is {status} {answer}")),
             }
         }

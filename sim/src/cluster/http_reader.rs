@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use restante::world::{BoxFuture, Instant, World};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Instant};
 use serde_json::{Value, json};
 
 use super::client::{Me, branch, sleep_in_run};
@@ -20,8 +21,8 @@ const ANSWER: Duration = Duration::from_millis(3500);
 /// The pause after a look that had no answer.
 const PAUSE: Duration = Duration::from_millis(40);
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, me: Arc<Me>) -> Result<(), String> {
-    let begun = W::now();
+pub(super) async fn run(mut seat: ClientSeat, me: Arc<Me>) -> Result<(), String> {
+    let begun = runtime::now();
     let changes = seat.random.random_range(0..=if me.is_stolen_from { 8 } else { 3 });
     let mut moments: Vec<u64> = (0..changes).map(|_| seat.random.random_range(0..=seat.plan.duration.0)).collect();
     moments.sort_unstable();
@@ -29,24 +30,24 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, me: Arc<Me>) -> Result<(
     let mut tasks = Vec::new();
     loop {
         let attached = match me.opens_sockets && seat.random.random_bool(0.5) {
-            true => SocketReader::attach::<W>(&mut seat, &me).await?.map(Attached::Socket),
-            false => Reader::attach::<W>(&mut seat, &me).await?.map(Attached::Looking),
+            true => SocketReader::attach(&mut seat, &me).await?.map(Attached::Socket),
+            false => Reader::attach(&mut seat, &me).await?.map(Attached::Looking),
         };
         let Some(reader) = attached else { break };
         let Some(moment) = moments.next() else {
             // The last one reads to the end, of one registration after another.
-            match reader.boxed::<W>(None, false).await? {
+            match reader.boxed(None, false).await? {
                 Left::Again => continue,
                 Left::Done => break,
             }
         };
         if seat.random.random_bool(0.4) {
-            reader.boxed::<W>(Some(moment), false).await?;
+            reader.boxed(Some(moment), false).await?;
             continue;
         }
         // The next one comes while this one reads.
-        tasks.push(W::spawn(reader.boxed::<W>(None, true)));
-        if sleep_in_run::<W>(&seat.stages, moment).await {
+        tasks.push(runtime::spawn(reader.boxed(None, true)));
+        if sleep_in_run(&seat.stages, moment).await {
             break;
         }
     }
@@ -73,10 +74,10 @@ enum Attached {
 
 impl Attached {
     /// Reads until then, or until another one has replaced it.
-    fn boxed<W: World>(self, leaves: Option<Instant>, replaced: bool) -> BoxFuture<'static, Result<Left, String>> {
+    fn boxed(self, leaves: Option<Instant>, replaced: bool) -> BoxFuture<'static, Result<Left, String>> {
         match self {
-            Self::Looking(reader) => Box::pin(reader.read::<W>(leaves, replaced)),
-            Self::Socket(reader) => Box::pin(reader.read::<W>(leaves, replaced)),
+            Self::Looking(reader) => Box::pin(reader.read(leaves, replaced)),
+            Self::Socket(reader) => Box::pin(reader.read(leaves, replaced)),
         }
     }
 }
@@ -103,7 +104,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Becomes the reader. `None` if the run ended first.
-    async fn attach<W: World>(seat: &mut ClientSeat, me: &Arc<Me>) -> Result<Option<Self>, String> {
+    async fn attach(seat: &mut ClientSeat, me: &Arc<Me>) -> Result<Option<Self>, String> {
         let window = [2u32, 8, 64, 1024][seat.random.random_range(0..4)];
         let all = seat.random.random_range(0.2..1.0);
         let mut browser = Browser::new(branch(seat));
@@ -114,14 +115,14 @@ impl Reader {
             let (session, inbox) = (seat.journal.next_session(), me.name.to_string());
             browser.write(What::Attaching { session, inbox: inbox.clone(), window });
             // With the epoch that it found, a copy that is late can fence nobody.
-            let (status, answer) = browser.insist::<W>("GET", &format!("{inbox_at}?limit=1"), &Value::Null).await;
+            let (status, answer) = browser.insist("GET", &format!("{inbox_at}?limit=1"), &Value::Null).await;
             let (status, answer) = match (status, answer["epoch"].as_u64()) {
                 (200, Some(epoch)) => {
                     let registration = answer["registration"].clone();
                     let nonce = nonce(&browser.seat);
                     let body =
                         json!({ "window": window, "nonce": nonce, "epoch": epoch, "registration": registration });
-                    browser.insist::<W>("POST", &reader_at, &body).await
+                    browser.insist("POST", &reader_at, &body).await
                 }
                 _ => (status, answer),
             };
@@ -154,34 +155,34 @@ impl Reader {
             if seat.stages.have_reached(Stage::Stop) {
                 return Ok(None);
             }
-            W::sleep(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
     }
 
     /// Reads until it is replaced, or until it leaves: at that moment, or when the run ends.
-    async fn read<W: World>(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
+    async fn read(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
         let stages = self.browser.seat.stages.clone();
         // What has waited for a reader is most when one comes.
         if leaves.is_some() && self.me.reads_v1 && self.browser.seat.random.random_bool(0.3) {
-            self.read_ahead::<W>().await?;
+            self.read_ahead().await?;
             self.ended();
             return Ok(Left::Done);
         }
         loop {
-            if stages.have_reached(Stage::Stop) || leaves.is_some_and(|moment| W::now() >= moment) {
+            if stages.have_reached(Stage::Stop) || leaves.is_some_and(|moment| runtime::now() >= moment) {
                 if self.me.reads_v1 && !stages.have_reached(Stage::Core) && self.browser.seat.random.random_bool(0.5) {
-                    self.read_ahead::<W>().await?;
+                    self.read_ahead().await?;
                 }
                 self.ended();
                 if self.me.reads_v1 && self.browser.seat.random.random_bool(0.5) {
-                    self.detach::<W>().await;
+                    self.detach().await;
                 }
                 return Ok(Left::Done);
             }
-            let (status, answer) = match self.look::<W>(leaves).await {
+            let (status, answer) = match self.look(leaves).await {
                 Some(answer) => answer,
                 None => {
-                    W::sleep(PAUSE).await;
+                    runtime::sleep(PAUSE).await;
                     continue;
                 }
             };
@@ -194,8 +195,8 @@ impl Reader {
                 continue;
             }
             let (status, answer) = match self.me.reads_v1 {
-                true => self.acknowledge_some::<W>(calm).await,
-                false => self.acknowledge::<W>().await,
+                true => self.acknowledge_some(calm).await,
+                false => self.acknowledge().await,
             };
             if status != 200 {
                 return self.over(status, &answer, replaced);
@@ -206,12 +207,12 @@ impl Reader {
         }
     }
 
-    async fn look<W: World>(&mut self, leaves: Option<Instant>) -> Option<(u64, Value)> {
+    async fn look(&mut self, leaves: Option<Instant>) -> Option<(u64, Value)> {
         // With what it has not acknowledged its window may be full, and then nothing comes.
         let most = if self.settled { WAIT } else { Duration::from_millis(200) };
-        let wait = leaves.map_or(most, |moment| moment.saturating_duration_since(W::now()).min(most));
+        let wait = leaves.map_or(most, |moment| moment.saturating_duration_since(runtime::now()).min(most));
         if self.feed.is_some() || self.me.reads_v1 && self.browser.seat.random.random_bool(0.1) {
-            return self.listen::<W>(wait).await;
+            return self.listen(wait).await;
         }
         let (registration, epoch, after) = (self.registration, self.epoch, self.taken);
         let target = match self.me.reads_v1 {
@@ -221,7 +222,7 @@ impl Reader {
         let limit = self.browser.seat.random.random_bool(0.3).then(|| self.browser.seat.random.random_range(1..=3));
         let limited = limit.map(|limit: usize| format!("&limit={limit}")).unwrap_or_default();
         let target = format!("{target}&wait={}{limited}", wait.as_secs_f64());
-        let (status, answer) = self.browser.ask::<W>("GET", &target, None, ANSWER).await?;
+        let (status, answer) = self.browser.ask("GET", &target, None, ANSWER).await?;
         let shown = answer["messages"].as_array().map_or(0, Vec::len);
         assert!(limit.is_none_or(|limit| shown <= limit), "{shown} messages are the answer to {target}");
         (status != 503 && status != 504).then_some((status, answer))
@@ -238,12 +239,12 @@ impl Reader {
         Ok(())
     }
 
-    async fn acknowledge<W: World>(&mut self) -> (u64, Value) {
+    async fn acknowledge(&mut self) -> (u64, Value) {
         let (session, inbox, to) = (self.session, self.name(), self.taken);
         self.browser.write(What::Acknowledged { session, inbox, from: 1, to });
         let body = json!({ "registration": self.registration, "epoch": self.epoch, "up_to": to });
         let target = format!("/inbox/{}/acknowledge", self.name());
-        self.browser.insist::<W>("POST", &target, &body).await
+        self.browser.insist("POST", &target, &body).await
     }
 
     /// It may not read any more.

@@ -3,10 +3,10 @@
 use std::io;
 
 use bytes::BytesMut;
-use restante::limits;
-use restante::raft::link::{FrameReader, FrameWriter};
-use restante::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante::wire::{self, frame};
+use restante_broker::raft::link::{FrameReader, FrameWriter};
+use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::limits;
+use restante_proto::{self as proto, frame};
 
 use super::address;
 use crate::scenario::ClientSeat;
@@ -23,8 +23,8 @@ impl Line {
         let connection = seat.host.network.connect(&address(server)).await?;
         let reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
         let mut line = Self { reader, writer: FrameWriter(connection.writer) };
-        let mut hello = BytesMut::from(&wire::CLIENT_MAGIC[..]);
-        let request = Request::Hello { version: wire::CLIENT_VERSION, cluster: None, agent: "by hand".to_owned() };
+        let mut hello = BytesMut::from(&proto::CLIENT_MAGIC[..]);
+        let request = Request::Hello { version: proto::CLIENT_VERSION, cluster: None, agent: "by hand".to_owned() };
         frame::put(&mut hello, REQUEST_KIND, &request, &[]);
         line.writer.send(&mut hello).await?;
         match line.next().await? {

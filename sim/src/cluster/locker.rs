@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use futures::future::join3;
 use rand::RngExt;
-use restante::client::{Client, Error, InboxSettings};
-use restante::wire::{Name, Position, Refusal};
-use restante::world::{Connection, Event, World};
+use restante_client::{Client, Error, InboxSettings};
+use restante_proto::{Name, Position, Refusal};
+use restante_runtime as runtime;
+use restante_runtime::{Connection, Event};
 use serde_json::{Value, json};
 
 use super::address;
@@ -37,12 +38,7 @@ pub(super) fn is_one(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }
 
-pub(super) async fn run<W: World>(
-    mut seat: ClientSeat,
-    client: Client<W>,
-    me: Arc<Me>,
-    rest: Arc<Rest>,
-) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
     let stages = seat.stages.clone();
     let name = Name::new(&format!("{}{SUFFIX}", me.name)).map_err(|error| error.to_string())?;
     let browser = Browser::new(branch(&mut seat));
@@ -50,7 +46,7 @@ pub(super) async fn run<W: World>(
     locker.set_up().await?;
     for _ in 0..seat.plan.mix.locker {
         let pause = Duration::from_millis(seat.random.random_range(0..500));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
@@ -68,9 +64,9 @@ pub(super) async fn run<W: World>(
     Ok(())
 }
 
-struct Locker<W: World> {
+struct Locker {
     browser: Browser,
-    client: Client<W>,
+    client: Client,
     name: Name,
     registration: u64,
     /// The position of what it put in last.
@@ -79,19 +75,19 @@ struct Locker<W: World> {
     undone: BTreeSet<String>,
 }
 
-impl<W: World> Locker<W> {
+impl Locker {
     /// Registers it. An earlier life of this client may have done it.
     async fn set_up(&mut self) -> Result<(), String> {
         self.registration = loop {
             match self.client.register(&self.name).await {
                 Ok(registration) => break registration.id.0,
                 Err(Error::Refused(Refusal::AlreadyRegistered { registration })) => break registration.0,
-                Err(error) => again::<W>("registering a locker", error).await?,
+                Err(error) => again("registering a locker", error).await?,
             }
         };
         let settings = InboxSettings { keep_messages: KEEPS, ..InboxSettings::default() };
         while let Err(error) = self.client.set_inbox(&self.name, settings).await {
-            again::<W>("setting up a locker", error).await?;
+            again("setting up a locker", error).await?;
         }
         Ok(())
     }
@@ -99,7 +95,7 @@ impl<W: World> Locker<W> {
     /// A connection of its own.
     async fn connect(&mut self) -> Option<(String, Connection)> {
         for _ in 0..TRIES {
-            if let Some((server, connection, _)) = self.browser.connect::<W>().await {
+            if let Some((server, connection, _)) = self.browser.connect().await {
                 return Some((server, connection));
             }
         }
@@ -109,7 +105,7 @@ impl<W: World> Locker<W> {
     /// Puts something in, on these terms. The receipt, if there is one.
     async fn put_in(&mut self, terms: &[(&str, u64)]) -> Option<Value> {
         for _ in 0..TRIES {
-            if self.browser.is_connected::<W>().await {
+            if self.browser.is_connected().await {
                 break;
             }
         }
@@ -119,7 +115,7 @@ impl<W: World> Locker<W> {
             body[*field] = (*millis).into();
         }
         // It is asked once: asked again, it would be another message.
-        match self.browser.ask::<W>("POST", "/v1/messages", Some(&body), ONCE).await {
+        match self.browser.ask("POST", "/v1/messages", Some(&body), ONCE).await {
             Some((201, receipt)) => Some(receipt),
             Some((429 | 503, _)) => {
                 self.undone.insert(text);
@@ -138,7 +134,7 @@ impl<W: World> Locker<W> {
         }
         let body = json!({ "registration": self.registration, "epoch": 0, "up_to": self.last });
         let target = format!("/v1/clients/{}/inbox/acknowledgements", self.name);
-        let Some((200, _)) = self.browser.ask::<W>("POST", &target, Some(&body), PATIENCE).await else { return };
+        let Some((200, _)) = self.browser.ask("POST", &target, Some(&body), PATIENCE).await else { return };
         let is_kept = match self.client.history(&self.name, Position(self.last), 1).await {
             Ok(page) => page.messages.first().is_some_and(|kept| kept.position.0 == self.last),
             Err(Error::Refused(Refusal::NotRegistered)) => false,
@@ -147,7 +143,7 @@ impl<W: World> Locker<W> {
         };
         if !is_kept {
             let what = format!("{} was told that something is taken out, and its history lacks it", self.name);
-            broken::<W>(Promise::Honest, &what);
+            broken(Promise::Honest, &what);
         }
     }
 
@@ -166,10 +162,10 @@ impl<W: World> Locker<W> {
         let patience = due + Duration::from(self.browser.seat.plan.service);
         let network = self.browser.seat.host.network.clone();
         let passing = async {
-            W::sleep(due / 2).await;
+            runtime::sleep(due / 2).await;
             let looking = async { get(network.connect(&at).await?, &at, &inbox).await };
             // What it sees makes no difference.
-            drop(W::timeout(PATIENCE, looking).await);
+            drop(runtime::timeout(PATIENCE, looking).await);
         };
         let events = format!("{inbox}/events?after={}", before["position"]);
         let listening = async {
@@ -179,12 +175,12 @@ impl<W: World> Locker<W> {
             }
             io::Result::Ok(())
         };
-        let asking = W::timeout(patience, get(connection, &at, &target));
-        let (heard, told, ()) = join3(asking, W::timeout(patience, listening), passing).await;
+        let asking = runtime::timeout(patience, get(connection, &at, &target));
+        let (heard, told, ()) = join3(asking, runtime::timeout(patience, listening), passing).await;
         // Whatever the server says is an answer.
         if heard.is_err() || told.is_err() {
             let detail = format!("what has come into its inbox, for which it waits at {server}");
-            W::observe(|| Event { kind: "overdue", who: None, detail });
+            runtime::observe(|| Event { kind: "overdue", who: None, detail });
         }
     }
 
@@ -203,7 +199,7 @@ impl<W: World> Locker<W> {
         let mut after = 0;
         loop {
             let target = format!("/v1/clients/{}/inbox?after={after}", self.name);
-            let Some((200, answer)) = self.browser.ask::<W>("GET", &target, None, PATIENCE).await else { break };
+            let Some((200, answer)) = self.browser.ask("GET", &target, None, PATIENCE).await else { break };
             let messages = answer["messages"].as_array().map_or(&[][..], Vec::as_slice);
             texts.extend(messages.iter().filter_map(|message| message["text"].as_str().map(str::to_owned)));
             let Some(last) = messages.last().and_then(|message| message["position"].as_u64()) else { break };
@@ -211,7 +207,7 @@ impl<W: World> Locker<W> {
         }
         if let Some(text) = texts.iter().find(|text| self.undone.contains(*text)) {
             let what = format!("{} holds {text:?}, and its sender was told that nothing was done", self.name);
-            broken::<W>(Promise::Honest, &what);
+            broken(Promise::Honest, &what);
         }
     }
 
@@ -219,20 +215,20 @@ impl<W: World> Locker<W> {
     async fn listen_beside_the_reader(&mut self) {
         let inbox = format!("/v1/clients/{}/inbox", self.name);
         let reader = json!({ "window": 8, "nonce": nonce(&self.browser.seat) });
-        let attached = self.browser.ask::<W>("POST", &format!("{inbox}/reader"), Some(&reader), PATIENCE).await;
+        let attached = self.browser.ask("POST", &format!("{inbox}/reader"), Some(&reader), PATIENCE).await;
         let Some((200, _)) = attached else { return };
         let Some((server, connection)) = self.connect().await else { return };
-        let acknowledges = acknowledges::<W>(connection, address(&server), format!("{inbox}/socket"));
-        if let Ok(Ok(true)) = W::timeout(PATIENCE, acknowledges).await {
+        let acknowledges = acknowledges(connection, address(&server), format!("{inbox}/socket"));
+        if let Ok(Ok(true)) = runtime::timeout(PATIENCE, acknowledges).await {
             let what = format!("{} is read by HTTP, and somebody else was told that he has acknowledged", self.name);
-            broken::<W>(Promise::OneReader, &what);
+            broken(Promise::OneReader, &what);
         }
     }
 }
 
 /// Listens, and asks to acknowledge the first message. Whether that counted.
-async fn acknowledges<W: World>(connection: Connection, host: String, target: String) -> io::Result<bool> {
-    let Ok(mut socket) = WebSocket::open::<W>(connection, &host, &target).await? else { return Ok(false) };
+async fn acknowledges(connection: Connection, host: String, target: String) -> io::Result<bool> {
+    let Ok(mut socket) = WebSocket::open(connection, &host, &target).await? else { return Ok(false) };
     socket.say(&json!({ "type": "acknowledge", "up_to": 1 })).map_err(io::Error::other)?;
     loop {
         match socket.hear().await? {
@@ -245,6 +241,6 @@ async fn acknowledges<W: World>(connection: Connection, host: String, target: St
 }
 
 /// A promise is broken, and no journal shows it.
-pub(super) fn broken<W: World>(promise: Promise, what: &str) {
-    W::observe(|| Event { kind: "broken", who: None, detail: format!("{promise}: {what}") });
+pub(super) fn broken(promise: Promise, what: &str) {
+    runtime::observe(|| Event { kind: "broken", who: None, detail: format!("{promise}: {what}") });
 }

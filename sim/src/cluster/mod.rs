@@ -1,6 +1,6 @@
 //! The real thing: Restante's own servers and clients on the simulated hosts.
 //!
-//! The servers are [`restante::server::run`] and the clients use [`restante::client`], as in production; only the
+//! The servers are [`restante_broker::run`] and the clients use [`restante_client`], as in production; only the
 //! world that they stand on is another one. What they are told (sizes, timeouts) comes from the plan.
 
 mod api;
@@ -36,10 +36,10 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::Rng as _;
-use restante::server::{self, Portions, ServerError, Settings};
-use restante::storage::OpenError;
-use restante::wire::{Name, Quotas, ServerAddress};
-use restante::world::{BoxFuture, Disk, World};
+use restante_broker::{Portions, ServerError, Settings};
+use restante_proto::{Name, Quotas, ServerAddress};
+use restante_runtime::{BoxFuture, Disk};
+use restante_storage::OpenError;
 
 use crate::aside::Aside;
 use crate::context;
@@ -47,7 +47,6 @@ use crate::plan::Plan;
 use crate::random::stream;
 use crate::record::Interpreter;
 use crate::scenario::{ClientSeat, Ending, OperatorSeat, Restart, Restored, Scenario, ServerSeat, View};
-use crate::world::SimWorld;
 
 const PORT: u16 = 8080;
 /// A backup that nobody asks for any more ends within a run.
@@ -59,11 +58,11 @@ pub struct Cluster;
 
 impl Scenario for Cluster {
     fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-        start_server::<SimWorld>(seat)
+        start_server(seat)
     }
 
     fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-        client::start::<SimWorld>(seat)
+        client::start(seat)
     }
 
     fn interpreter(&self) -> Box<dyn Interpreter> {
@@ -97,7 +96,7 @@ impl Scenario for Cluster {
     }
 
     fn operator(&self, seat: OperatorSeat) -> BoxFuture<'static, Result<(), String>> {
-        operator::start::<SimWorld>(seat)
+        operator::start(seat)
     }
 
     /// It takes all founders to found a cluster. Once anybody has applied an entry, a majority belongs to it and tells the others.
@@ -204,7 +203,7 @@ fn sorted(mut names: Vec<&str>) -> Vec<&str> {
 
 /// Boxed here, while the world is a parameter: of a concrete one rustc cannot show that the future is `Send`
 /// (<https://github.com/rust-lang/rust/issues/102211>).
-fn start_server<W: World>(seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
+fn start_server(seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
     Box::pin(async move {
         let settings = settings(&seat.plan, &seat.name, &seat.cluster)?;
         let ServerSeat { host, shutdown, begin, retired, .. } = seat;
@@ -213,7 +212,7 @@ fn start_server<W: World>(seat: ServerSeat) -> BoxFuture<'static, Result<(), End
             return Ok(());
         }
         let stop = shutdown.clone();
-        match server::run::<W>(settings, host, async move { stop.raised().await }).await {
+        match restante_server::run(settings, host, async move { stop.raised().await }).await {
             Err(ServerError::Retired(_)) => {
                 // Its process has ended, and its machine stands there.
                 retired.raise();
@@ -233,7 +232,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         .iter()
         .map(|server| Name::new(server).map(|name| ServerAddress { name, address: address(server) }))
         .collect();
-    let bad = |error: restante::wire::BadName| error.to_string();
+    let bad = |error: restante_proto::BadName| error.to_string();
     let mut settings = Settings::new(Name::new(name).map_err(bad)?, address(name), cluster.map_err(bad)?);
     settings.election_timeout = ((*plan.election.start()).into(), (*plan.election.end()).into());
     settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::future::select;
 use rand::RngExt;
-use restante::world::World;
 
 use super::client::{branch, sleep_in_faults};
 use super::console;
@@ -17,13 +16,13 @@ use crate::scenario::{ClientSeat, Stage};
 /// How long an answer may take, with the wait that is asked for.
 const ANSWER: Duration = Duration::from_millis(2500);
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
     let stages = seat.stages.clone();
     let mut browsers = [Browser::new(branch(&mut seat)), Browser::new(branch(&mut seat))];
     let (mut since, mut begun, mut happened) = (None, None, 0);
     loop {
         let pause = Duration::from_millis(seat.random.random_range(0..600));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             return Ok(());
         }
@@ -37,8 +36,8 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
             let (is_cluster, [page, _]) = (seat.random.random_bool(0.5), &mut browsers);
             let following = async {
                 match is_cluster {
-                    true => console::watch::<W>(page, &mut happened).await,
-                    false => console::follow::<W>(page, known).await,
+                    true => console::watch(page, &mut happened).await,
+                    false => console::follow(page, known).await,
                 }
             };
             drop(select(Box::pin(following), Box::pin(stages.reached(Stage::Core))).await);
@@ -46,21 +45,21 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
         }
         // Both are there before the first one is asked, so that nothing keeps the second question.
         for browser in &mut browsers {
-            browser.is_connected::<W>().await;
+            browser.is_connected().await;
         }
         let [first, second] = &mut browsers;
         let wait = seat.random.random_range(0..=1);
-        since = ask::<W>(first, since, wait).await?.or(since);
-        since = ask::<W>(second, since, 0).await?.or(since);
+        since = ask(first, since, wait).await?.or(since);
+        since = ask(second, since, 0).await?.or(since);
         begun = begun.or(since);
     }
 }
 
 /// What came behind `since`, which was told by whichever server. From where to go on; `None` if there was no answer.
-async fn ask<W: World>(browser: &mut Browser, since: Option<u64>, wait: u64) -> Result<Option<u64>, String> {
+async fn ask(browser: &mut Browser, since: Option<u64>, wait: u64) -> Result<Option<u64>, String> {
     let behind = since.map(|since| format!("since={since}&")).unwrap_or_default();
     let target = format!("/v1/presence?{behind}wait={wait}");
-    let Some((200, answer)) = browser.ask::<W>("GET", &target, None, ANSWER).await else { return Ok(None) };
+    let Some((200, answer)) = browser.ask("GET", &target, None, ANSWER).await else { return Ok(None) };
     let known = since.unwrap_or(0);
     let up_to = answer["up_to"].as_u64().ok_or_else(|| format!("{target} is answered by {answer}"))?;
     let events = answer["events"].as_array().into_iter().flatten();

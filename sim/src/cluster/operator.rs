@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use restante::client::{Client, ClientSettings, Error};
-use restante::wire::{Name, Refusal};
-use restante::world::{BoxFuture, World};
+use restante_client::{Client, ClientSettings, Error};
+use restante_proto::{Name, Refusal};
+use restante_runtime as runtime;
+use restante_runtime::BoxFuture;
 
 use super::{address, addresses};
 use crate::history::What;
@@ -16,20 +17,20 @@ use crate::scenario::{OperatorSeat, Order, Stage, Wish};
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// See `start_server` for why it is boxed here.
-pub(super) fn start<W: World>(seat: OperatorSeat) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run::<W>(seat))
+pub(super) fn start(seat: OperatorSeat) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(seat))
 }
 
-async fn run<W: World>(seat: OperatorSeat) -> Result<(), String> {
-    let begun = W::now();
+async fn run(seat: OperatorSeat) -> Result<(), String> {
+    let begun = runtime::now();
     let mut under_way = Vec::new();
     loop {
         let next = select(Box::pin(seat.orders.next()), Box::pin(seat.stages.reached(Stage::Stop))).await;
         let Either::Left((order, _)) = next else { break };
         // One does not wait for the other: operators do not talk to each other either.
         let until = begun + order.until;
-        let one: BoxFuture<'static, _> = Box::pin(carry_out::<W>(seat.clone(), order, until));
-        under_way.push(W::spawn(one));
+        let one: BoxFuture<'static, _> = Box::pin(carry_out(seat.clone(), order, until));
+        under_way.push(runtime::spawn(one));
     }
     for order in under_way {
         order.await.map_err(|error| error.to_string())??;
@@ -37,9 +38,9 @@ async fn run<W: World>(seat: OperatorSeat) -> Result<(), String> {
     Ok(())
 }
 
-async fn carry_out<W: World>(seat: OperatorSeat, order: Order, until: restante::world::Instant) -> Result<(), String> {
+async fn carry_out(seat: OperatorSeat, order: Order, until: restante_runtime::Instant) -> Result<(), String> {
     seat.journal.write(&seat.process, What::Ordered { what: order.wish.to_string() });
-    let how = match select(Box::pin(insist::<W>(&seat, &order.wish)), Box::pin(W::sleep_until(until))).await {
+    let how = match select(Box::pin(insist(&seat, &order.wish)), Box::pin(runtime::sleep_until(until))).await {
         Either::Left((how, _)) => how?,
         Either::Right(_) => "given up".to_owned(),
     };
@@ -48,14 +49,14 @@ async fn carry_out<W: World>(seat: OperatorSeat, order: Order, until: restante::
 }
 
 /// Asks until there is an answer that will not change by itself.
-async fn insist<W: World>(seat: &OperatorSeat, wish: &Wish) -> Result<String, String> {
+async fn insist(seat: &OperatorSeat, wish: &Wish) -> Result<String, String> {
     let settings =
         ClientSettings::new(seat.plan.server_hosts().iter().flat_map(|server| addresses(&seat.plan, server)));
     let name = Name::new(wish.server()).map_err(|error| error.to_string())?;
     let client = loop {
-        match Client::<W>::start(settings.clone(), seat.host.clone()).await {
+        match Client::start(settings.clone(), seat.host.clone()).await {
             Ok(client) => break client,
-            Err(Error::Unreachable { .. }) => W::sleep(PAUSE).await,
+            Err(Error::Unreachable { .. }) => runtime::sleep(PAUSE).await,
             Err(error) => return Err(format!("the operator cannot connect: {error}")),
         }
     };
@@ -85,9 +86,11 @@ async fn insist<W: World>(seat: &OperatorSeat, wish: &Wish) -> Result<String, St
                     | Refusal::DrainedCannotLead
                     | Refusal::NoLeader,
                 ),
-            ) => W::sleep(PAUSE).await,
+            ) => runtime::sleep(PAUSE).await,
             // It has moved, and whoever answers has not heard so.
-            Err(Error::Refused(Refusal::ServerElsewhere { .. })) if seat.plan.mix.moves > 0 => W::sleep(PAUSE).await,
+            Err(Error::Refused(Refusal::ServerElsewhere { .. })) if seat.plan.mix.moves > 0 => {
+                runtime::sleep(PAUSE).await
+            }
             Err(error) => return Err(format!("{wish}: {error}")),
         }
     }

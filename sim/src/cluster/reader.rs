@@ -8,9 +8,10 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use restante::client::{Client, Delivery, Error, Inbox};
-use restante::wire::Position;
-use restante::world::{BoxFuture, World};
+use restante_client::{Client, Delivery, Error, Inbox};
+use restante_proto::Position;
+use restante_runtime as runtime;
+use restante_runtime::BoxFuture;
 
 use super::client::{Me, branch, chance, connect, in_time, sleep_in_faults, sleep_in_run, until_leaving};
 use crate::history::{SendKey, What};
@@ -21,14 +22,14 @@ const IN_TIME: Duration = Duration::from_millis(1500);
 /// For so many milliseconds before it leaves, a lazy reader takes nothing any more.
 const DAWDLES: u64 = 300;
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, first: Client<W>, me: Arc<Me>) -> Result<(), String> {
-    let begun = W::now();
+pub(super) async fn run(mut seat: ClientSeat, first: Client, me: Arc<Me>) -> Result<(), String> {
+    let begun = runtime::now();
     let changes = seat.random.random_range(0..=if me.is_stolen_from { 8 } else { 2 });
     let mut moments: Vec<u64> = (0..changes).map(|_| draw_moment(&mut seat)).collect();
     moments.sort_unstable();
     let mut moments = moments.into_iter().map(|at| begun + Duration::from_millis(at));
     let mut has_own = seat.random.random_bool(0.3);
-    let mut client = if has_own { connect::<W>(&mut seat).await? } else { first.clone() };
+    let mut client = if has_own { connect(&mut seat).await? } else { first.clone() };
     let mut tasks = Vec::new();
     loop {
         let mut reader = Reader::attach(&mut seat, &client, &me).await?;
@@ -43,28 +44,28 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, first: Client<W>, me: Ar
         if seat.random.random_bool(if reader.habits.lazy { 0.8 } else { 0.4 }) {
             // In good order: the next one comes when this one has gone, perhaps with its whole connection.
             if has_own && seat.random.random_bool(0.5) {
-                reader.closes = Some(std::mem::replace(&mut client, connect::<W>(&mut seat).await?));
+                reader.closes = Some(std::mem::replace(&mut client, connect(&mut seat).await?));
             }
-            W::spawn(reader.boxed(Some(moment))).await.map_err(|error| error.to_string())??;
+            runtime::spawn(reader.boxed(Some(moment))).await.map_err(|error| error.to_string())??;
             continue;
         }
         // In some of the cases it leaves at about that moment, too: before the next one is there, or right after.
         let about = moment + Duration::from_millis(seat.random.random_range(0..100));
         let leaves = seat.random.random_bool(0.3).then_some(about);
-        tasks.push(W::spawn(reader.boxed(leaves)));
-        if sleep_in_run::<W>(&seat.stages, moment).await {
+        tasks.push(runtime::spawn(reader.boxed(leaves)));
+        if sleep_in_run(&seat.stages, moment).await {
             break;
         }
         // The newer reader has a connection of its own in half of the cases, like another program of this client.
         has_own = seat.random.random_bool(0.5);
-        client = if has_own { connect::<W>(&mut seat).await? } else { first.clone() };
+        client = if has_own { connect(&mut seat).await? } else { first.clone() };
         replaced.store(true, Ordering::Relaxed);
         if me.is_stolen_from && seat.random.random_bool(0.3) {
             // Two programs at once want to be the reader: one of them is, and the other one learns so.
-            let thief = connect::<W>(&mut seat).await?;
+            let thief = connect(&mut seat).await?;
             let thief = Reader::attach(&mut seat, &thief, &me).await?;
             thief.replaced.store(true, Ordering::Relaxed);
-            tasks.push(W::spawn(thief.boxed(None)));
+            tasks.push(runtime::spawn(thief.boxed(None)));
         }
     }
     for task in tasks {
@@ -94,13 +95,13 @@ enum Left {
 }
 
 /// One attachment.
-struct Reader<W: World> {
+struct Reader {
     seat: ClientSeat,
     me: Arc<Me>,
     session: u64,
-    inbox: Inbox<W>,
+    inbox: Inbox,
     /// The connection, if it is to be closed when the reader leaves.
-    closes: Option<Client<W>>,
+    closes: Option<Client>,
     /// So many deliveries may be unacknowledged.
     window: u32,
     /// Whether a newer reader may have attached. If not, being fenced is a fault.
@@ -142,8 +143,8 @@ struct Habits {
     leaves: f64,
 }
 
-impl<W: World> Reader<W> {
-    async fn attach(seat: &mut ClientSeat, client: &Client<W>, me: &Arc<Me>) -> Result<Self, String> {
+impl Reader {
+    async fn attach(seat: &mut ClientSeat, client: &Client, me: &Arc<Me>) -> Result<Self, String> {
         let random = &mut seat.random;
         let window = [1, 4, 64, 1024][random.random_range(0..4)];
         let mut habits = Habits {
@@ -165,7 +166,7 @@ impl<W: World> Reader<W> {
             let session = seat.journal.next_session();
             let inbox = me.name.to_string();
             seat.journal.write(&seat.process, What::Attaching { session, inbox: inbox.clone(), window });
-            match in_time::<W, _>(me.pen(), "attaching", client.listen(&me.name, window)).await {
+            match in_time::<_>(me.pen(), "attaching", client.listen(&me.name, window)).await {
                 Ok(reader) => {
                     let registration = reader.registration().map_or(0, |id| id.0);
                     seat.journal.write(&seat.process, What::Attached { session, inbox, registration });
@@ -196,13 +197,13 @@ impl<W: World> Reader<W> {
     }
 
     /// Reads until it is replaced, or until it leaves: at that moment, or when the run ends.
-    fn boxed(self, leaves: Option<restante::world::Instant>) -> BoxFuture<'static, Result<Left, String>> {
+    fn boxed(self, leaves: Option<restante_runtime::Instant>) -> BoxFuture<'static, Result<Left, String>> {
         Box::pin(self.read(leaves))
     }
 
-    async fn read(mut self, leaves: Option<restante::world::Instant>) -> Result<Left, String> {
+    async fn read(mut self, leaves: Option<restante_runtime::Instant>) -> Result<Left, String> {
         let stages = self.seat.stages.clone();
-        let mut leaving = std::pin::pin!(until_leaving::<W>(&stages, leaves));
+        let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
         // When the faults are over, what was kept back is acknowledged even if nothing more comes.
         let mut over = std::pin::pin!(stages.reached(Stage::Core).fuse());
         loop {
@@ -239,7 +240,7 @@ impl<W: World> Reader<W> {
         };
         let ended = What::Ended { session, inbox: inbox.clone() };
         let Some(client) = self.closes.take() else {
-            let closed = in_time::<W, _>(self.me.pen(), "detaching", self.inbox.close()).await;
+            let closed = in_time::<_>(self.me.pen(), "detaching", self.inbox.close()).await;
             if closed.is_ok() {
                 write(What::Detached { session, inbox });
             }
@@ -259,10 +260,10 @@ impl<W: World> Reader<W> {
             self.inbox.acknowledge(Position(to));
             self.acknowledged = to;
         }
-        let begun = W::now();
+        let begun = runtime::now();
         client.close().await;
         // Closed in time, everything that it acknowledged is durable, unless another reader came in between.
-        if W::now() < begun + IN_TIME && !self.me.renews && !self.me.is_stolen_from {
+        if runtime::now() < begun + IN_TIME && !self.me.renews && !self.me.is_stolen_from {
             self.write(What::Confirmed { session, inbox: self.name(), to: self.acknowledged });
         }
         write(ended);
@@ -274,7 +275,7 @@ impl<W: World> Reader<W> {
     async fn put_off(&mut self, stages: &Stages) {
         if !stages.have_reached(Stage::Stop) {
             let dawdles = Duration::from_millis(self.seat.random.random_range(0..=DAWDLES));
-            sleep_in_faults::<W>(stages, dawdles).await;
+            sleep_in_faults(stages, dawdles).await;
         } else if self.taken > self.acknowledged {
             let to = self.taken;
             self.write(What::Acknowledged { session: self.session, inbox: self.name(), from: 1, to });
@@ -315,12 +316,12 @@ impl<W: World> Reader<W> {
         let Habits { all, one, flush, work, deaf, sleepy, picky, lazy, .. } = self.habits;
         let work = self.seat.random.random_range(0..=work);
         if work > 0 {
-            W::sleep(Duration::from_millis(work)).await;
+            runtime::sleep(Duration::from_millis(work)).await;
         }
         if sleepy && self.seat.random.random_bool(0.05) {
             let (from, to) = self.seat.plan.mix.sleep.clone().into_inner();
             let sleep = Duration::from_millis(self.seat.random.random_range(from.0..=to.0));
-            sleep_in_faults::<W>(&self.seat.stages, sleep).await;
+            sleep_in_faults(&self.seat.stages, sleep).await;
         }
         let (session, to) = (self.session, self.taken);
         // After the faults nothing may be held back by a window that is full.
@@ -341,7 +342,7 @@ impl<W: World> Reader<W> {
         }
         if (self.acknowledged > 0 || picky) && self.seat.random.random_bool(flush) {
             let to = self.acknowledged;
-            match in_time::<W, _>(self.me.pen(), "acknowledging", self.inbox.flush()).await {
+            match in_time::<_>(self.me.pen(), "acknowledging", self.inbox.flush()).await {
                 Ok(()) => self.write(What::Confirmed { session, inbox: self.name(), to }),
                 Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => {}
                 // The next delivery tells of it, too.

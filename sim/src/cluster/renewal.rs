@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use restante::client::{Client, Error};
-use restante::wire::Refusal;
-use restante::world::World;
+use restante_client::{Client, Error};
+use restante_proto::Refusal;
 
 use super::client::{Me, in_time, sleep_in_faults};
 use crate::history::What;
 use crate::scenario::{ClientSeat, Stage};
 use std::sync::Arc;
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>, me: Arc<Me>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, client: Client, me: Arc<Me>) -> Result<(), String> {
     loop {
         let pause = Duration::from_millis(seat.random.random_range(100..4000));
-        sleep_in_faults::<W>(&seat.stages, pause).await;
+        sleep_in_faults(&seat.stages, pause).await;
         if seat.stages.have_reached(Stage::Core) {
             return Ok(());
         }
@@ -31,7 +30,7 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>, me: A
                 false => client.deregister(&me.name).await,
             }
         };
-        let answer = in_time::<W, _>(me.pen(), "deregistering", asking).await;
+        let answer = in_time::<_>(me.pen(), "deregistering", asking).await;
         match answer {
             Ok(()) | Err(Error::Refused(Refusal::NotRegistered | Refusal::RegistrationEnded)) => {
                 me.write(What::Deregistered { name, registration: asked });
@@ -41,7 +40,7 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, client: Client<W>, me: A
             Err(error) => return Err(format!("deregistering: {error}")),
         }
         if seat.random.random_bool(0.5) {
-            sleep_in_faults::<W>(&seat.stages, Duration::from_millis(seat.random.random_range(0..500))).await;
+            sleep_in_faults(&seat.stages, Duration::from_millis(seat.random.random_range(0..500))).await;
         }
         me.register(&client).await?;
     }

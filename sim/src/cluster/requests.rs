@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use futures::future::{Either, pending, select};
 use rand::RngExt;
-use restante::client::{Client, Delivery, Error, RequestError, Requester, SendStream};
-use restante::wire::Name;
-use restante::world::World;
+use restante_client::{Client, Delivery, Error, RequestError, Requester, SendStream};
+use restante_proto::Name;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::client::{Me, Rest, SERVICES, in_time, sleep_in_faults};
@@ -21,12 +20,7 @@ const REQUESTS: u32 = 40;
 const NOBODY: &str = "nobody";
 
 /// Asks one after another.
-pub(super) async fn ask<W: World>(
-    seat: ClientSeat,
-    client: Client<W>,
-    me: Arc<Me>,
-    rest: Arc<Rest>,
-) -> Result<(), String> {
+pub(super) async fn ask(seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
     let stages = seat.stages.clone();
     // Some have one question after the other, all with one inbox for the replies. In some plans nothing comes between: so many replies
     // come in a row that each which stays in the way counts.
@@ -35,7 +29,7 @@ pub(super) async fn ask<W: World>(
     let mut asker = Asker { seat, client, me, open: None, is_curious, replied: None };
     for _ in 0..if is_curious { REQUESTS * 5 } else { REQUESTS } {
         let pause = Duration::from_millis(asker.seat.random.random_range(0..if is_curious { 10 } else { 400 }));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         let deadline = match asker.seat.random.random_range(0..10) {
             _ if is_brisk => Duration::from_millis(asker.seat.random.random_range(1000..3000)),
             // So long that the reply has to come if there is one: see `crate::oracle::requests`.
@@ -60,17 +54,17 @@ pub(super) async fn ask<W: World>(
     }
 }
 
-struct Asker<W: World> {
+struct Asker {
     seat: ClientSeat,
-    client: Client<W>,
+    client: Client,
     me: Arc<Me>,
-    open: Option<Requester<W>>,
+    open: Option<Requester>,
     is_curious: bool,
     /// Who replied last, where that is who is asked next.
     replied: Option<String>,
 }
 
-impl<W: World> Asker<W> {
+impl Asker {
     /// Asks somebody, if the run is still in `stage` by then.
     async fn ask(&mut self, stage: Stage, deadline: Duration) -> Result<bool, String> {
         if self.seat.stages.current() != stage {
@@ -141,7 +135,7 @@ impl<W: World> Asker<W> {
     }
 
     /// Asks no more with it: in good order, or like a program that dies.
-    async fn leave(&mut self, requester: Requester<W>) -> Result<(), String> {
+    async fn leave(&mut self, requester: Requester) -> Result<(), String> {
         if self.seat.random.random_bool(0.3) {
             return Ok(());
         }
@@ -155,9 +149,9 @@ impl<W: World> Asker<W> {
 }
 
 /// Replies to what the client's readers hand on.
-pub(super) async fn reply<W: World>(
+pub(super) async fn reply(
     seat: ClientSeat,
-    client: Client<W>,
+    client: Client,
     me: Arc<Me>,
     mut requests: UnboundedReceiver<Delivery>,
 ) -> Result<(), String> {
@@ -174,22 +168,22 @@ pub(super) async fn reply<W: World>(
             5 => (0, 2),
             _ => (random.random_range(0..20), 1),
         };
-        sleep_in_faults::<W>(&stages, Duration::from_millis(late)).await;
+        sleep_in_faults(&stages, Duration::from_millis(late)).await;
         for _ in 0..copies {
             replier.reply(&request).await?;
         }
     }
 }
 
-struct Replier<W: World> {
+struct Replier {
     seat: ClientSeat,
-    client: Client<W>,
+    client: Client,
     me: Arc<Me>,
     /// With its number as the journal counts streams, and that of its last send.
-    open: Option<(SendStream<W>, u64, u64)>,
+    open: Option<(SendStream, u64, u64)>,
 }
 
-impl<W: World> Replier<W> {
+impl Replier {
     async fn reply(&mut self, request: &Delivery) -> Result<(), String> {
         let (Some(to), (Some(send), _)) = (request.reply_to(), SendKey::of_body(&request.body)) else {
             return Err(format!("{} asks for a reply, and none of ours did", request.from));
@@ -197,7 +191,7 @@ impl<W: World> Replier<W> {
         let (stream, id, last) = match self.open.take() {
             Some(open) => open,
             None => loop {
-                match in_time::<W, _>(self.me.pen(), "opening a stream", self.client.open_stream(&self.me.name)).await {
+                match in_time::<_>(self.me.pen(), "opening a stream", self.client.open_stream(&self.me.name)).await {
                     Ok(stream) => break (stream, self.seat.journal.next_stream(), 0),
                     Err(error) => self.me.recover(&self.client, "opening a stream", error).await?,
                 }

@@ -6,12 +6,13 @@ use futures::stream;
 use openraft::RaftLogReader;
 use openraft::storage::{RaftStateMachine, StorageHelper};
 use rand::RngExt as _;
-use restante::post_office::{Content, Effect, PostOffice, content_key, content_of};
-use restante::raft::{self, Cause, Entry, Listener, LogId, LogStore, Office, StateMachine};
-use restante::server::{self, ServerError, Settings, StartError};
-use restante::storage::{Checkpoint, DataDirectory, OpenError};
-use restante::wire::Position;
-use restante::world::{Disk, World as _};
+use restante_broker::raft::{self, Cause, Entry, Listener, LogId, LogStore, Office, StateMachine};
+use restante_broker::{self as broker, ServerError, Settings, StartError};
+use restante_proto::Position;
+use restante_runtime as runtime;
+use restante_runtime::Disk;
+use restante_state::{Content, Effect, PostOffice, content_key, content_of};
+use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::aside::Aside;
@@ -40,7 +41,7 @@ pub(super) async fn restart(
     settings: Settings,
     is_committed: &dyn Fn(u64, u64) -> bool,
 ) -> Result<Restart, String> {
-    let directory = match DataDirectory::open::<Aside>(disk.clone()) {
+    let directory = match DataDirectory::open(disk.clone()) {
         Ok(directory) => directory,
         Err(damaged @ OpenError::Damaged { .. }) => return Ok(Restart::SetAside(damaged.to_string())),
         Err(error) => return Err(error.to_string()),
@@ -48,7 +49,7 @@ pub(super) async fn restart(
     let Some(identity) = directory.identity() else { return Ok(Restart::Stranger) };
     let (incarnation, founding, here) = (identity.incarnation, identity.founding.clone(), disk.clone());
     let starting = async {
-        let stored = server::Stored::<Aside>::open(disk.clone(), &settings, directory.seed(), founding).await?;
+        let stored = broker::Stored::open(disk.clone(), &settings, directory.seed(), founding).await?;
         begin(stored, disk, &settings, incarnation, is_committed).await
     };
     let started = starting.await;
@@ -72,11 +73,11 @@ pub(super) fn set_aside(mut directory: DataDirectory, disk: Arc<dyn Disk>, why: 
         let (identity, seed) = (directory.identity().cloned(), directory.seed().copied());
         (directory.disk_id(), identity, seed, directory.has_set_aside())
     };
-    directory.set_aside::<Aside>(why).map_err(|error| error.to_string())?;
+    directory.set_aside(why).map_err(|error| error.to_string())?;
     let goes_on = standing(&directory);
     // Its lock goes with it.
     drop(directory);
-    let found = standing(&DataDirectory::open::<Aside>(disk).map_err(|error| error.to_string())?);
+    let found = standing(&DataDirectory::open(disk).map_err(|error| error.to_string())?);
     if goes_on != found {
         return Err(format!("it set its data aside ({why}) and goes on as {goes_on:?}, and a start finds {found:?}"));
     }
@@ -89,19 +90,19 @@ pub(super) fn set_aside(mut directory: DataDirectory, disk: Arc<dyn Disk>, why: 
 /// What the log says of itself, the state as the checkpoint has it and behind the last committed entry, and what waits in the
 /// checkpoint.
 async fn begin(
-    stored: server::Stored<Aside>,
+    stored: broker::Stored,
     disk: Arc<dyn Disk>,
     settings: &Settings,
     incarnation: u64,
     is_committed: &dyn Fn(u64, u64) -> bool,
 ) -> Result<(String, Vec<State>, Vec<Stored>), StartError> {
-    let server::Stored { log, checkpoint, post_office, .. } = stored;
+    let broker::Stored { log, checkpoint, post_office, .. } = stored;
     let contents = contents(&post_office, &checkpoint)?;
-    let office = Office::<Aside>::open(checkpoint, post_office, disk, Arc::new(Nobody), settings.body_memory_bytes)?;
+    let office = Office::open(checkpoint, post_office, disk, Arc::new(Nobody), settings.body_memory_bytes)?;
     let office = Arc::new(office);
     let mut states = Vec::from_iter(state(&office));
     if let Some(state) = states.first().copied()
-        && Aside::rng().random_bool(SENT_ON)
+        && runtime::rng().random_bool(SENT_ON)
     {
         states.push(State { digest: sent_on(&office.checkpoint)?, ..state });
     }
@@ -126,7 +127,7 @@ async fn begin(
 fn sent_on(checkpoint: &Checkpoint) -> std::io::Result<u64> {
     let there = Checkpoint::open(Arc::new(Drive::new("another server", 0, 0..=0).attach()))?;
     let (snapshot, mut writer) = (checkpoint.snapshot()?, there.snapshot_writer()?);
-    let bytes = 1 << Aside::rng().random_range(8..20);
+    let bytes = 1 << runtime::rng().random_range(8..20);
     let mut after = None;
     while !writer.is_complete() {
         let chunk = snapshot.chunk(after.as_deref(), bytes)?;
@@ -138,7 +139,7 @@ fn sent_on(checkpoint: &Checkpoint) -> std::io::Result<u64> {
 }
 
 /// Where it stands, unless it has applied nothing.
-fn state(office: &Office<Aside>) -> Option<State> {
+fn state(office: &Office) -> Option<State> {
     let id = office.applied().0?;
     let digest = office.post_office.lock().digest();
     Some(State { index: id.index, term: id.leader_id.term, digest })

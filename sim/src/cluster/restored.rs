@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use restante::backup::format::{Header, Parser, Part};
-use restante::backup::{check, restore};
-use restante::post_office::{PostOffice, Reading, Waiting};
-use restante::server::{self, Settings};
-use restante::storage::{DataDirectory, Log, LogSettings};
-use restante::wire::client::ClientRow;
-use restante::wire::peer::{Founding, FoundingMember};
-use restante::wire::{ClusterId, Epoch, Position, ServerAddress};
-use restante::world::{Disk as _, File, OpenMode, World as _};
+use restante_broker::backup::{check, restore};
+use restante_broker::{self as broker, Settings};
+use restante_proto::backup::{Header, Parser, Part};
+use restante_proto::client::ClientRow;
+use restante_proto::peer::{Founding, FoundingMember};
+use restante_proto::{ClusterId, Epoch, Position, ServerAddress};
+use restante_runtime as runtime;
+use restante_runtime::{Disk as _, File, OpenMode};
+use restante_state::{PostOffice, Reading, Waiting};
+use restante_storage::{DataDirectory, Log, LogSettings};
 
 use super::restart::{contents, set_aside};
-use crate::aside::Aside;
 use crate::disk::Drive;
 use crate::scenario::Restored;
 
@@ -30,17 +30,16 @@ const FAR: u64 = 1 << 30;
 pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
     let (header, before) = read(backup)?;
     refuses_what_is_spoilt(backup)?;
-    let drive = Drive::new("a founder", Aside::rng().random(), 0..=0);
-    restore::<Aside>(&*file(backup)?, Arc::new(drive.attach()))
-        .map_err(|error| format!("it is not restored: {error}"))?;
+    let drive = Drive::new("a founder", runtime::rng().random(), 0..=0);
+    restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("it is not restored: {error}"))?;
     drive.power_cut();
     let disk = Arc::new(drive.attach());
-    let mut directory = DataDirectory::open::<Aside>(disk.clone()).map_err(words)?;
+    let mut directory = DataDirectory::open(disk.clone()).map_err(words)?;
     // As a server that founds a cluster: where there is an identity, there has to be a log.
     let log = LogSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
-    Log::<Aside>::open(disk.clone(), log).await.map_err(words)?;
+    Log::open(disk.clone(), log).await.map_err(words)?;
     let founding = found(&mut directory, settings).map_err(words)?;
-    let opened = server::Stored::<Aside>::open(disk.clone(), settings, directory.seed(), Some(founding)).await;
+    let opened = broker::Stored::open(disk.clone(), settings, directory.seed(), Some(founding)).await;
     let stored = opened.map_err(|error| format!("a server does not start with it: {error}"))?;
     compare(&before, &stored.post_office)?;
     let contents = contents(&stored.post_office, &stored.checkpoint).map_err(words)?;
@@ -79,7 +78,7 @@ fn read(backup: &[u8]) -> Result<(Header, PostOffice), String> {
 
 /// A bit of it changes, or it is cut off.
 fn refuses_what_is_spoilt(backup: &[u8]) -> Result<(), String> {
-    let (mut random, mut spoilt) = (Aside::rng(), backup.to_vec());
+    let (mut random, mut spoilt) = (runtime::rng(), backup.to_vec());
     let at = random.random_range(0..backup.len());
     let how = if random.random_bool(0.8) {
         spoilt[at] ^= 1 << random.random_range(0..8);
@@ -100,8 +99,8 @@ fn found(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<
     let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
     let members = vec![FoundingMember { server, incarnation: 1, disk: directory.disk_id() }];
     let founding = Founding { members, quotas: settings.quotas };
-    let (cluster, founding) = (ClusterId(Aside::rng().random()), Some(founding));
-    let identity = restante::storage::Identity { cluster, name, incarnation: 1, founding };
+    let (cluster, founding) = (ClusterId(runtime::rng().random()), Some(founding));
+    let identity = restante_storage::Identity { cluster, name, incarnation: 1, founding };
     directory.set_identity(identity.clone())?;
     Ok(identity.founding.unwrap_or_else(|| unreachable!("it was just put there")))
 }
@@ -111,7 +110,7 @@ fn compare(before: &PostOffice, after: &PostOffice) -> Result<(), String> {
     same("the cluster's time", &before.time(), &after.time())?;
     same("what is due next", &before.next_due(), &after.next_due())?;
     same("the quotas", before.quotas(), after.quotas())?;
-    let totals = |office: &PostOffice| restante::post_office::Totals { content_bytes_in_memory: 0, ..office.totals() };
+    let totals = |office: &PostOffice| restante_state::Totals { content_bytes_in_memory: 0, ..office.totals() };
     same("what there is in all", &totals(before), &totals(after))?;
     same("the channels", &before.channels(None, usize::MAX), &after.channels(None, usize::MAX))?;
     if after.applied() < before.applied() + FAR {

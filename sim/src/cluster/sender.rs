@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::RngExt;
-use restante::client::{Client, Doubt, Error, Message, PendingReceipt, SendError, SendStream};
-use restante::limits;
-use restante::wire::client::SendFailure;
-use restante::wire::{Name, SendRefusal};
-use restante::world::{BoxFuture, World};
+use restante_client::{Client, Doubt, Error, Message, PendingReceipt, SendError, SendStream};
+use restante_proto::client::SendFailure;
+use restante_proto::limits;
+use restante_proto::{Name, SendRefusal};
+use restante_runtime as runtime;
+use restante_runtime::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::client::{Me, Rest, SERVICES, chance, connect, fork, in_time};
@@ -24,9 +25,9 @@ const INTEREST: u64 = 40;
 /// What expires does so when the run is long over.
 const EXPIRES: Duration = Duration::from_secs(3600);
 
-pub(super) async fn run<W: World>(
+pub(super) async fn run(
     seat: ClientSeat,
-    client: Client<W>,
+    client: Client,
     me: Arc<Me>,
     rest: Arc<Rest>,
     messages: u64,
@@ -59,14 +60,14 @@ pub(super) async fn run<W: World>(
 }
 
 /// One program of a client, which sends through one stream after another.
-struct Program<W: World> {
+struct Program {
     seat: ClientSeat,
-    client: Client<W>,
+    client: Client,
     me: Arc<Me>,
-    open: Option<Open<W>>,
+    open: Option<Open>,
 }
 
-impl<W: World> Program<W> {
+impl Program {
     /// Sends one message, if the run is still in `stage` by then.
     async fn send(&mut self, stage: Stage) -> Result<bool, String> {
         let mut stream = match self.open.take() {
@@ -74,7 +75,7 @@ impl<W: World> Program<W> {
             None => Open::new(&mut self.seat, &self.client, &self.me).await?,
         };
         let pace = self.seat.random.random_range(self.seat.plan.pace.start().0..=self.seat.plan.pace.end().0);
-        W::sleep(Duration::from_millis(pace)).await;
+        runtime::sleep(Duration::from_millis(pace)).await;
         if self.seat.stages.current() != stage {
             self.open = Some(stream);
             return Ok(false);
@@ -89,11 +90,11 @@ impl<W: World> Program<W> {
         Ok(true)
     }
 
-    async fn leave(&mut self, stream: Open<W>) -> Result<(), String> {
+    async fn leave(&mut self, stream: Open) -> Result<(), String> {
         let (abandon, quits) = (self.seat.plan.mix.abandon, self.me.quits);
         if quits && self.seat.random.random_bool(0.5) {
             // What is on its way has no outcome then, and nobody asks for it again.
-            let next = connect::<W>(&mut self.seat).await?;
+            let next = connect(&mut self.seat).await?;
             let client = std::mem::replace(&mut self.client, next);
             if self.seat.random.random_bool(0.5) {
                 client.close().await;
@@ -113,25 +114,25 @@ impl<W: World> Program<W> {
 type Sent = (SendKey, PendingReceipt, OwnedSemaphorePermit);
 
 /// A send stream and the task that writes down how its sends end.
-struct Open<W: World> {
-    stream: SendStream<W>,
+struct Open {
+    stream: SendStream,
     id: u64,
     number: u64,
     lost: bool,
     /// So many sends may be on their way.
     room: Arc<Semaphore>,
     sent: mpsc::UnboundedSender<Sent>,
-    receipts: tokio::task::JoinHandle<Result<(), String>>,
+    receipts: restante_runtime::JoinHandle<Result<(), String>>,
 }
 
-impl<W: World> Open<W> {
-    async fn new(seat: &mut ClientSeat, client: &Client<W>, me: &Me) -> Result<Self, String> {
+impl Open {
+    async fn new(seat: &mut ClientSeat, client: &Client, me: &Me) -> Result<Self, String> {
         let mut depth = seat.random.random_range(1..=24);
         if chance(&mut seat.random, seat.plan.mix.closed) {
             depth = 1;
         }
         let stream = loop {
-            match in_time::<W, _>(me.pen(), "opening a stream", client.open_stream(&me.name)).await {
+            match in_time::<_>(me.pen(), "opening a stream", client.open_stream(&me.name)).await {
                 Ok(stream) => break stream,
                 Err(error) => me.recover(client, "opening a stream", error).await?,
             }
@@ -139,8 +140,8 @@ impl<W: World> Open<W> {
         let (sent, pending) = mpsc::unbounded_channel();
         let forget = (seat.plan.mix.forget > 0).then(|| (fork(&mut seat.random), seat.plan.mix.forget));
         let writes: BoxFuture<'static, _> =
-            Box::pin(write_receipts::<W>(pending, seat.journal.clone(), seat.process.clone(), forget, me.streams_end));
-        let (room, receipts) = (Arc::new(Semaphore::new(depth)), W::spawn(writes));
+            Box::pin(write_receipts(pending, seat.journal.clone(), seat.process.clone(), forget, me.streams_end));
+        let (room, receipts) = (Arc::new(Semaphore::new(depth)), runtime::spawn(writes));
         Ok(Self { stream, id: seat.journal.next_stream(), number: 0, lost: false, room, sent, receipts })
     }
 
@@ -214,7 +215,7 @@ fn size(seat: &mut ClientSeat) -> usize {
 }
 
 /// Receipts come in the order of the sends. Dropping the permit makes room for another one.
-async fn write_receipts<W: World>(
+async fn write_receipts(
     mut pending: mpsc::UnboundedReceiver<Sent>,
     journal: Journal,
     process: Process,
@@ -227,7 +228,7 @@ async fn write_receipts<W: World>(
             && chance(random, *share)
         {
             // Whoever waits for it loses interest, which cancels nothing.
-            let interest = W::sleep(Duration::from_millis(random.random_range(0..INTEREST)));
+            let interest = runtime::sleep(Duration::from_millis(random.random_range(0..INTEREST)));
             match select(receipt, std::pin::pin!(interest)).await {
                 Either::Left((outcome, _)) => {
                     write_outcome(&journal, &process, send, outcome, renumbered)?;
@@ -250,7 +251,7 @@ fn write_outcome(
     journal: &Journal,
     process: &Process,
     send: SendKey,
-    outcome: Result<restante::client::Receipt, SendError>,
+    outcome: Result<restante_client::Receipt, SendError>,
     renumbered: bool,
 ) -> Result<(), String> {
     let what = match outcome {

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use restante::client::{
+use restante_client::{
     Client, Doubt, Error, Fate, InboxSettings, Message, NoDelivery, Overflow, PendingDelivery, Recipients, SendError,
     SendStream, Tracked,
 };
-use restante::wire::client::SendFailure;
-use restante::wire::{Name, Position, Refusal, SendRefusal};
-use restante::world::{BoxFuture, Instant, World};
-use tokio::task::JoinHandle;
+use restante_proto::client::SendFailure;
+use restante_proto::{Name, Position, Refusal, SendRefusal};
+use restante_runtime as runtime;
+use restante_runtime::JoinHandle;
+use restante_runtime::{BoxFuture, Instant};
 
 use super::client::{Me, Rest, SERVICES, again, chance, in_time, sleep_in_faults};
 use crate::history::{Change, SendKey, To, What, Without};
@@ -34,14 +35,9 @@ const NOBODY: &str = "nobody";
 /// A message that is kept: its position, what its body says, and its digest.
 type Shown = (u64, Option<SendKey>, u64);
 
-pub(super) async fn run<W: World>(
-    seat: ClientSeat,
-    client: Client<W>,
-    me: Arc<Me>,
-    rest: Arc<Rest>,
-) -> Result<(), String> {
+pub(super) async fn run(seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
     let stages = seat.stages.clone();
-    let mut sharer = Sharer { seat, client, me, open: None, receipts: Vec::new(), last_due: W::now() };
+    let mut sharer = Sharer { seat, client, me, open: None, receipts: Vec::new(), last_due: runtime::now() };
     for channel in CHANNELS {
         sharer.create(channel).await?;
     }
@@ -60,7 +56,7 @@ pub(super) async fn run<W: World>(
         let rests = sharer.me.streams_end && sharer.seat.random.random_bool(0.1);
         let longest = if rests { sharer.seat.plan.mix.idle * 2 } else { 300 };
         let pause = Duration::from_millis(sharer.seat.random.random_range(0..longest));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
@@ -81,7 +77,7 @@ pub(super) async fn run<W: World>(
         }
         if service == Stage::Calm {
             // What is for later has come by then, so that the run does not end before.
-            W::sleep_until(sharer.last_due).await;
+            runtime::sleep_until(sharer.last_due).await;
             sharer.look_back().await?;
             // Whatever was to be told of what became of a message is told by then, or comes into the inbox.
             for receipt in std::mem::take(&mut sharer.receipts) {
@@ -96,19 +92,19 @@ pub(super) async fn run<W: World>(
     Ok(())
 }
 
-struct Sharer<W: World> {
+struct Sharer {
     seat: ClientSeat,
-    client: Client<W>,
+    client: Client,
     me: Arc<Me>,
     /// With its number as the journal counts streams, and that of its last send.
-    open: Option<(SendStream<W>, (u64, u64))>,
+    open: Option<(SendStream, (u64, u64))>,
     /// Tasks that write down delivered receipts.
     receipts: Vec<JoinHandle<()>>,
     /// What it has sent for later has come by then, unless the cluster's clock stands still.
     last_due: Instant,
 }
 
-impl<W: World> Sharer<W> {
+impl Sharer {
     async fn create(&mut self, channel: &str) -> Result<(), String> {
         let name = named(channel)?;
         loop {
@@ -117,7 +113,7 @@ impl<W: World> Sharer<W> {
                     self.write(What::Created { channel: channel.to_owned() });
                     return Ok(());
                 }
-                Err(error) => again::<W>("creating a channel", error).await?,
+                Err(error) => again("creating a channel", error).await?,
             }
         }
     }
@@ -163,7 +159,7 @@ impl<W: World> Sharer<W> {
         let (stream, (id, last)) = match self.open.take() {
             Some(open) => open,
             None => loop {
-                match in_time::<W, _>(self.me.pen(), "opening a stream", self.client.open_stream(&self.me.name)).await {
+                match in_time::<_>(self.me.pen(), "opening a stream", self.client.open_stream(&self.me.name)).await {
                     Ok(stream) => break (stream, (SendKey::SHARED + self.seat.journal.next_stream(), 0)),
                     Err(error) => self.me.recover(&self.client, "opening a stream", error).await?,
                 }
@@ -217,7 +213,7 @@ impl<W: World> Sharer<W> {
             Ok(receipt) => {
                 match receipt.scheduled {
                     Some(due) => {
-                        self.last_due = self.last_due.max(W::now() + Duration::from_millis(delay) + LATE);
+                        self.last_due = self.last_due.max(runtime::now() + Duration::from_millis(delay) + LATE);
                         self.write(What::Scheduled { send: send.clone(), due: due.0, after: delay });
                     }
                     None => {
@@ -304,7 +300,7 @@ impl<W: World> Sharer<W> {
                 Ok(answer) => return Ok(Some(answer)),
                 // What it would say is of another registration, or nothing.
                 Err(error) if self.me.expects(&error) => return Ok(None),
-                Err(error) => again::<W>("looking back", error).await?,
+                Err(error) => again("looking back", error).await?,
             }
         }
     }
@@ -320,7 +316,7 @@ impl<W: World> Sharer<W> {
                 Err(NoDelivery::StreamClosed | NoDelivery::Ended(_) | NoDelivery::NotAccepted(_)) => {}
             }
         });
-        self.receipts.push(W::spawn(waits));
+        self.receipts.push(runtime::spawn(waits));
     }
 
     fn whom(&mut self) -> To {

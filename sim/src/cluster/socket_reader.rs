@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::RngExt;
-use restante::world::{Event, Instant, World};
+use restante_runtime as runtime;
+use restante_runtime::{Event, Instant};
 use serde_json::{Value, json};
 
 use super::address;
@@ -44,27 +45,27 @@ pub(super) struct SocketReader {
 
 impl SocketReader {
     /// Becomes the reader. `None` if the run ended first.
-    pub async fn attach<W: World>(seat: &mut ClientSeat, me: &Arc<Me>) -> Result<Option<Self>, String> {
+    pub async fn attach(seat: &mut ClientSeat, me: &Arc<Me>) -> Result<Option<Self>, String> {
         let window = [2u32, 8, 64, 1024][seat.random.random_range(0..4)];
         let all = seat.random.random_range(0.2..1.0);
         let mut sender = Sender::new(branch(seat), me.clone());
         while !seat.stages.have_reached(Stage::Stop) {
-            let Some((server, connection, _)) = sender.browser.connect::<W>().await else {
-                W::sleep(PAUSE).await;
+            let Some((server, connection, _)) = sender.browser.connect().await else {
+                runtime::sleep(PAUSE).await;
                 continue;
             };
             let (session, inbox) = (seat.journal.next_session(), me.name.to_string());
             sender.browser.write(What::Attaching { session, inbox: inbox.clone(), window });
             let target = format!("/v1/clients/{inbox}/inbox/socket?attach=true&window={window}");
             let opening = async {
-                let mut socket = match WebSocket::open::<W>(connection, &address(&server), &target).await? {
+                let mut socket = match WebSocket::open(connection, &address(&server), &target).await? {
                     Ok(socket) => socket,
                     Err(status) => return Ok(Err(status)),
                 };
                 let first = socket.hear().await?;
                 Ok::<_, std::io::Error>(Ok((socket, first)))
             };
-            match W::timeout(PATIENCE * 2, opening).await {
+            match runtime::timeout(PATIENCE * 2, opening).await {
                 Ok(Ok(Ok((socket, Heard::Said(first))))) if first["type"] == "inbox" => {
                     let registration =
                         first["registration"].as_u64().ok_or(format!("an inbox without one: {first}"))?;
@@ -89,28 +90,28 @@ impl SocketReader {
                 Ok(Ok(Err(status))) => return Err(format!("a WebSocket was answered by {status}")),
             }
             sender.browser.write(What::Ended { session, inbox });
-            W::sleep(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
         Ok(None)
     }
 
     /// Reads until it is replaced, until its connection is gone, or until it leaves: at that moment, or when the run ends.
-    pub async fn read<W: World>(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
+    pub async fn read(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
         if self.sender.browser.seat.plan.mix.lull > 0 {
             self.chatter()?;
         }
-        let left = self.listen::<W>(leaves, replaced).await;
+        let left = self.listen(leaves, replaced).await;
         self.forget_sends();
         self.write(What::Ended { session: self.session, inbox: self.me.name.to_string() });
         left
     }
 
-    async fn listen<W: World>(&mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
+    async fn listen(&mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
         let stages = self.sender.browser.seat.stages.clone();
-        let mut leaving = std::pin::pin!(until_leaving::<W>(&stages, leaves));
+        let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
         let mut silent = 0;
         loop {
-            let hearing = Box::pin(W::timeout(PULSE, self.socket.hear()));
+            let hearing = Box::pin(runtime::timeout(PULSE, self.socket.hear()));
             let heard = match select(leaving.as_mut(), hearing).await {
                 Either::Left(_) => return Ok(Left::Done),
                 Either::Right((heard, _)) => heard,
@@ -128,7 +129,7 @@ impl SocketReader {
                 }
                 Ok(Ok(Heard::Pulse)) => {}
                 Ok(Ok(Heard::Closed) | Err(_)) => {
-                    W::observe(|| Event { kind: "let_go", who: None, detail: "WebSocket".to_owned() });
+                    runtime::observe(|| Event { kind: "let_go", who: None, detail: "WebSocket".to_owned() });
                     return Ok(if replaced { Left::Done } else { Left::Again });
                 }
                 Err(_) => {

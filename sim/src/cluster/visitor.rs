@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select;
-use restante::world::{BoxFuture, Event, World};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Event};
 
 use super::address;
 use super::client::{Me, Rest, SERVICES, branch};
@@ -24,17 +25,17 @@ const EVERY: Duration = Duration::from_secs(2);
 const QUESTIONS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
     if seat.plan.mix.locker > 0 {
-        drop(select(Box::pin(make_rounds::<W>(&seat)), Box::pin(seat.stages.reached(Stage::Core))).await);
+        drop(select(Box::pin(make_rounds(&seat)), Box::pin(seat.stages.reached(Stage::Core))).await);
     }
     for (healing, service) in SERVICES {
         rest.until(&seat.stages, healing, service).await;
         if service == Stage::Calm {
             let mut visits = Vec::new();
             for server in seat.plan.server_hosts() {
-                let asks: BoxFuture<'static, ()> = Box::pin(ask::<W>(branch(&mut seat), server, me.name.to_string()));
-                visits.push(W::spawn(asks));
+                let asks: BoxFuture<'static, ()> = Box::pin(ask(branch(&mut seat), server, me.name.to_string()));
+                visits.push(runtime::spawn(asks));
             }
             for visit in visits {
                 visit.await.map_err(|error| error.to_string())?;
@@ -46,27 +47,27 @@ pub(super) async fn run<W: World>(mut seat: ClientSeat, me: Arc<Me>, rest: Arc<R
 }
 
 /// Asks one server after the other how it is, for ever.
-async fn make_rounds<W: World>(seat: &ClientSeat) {
+async fn make_rounds(seat: &ClientSeat) {
     loop {
-        W::sleep(EVERY).await;
+        runtime::sleep(EVERY).await;
         for server in seat.plan.server_hosts() {
-            if let Some((serves, ready)) = contradiction::<W>(seat, &address(&server)).await {
+            if let Some((serves, ready)) = contradiction(seat, &address(&server)).await {
                 let what = format!("{server} says that it serves clients: {serves}, and that they may come: {ready}");
-                broken::<W>(Promise::Honest, &what);
+                broken(Promise::Honest, &what);
             }
         }
     }
 }
 
 /// Whether a server serves clients, and whether they are to be sent there, if it says one thing about that and another one each time.
-async fn contradiction<W: World>(seat: &ClientSeat, at: &str) -> Option<(bool, bool)> {
+async fn contradiction(seat: &ClientSeat, at: &str) -> Option<(bool, bool)> {
     let network = &seat.host.network;
     let mut said = None;
     for _ in 0..QUESTIONS {
         let status = async { get_json(network.connect(at).await?, at, "/v1/status").await };
-        let (200, status) = W::timeout(PATIENCE, status).await.ok()?.ok()? else { return None };
+        let (200, status) = runtime::timeout(PATIENCE, status).await.ok()?.ok()? else { return None };
         let readiness = async { get(network.connect(at).await?, at, "/health/ready").await };
-        let ready = match W::timeout(PATIENCE, readiness).await.ok()?.ok()? {
+        let ready = match runtime::timeout(PATIENCE, readiness).await.ok()?.ok()? {
             200 => true,
             503 => false,
             _ => return None,
@@ -75,22 +76,22 @@ async fn contradiction<W: World>(seat: &ClientSeat, at: &str) -> Option<(bool, b
         if now.0 == now.1 || said.replace(now).is_some_and(|before| before != now) {
             return None;
         }
-        W::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
     said
 }
 
 /// Asks one server. Whatever it says is an answer, and so is that there is none, or that it has no room.
-async fn ask<W: World>(seat: ClientSeat, server: String, name: String) {
+async fn ask(seat: ClientSeat, server: String, name: String) {
     let at = address(&server);
     let target = format!("/v1/clients/{name}");
     for _ in 0..ATTEMPTS {
         let asking = async { get(seat.host.network.connect(&at).await?, &at, &target).await };
         // In all it has as long as for a fresh send.
-        if W::timeout(Duration::from(seat.plan.service) / ATTEMPTS, asking).await.is_ok() {
+        if runtime::timeout(Duration::from(seat.plan.service) / ATTEMPTS, asking).await.is_ok() {
             return;
         }
     }
     let detail = format!("who has a name, which it asked {server} while nothing was wrong");
-    W::observe(|| Event { kind: "overdue", who: None, detail });
+    runtime::observe(|| Event { kind: "overdue", who: None, detail });
 }

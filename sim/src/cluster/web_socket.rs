@@ -4,7 +4,8 @@
 
 use std::io::{self, Cursor};
 
-use restante::world::{Connection, World};
+use restante_runtime as runtime;
+use restante_runtime::Connection;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -36,7 +37,7 @@ pub(super) enum Heard {
 
 impl WebSocket {
     /// Asks for one on that connection, of that `target`. The status of the answer if it is refused.
-    pub async fn open<W: World>(mut connection: Connection, host: &str, target: &str) -> io::Result<Result<Self, u64>> {
+    pub async fn open(mut connection: Connection, host: &str, target: &str) -> io::Result<Result<Self, u64>> {
         let request = format!(
             "GET {target} HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
              sec-websocket-version: 13\r\nsec-websocket-key: {KEY}\r\n\r\n"
@@ -50,7 +51,7 @@ impl WebSocket {
         }
         let (says, mut said) = unbounded_channel::<Vec<u8>>();
         let mut writer = std::mem::replace(&mut connection.writer, Box::new(tokio::io::sink()));
-        W::spawn(async move {
+        runtime::spawn(async move {
             while let Some(frame) = said.recv().await {
                 // Whoever listens learns of it, too.
                 if writer.write_all(&frame).await.is_err() || writer.flush().await.is_err() {

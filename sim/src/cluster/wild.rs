@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
-use restante::wire::client::Reply;
-use restante::wire::command::{Command, encode_content};
-use restante::wire::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante::wire::{Epoch, Id, Number, Position, Refusal};
-use restante::world::World;
+use restante_proto::client::Reply;
+use restante_proto::command::{Command, encode_content};
+use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
+use restante_proto::{Epoch, Id, Number, Position, Refusal};
+use restante_runtime as runtime;
 use serde_json::{Value, json};
 
 use super::client::{Rest, SERVICES, branch, sleep_in_faults};
@@ -33,19 +33,19 @@ const TURNS: u32 = 120;
 const LISTENS: Duration = Duration::from_millis(60);
 const PATIENCE: Duration = Duration::from_millis(1500);
 
-pub(super) async fn run<W: World>(mut seat: ClientSeat, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientSeat, rest: Arc<Rest>) -> Result<(), String> {
     let stages = seat.stages.clone();
     let browser = Browser::new(branch(&mut seat));
     let mut wild = Wild { seat, browser, line: None, heard: Heard::default() };
     for _ in 0..TURNS {
         let pause = Duration::from_millis(wild.seat.random.random_range(0..100));
-        sleep_in_faults::<W>(&stages, pause).await;
+        sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
         match wild.seat.random.random_range(0..5) {
-            0 => wild.browse::<W>().await?,
-            _ => wild.talk::<W>().await,
+            0 => wild.browse().await?,
+            _ => wild.talk().await,
         }
     }
     // Closed, so that nothing comes of it any more.
@@ -89,12 +89,12 @@ struct Known {
 
 impl Wild {
     /// Says one thing or several to a server, and listens for a moment.
-    async fn talk<W: World>(&mut self) {
+    async fn talk(&mut self) {
         let (server, mut line) = match self.line.take() {
             Some(line) => line,
             None => {
                 let Some(server) = self.seat.plan.servers.choose(&mut self.seat.random).cloned() else { return };
-                match W::timeout(PATIENCE, Line::connect(&self.seat, &server)).await {
+                match runtime::timeout(PATIENCE, Line::connect(&self.seat, &server)).await {
                     Ok(Ok(line)) => (server, line),
                     Ok(Err(_)) | Err(_) => return,
                 }
@@ -111,11 +111,11 @@ impl Wild {
             say(random, &mut self.heard, &server, &mut frames);
             keep(&mut self.heard.said, Bytes::copy_from_slice(&frames[before..]));
         }
-        if !matches!(W::timeout(PATIENCE, line.writer.send(&mut frames)).await, Ok(Ok(()))) {
+        if !matches!(runtime::timeout(PATIENCE, line.writer.send(&mut frames)).await, Ok(Ok(()))) {
             return;
         }
-        let until = W::now() + LISTENS;
-        while let Ok(reply) = W::timeout(until.saturating_duration_since(W::now()), line.next()).await {
+        let until = runtime::now() + LISTENS;
+        while let Ok(reply) = runtime::timeout(until.saturating_duration_since(runtime::now()), line.next()).await {
             match reply {
                 Ok(Reply::Move { .. } | Reply::Refused { nonce: None, .. }) | Err(_) => return,
                 Ok(reply) => self.heard.take(&reply),
@@ -130,7 +130,7 @@ impl Wild {
     ///
     /// # Errors
     /// An answer that cannot be.
-    async fn browse<W: World>(&mut self) -> Result<(), String> {
+    async fn browse(&mut self) -> Result<(), String> {
         let random = &mut self.seat.random;
         let Known { name, registration, epoch, position } = self.heard.somebody(random);
         let epoch = if random.random_bool(0.8) { epoch } else { random.random_range(0..=epoch + 1) };
@@ -148,7 +148,7 @@ impl Wild {
             }
         };
         let asked = Some(&body).filter(|body| !body.is_null());
-        let Some((200, answer)) = self.browser.ask::<W>(method, &target, asked, PATIENCE).await else { return Ok(()) };
+        let Some((200, answer)) = self.browser.ask(method, &target, asked, PATIENCE).await else { return Ok(()) };
         let number = |field: &str| answer[field].as_u64();
         if let (Some(registration), Some(told)) = (number("registration"), number("epoch")) {
             if !body.is_null() && told != epoch + 1 {

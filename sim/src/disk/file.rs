@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use rand::RngExt;
-use restante::world::File;
+use restante_runtime::File;
 
 use super::content::{self, SECTOR_BYTES};
 use super::directory::{FileNode, Node};

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
-use restante::world::{Disk, File, OpenMode};
+use restante_runtime::{Disk, File, OpenMode};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::directory::{DirectoryNode, FileNode, Node, directory_at, parent_of, parts};

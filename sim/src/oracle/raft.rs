@@ -1,4 +1,4 @@
-//! What Raft promises itself, from what servers tell of their logs and votes ([`restante::world::World::observe`]):
+//! What Raft promises itself, from what servers tell of their logs and votes ([`restante_runtime::runtime::observe`]):
 //!
 //! * one leader a term; one vote a term by each disk; a disk's vote never goes back, whatever happens to its server;
 //! * an entry that was synced is there after a restart; one that was committed is never cut off, and every server that

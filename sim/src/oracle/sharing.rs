@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante::wire::sharing::fits;
+use restante_proto::sharing::fits;
 
 use super::Promise;
 use super::names::Names;

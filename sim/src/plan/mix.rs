@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use restante::limits;
+use restante_proto::limits;
 
 use super::parse::{millis, number, range};
 use super::{Millis, range as range_text};

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use restante::wire::Name;
+use restante_proto::Name;
 
 use super::{Fault, Interval, LEADER, Millis, Plan};
 

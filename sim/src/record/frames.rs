@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use restante::wire::frame;
+use restante_proto::frame;
 
 use super::{Interpreter, Message, Recorded, Said, Sort};
 use crate::history::SendKey;

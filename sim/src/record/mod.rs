@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante::wire::frame::Frame;
+use restante_proto::frame::Frame;
 
 use self::frames::Wires;
 use crate::history::SendKey;

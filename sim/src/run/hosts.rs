@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use restante::world::{BoxFuture, Disk, Host};
+use restante_runtime::{BoxFuture, Disk, Host};
 
 use super::{Runner, Verdict};
 use crate::context::{HostIndex, RUNNER};

@@ -124,7 +124,7 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, u32>,
     /// The places that were reached.
     pub reach: Reach,
-    /// Disk operations outside of `World::blocking`, which hold up a thread in production.
+    /// Disk operations outside of `runtime::blocking`, which hold up a thread in production.
     pub operations_outside_blocking: u64,
 }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
-use restante::world::{BoxFuture, Host, Network, World};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Host, Network};
 
 use super::{Letter, Pipe, Reply, Request, address_of};
 use crate::history::{Journal, Process, SendKey, What};
@@ -16,14 +17,14 @@ use crate::scenario::{ClientSeat, Stage, Stages};
 const PATIENCE: Duration = Duration::from_millis(400);
 const PAUSE: Duration = Duration::from_millis(30);
 
-pub(super) fn start<W: World>(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run::<W>(seat))
+pub(super) fn start(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(seat))
 }
 
 /// Every name is registered, once and for all.
 const REGISTRATION: u64 = 1;
 
-async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
+async fn run(mut seat: ClientSeat) -> Result<(), String> {
     for name in seat.plan.client_names() {
         seat.journal.write(&seat.process, What::Registered { name, question: 0, registration: REGISTRATION });
     }
@@ -31,7 +32,7 @@ async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
     let second_at = Duration::from_millis(seat.random.random_range(0..=until));
     let mut readers = Vec::new();
     for wait in [Duration::ZERO, second_at] {
-        W::sleep(wait).await;
+        runtime::sleep(wait).await;
         let reader = Reader {
             session: seat.journal.next_session(),
             inbox: seat.process.client.clone(),
@@ -40,7 +41,7 @@ async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
             stages: seat.stages.clone(),
             desk: Desk::new(&seat.host, &seat.plan, &seat.process.client),
         };
-        readers.push(W::spawn(reader.run::<W>()));
+        readers.push(runtime::spawn(reader.run()));
         if readers.len() == 1 {
             let sender = Sender {
                 process: seat.process.clone(),
@@ -50,7 +51,7 @@ async fn run<W: World>(mut seat: ClientSeat) -> Result<(), String> {
                 host: seat.host.clone(),
                 plan: seat.plan.clone(),
             };
-            readers.push(W::spawn(sender.run::<W>()));
+            readers.push(runtime::spawn(sender.run()));
         }
     }
     for task in readers {
@@ -72,14 +73,14 @@ impl Desk {
     }
 
     /// Asks until there is an answer.
-    async fn call<W: World>(&mut self, request: &Request) -> Reply {
+    async fn call(&mut self, request: &Request) -> Reply {
         loop {
-            match W::timeout(PATIENCE, self.try_call(request)).await {
+            match runtime::timeout(PATIENCE, self.try_call(request)).await {
                 Ok(Ok(reply)) => return reply,
                 // Nothing is known of the request by now, so it is made again, on a new connection.
                 Ok(Err(_)) | Err(_) => self.pipe = None,
             }
-            W::sleep(PAUSE + Duration::from_millis(W::rng().random_range(0..50))).await;
+            runtime::sleep(PAUSE + Duration::from_millis(runtime::rng().random_range(0..50))).await;
         }
     }
 
@@ -103,21 +104,21 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run<W: World>(mut self) {
+    async fn run(mut self) {
         let stream = self.journal.next_stream();
         for number in 1..=u64::from(self.plan.messages) {
             let pace = self.random.random_range(self.plan.pace.start().0..=self.plan.pace.end().0);
-            W::sleep(Duration::from_millis(pace)).await;
-            self.send::<W>(stream, number).await;
+            runtime::sleep(Duration::from_millis(pace)).await;
+            self.send(stream, number).await;
         }
         self.journal.write(&self.process, What::Rested { stage: Stage::Heal });
         // Fresh service after the faults.
         self.stages.reached(Stage::Calm).await;
-        self.send::<W>(stream, u64::from(self.plan.messages) + 1).await;
+        self.send(stream, u64::from(self.plan.messages) + 1).await;
         self.journal.write(&self.process, What::Rested { stage: Stage::Calm });
     }
 
-    async fn send<W: World>(&mut self, stream: u64, number: u64) {
+    async fn send(&mut self, stream: u64, number: u64) {
         let clients = self.plan.client_names();
         let to = clients[self.random.random_range(0..clients.len())].clone();
         let bytes = self.random.random_range(self.plan.body.clone()) as usize;
@@ -125,7 +126,7 @@ impl Sender {
         let (body, digest) = key.body(bytes);
         self.journal.write(&self.process, What::Invoked { send: key.clone(), to: to.clone(), digest });
         let letter = Letter { to: to.clone(), from: key.sender.clone(), stream, number, body };
-        let reply = Desk::new(&self.host, &self.plan, &to).call::<W>(&Request::Put(letter)).await;
+        let reply = Desk::new(&self.host, &self.plan, &to).call(&Request::Put(letter)).await;
         let Reply::Accepted { position } = reply else { panic!("an answer to something else: {reply:?}") };
         self.journal.write(&self.process, What::Accepted { send: key, position });
     }
@@ -141,10 +142,10 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run<W: World>(mut self) {
+    async fn run(mut self) {
         let (session, inbox) = (self.session, self.inbox.clone());
         self.write(What::Attaching { session, inbox: inbox.clone(), window: u32::MAX });
-        let (epoch, mut after) = self.attach::<W>().await;
+        let (epoch, mut after) = self.attach().await;
         self.write(What::Attached { session, inbox: inbox.clone(), registration: REGISTRATION });
         let stages = self.stages.clone();
         let mut stop = std::pin::pin!(stages.reached(Stage::Stop));
@@ -153,13 +154,13 @@ impl Reader {
             let letters = tokio::select! {
                 biased;
                 () = &mut stop => break,
-                reply = self.desk.call::<W>(&request) => match reply {
+                reply = self.desk.call(&request) => match reply {
                     Reply::Letters(letters) => letters,
                     _ => break,
                 },
             };
             if letters.is_empty() {
-                W::sleep(PAUSE).await;
+                runtime::sleep(PAUSE).await;
                 continue;
             }
             for (position, redelivered, letter) in letters {
@@ -182,19 +183,19 @@ impl Reader {
                 after = position;
             }
             // Often enough that a later reader finds some that are not acknowledged.
-            if W::rng().random_bool(0.5) && !self.acknowledge::<W>(epoch, after).await {
+            if runtime::rng().random_bool(0.5) && !self.acknowledge(epoch, after).await {
                 break;
             }
         }
         self.write(What::Ended { session, inbox });
     }
 
-    async fn attach<W: World>(&mut self) -> (u64, u64) {
-        let nonce = W::rng().next_u64();
+    async fn attach(&mut self) -> (u64, u64) {
+        let nonce = runtime::rng().next_u64();
         let mut expected = 0;
         loop {
             let request = Request::Attach { inbox: self.inbox.clone(), expected, nonce };
-            match self.desk.call::<W>(&request).await {
+            match self.desk.call(&request).await {
                 Reply::Attached { epoch, acknowledged } => return (epoch, acknowledged),
                 Reply::Moved { current } => expected = current,
                 other => panic!("an answer to something else: {other:?}"),
@@ -203,11 +204,11 @@ impl Reader {
     }
 
     /// False if a newer reader has replaced this one.
-    async fn acknowledge<W: World>(&mut self, epoch: u64, to: u64) -> bool {
+    async fn acknowledge(&mut self, epoch: u64, to: u64) -> bool {
         let (session, inbox) = (self.session, self.inbox.clone());
         self.write(What::Acknowledged { session, inbox: inbox.clone(), from: 1, to });
         let request = Request::Acknowledge { inbox: inbox.clone(), epoch, to };
-        match self.desk.call::<W>(&request).await {
+        match self.desk.call(&request).await {
             Reply::Acknowledged => {
                 self.write(What::Confirmed { session, inbox, to });
                 true

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use restante::wire::frame::{self, Frame};
+use restante_proto::frame::{self, Frame};
 
 use super::{Reply, Request};
 use crate::history::SendKey;

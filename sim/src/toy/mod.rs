@@ -11,15 +11,14 @@ mod server;
 use std::io;
 
 use bytes::{Bytes, BytesMut};
-use restante::wire::frame;
-use restante::world::{BoxFuture, Connection};
+use restante_proto::frame;
+use restante_runtime::{BoxFuture, Connection};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::plan::{Mix, Plan};
 use crate::record::Interpreter;
 use crate::scenario::{ClientSeat, Ending, Scenario, ServerSeat};
-use crate::world::SimWorld;
 
 const PORT: u16 = 8080;
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -92,11 +91,11 @@ impl Scenario for Toy {
     }
 
     fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-        server::start::<SimWorld>(*self, seat)
+        server::start(*self, seat)
     }
 
     fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-        client::start::<SimWorld>(seat)
+        client::start(seat)
     }
 
     fn interpreter(&self) -> Box<dyn Interpreter> {

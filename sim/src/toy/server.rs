@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rand::RngExt;
-use restante::wire::frame;
-use restante::world::{BoxFuture, Disk, Event, File, Listener, OpenMode, World};
+use restante_proto::frame;
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Disk, Event, File, Listener, OpenMode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
@@ -42,17 +43,17 @@ type Call = (Request, oneshot::Sender<Reply>);
 
 /// Boxed here, while the world is a parameter: of a concrete one rustc cannot show that the future is `Send`
 /// (<https://github.com/rust-lang/rust/issues/102211>).
-pub(super) fn start<W: World>(toy: Toy, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-    Box::pin(run::<W>(toy, seat))
+pub(super) fn start(toy: Toy, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
+    Box::pin(run(toy, seat))
 }
 
-async fn run<W: World>(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
+async fn run(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
     let disk = seat.host.disk.clone().ok_or_else(|| Ending::Other("a server needs a disk".to_owned()))?;
-    let opened = W::blocking(move || open(&*disk)).await;
+    let opened = runtime::blocking(move || open(&*disk)).await;
     let Opened { file, mut state, mut end } = opened.map_err(|error| Ending::Disk(error.to_string()))?;
     let listener = seat.host.network.listen(&format!("{}:{PORT}", seat.name)).await.map_err(|e| e.to_string())?;
     let (calls, mut inbox) = mpsc::channel(256);
-    W::spawn(accept::<W>(listener, calls));
+    runtime::spawn(accept(listener, calls));
     let mut answered = 0u64;
     while let Some(first) = inbox.recv().await {
         let mut batch = vec![first];
@@ -66,7 +67,11 @@ async fn run<W: World>(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
             assert!(!(toy.has(Flaw::Panics) && answered.is_multiple_of(97)), "the toy panics, on purpose");
             let (record, answer) = state.answer(toy, request);
             if let Some(record) = record {
-                W::observe(|| Event { kind: "apply", who: None, detail: format!("{}", xxh3_64(&encode(&record))) });
+                runtime::observe(|| Event {
+                    kind: "apply",
+                    who: None,
+                    detail: format!("{}", xxh3_64(&encode(&record))),
+                });
                 put_record(&mut written, &record);
             }
             replies.push((reply, answer));
@@ -77,7 +82,7 @@ async fn run<W: World>(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
         if !written.is_empty() {
             let (file, bytes, at) = (file.clone(), written.freeze(), end);
             end += bytes.len() as u64;
-            let wrote = W::blocking(move || {
+            let wrote = runtime::blocking(move || {
                 file.write_at(at, &bytes)?;
                 if toy.has(Flaw::NoSync) { Ok(()) } else { file.sync() }
             });
@@ -91,11 +96,11 @@ async fn run<W: World>(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
     Err(Ending::Other("the listener has gone".to_owned()))
 }
 
-async fn accept<W: World>(mut listener: Box<dyn Listener>, calls: mpsc::Sender<Call>) {
+async fn accept(mut listener: Box<dyn Listener>, calls: mpsc::Sender<Call>) {
     loop {
         let Ok(connection) = listener.accept().await else { continue };
         let calls = calls.clone();
-        W::spawn(async move {
+        runtime::spawn(async move {
             let mut pipe = Pipe::new(connection);
             while let Ok(request) = pipe.receive::<Request>().await {
                 let (reply, answer) = oneshot::channel();
@@ -104,7 +109,7 @@ async fn accept<W: World>(mut listener: Box<dyn Listener>, calls: mpsc::Sender<C
                 }
                 let Ok(answer) = answer.await else { return };
                 // A draw and a wait, so that connections overtake each other.
-                W::sleep(Duration::from_millis(W::rng().random_range(0..3))).await;
+                runtime::sleep(Duration::from_millis(runtime::rng().random_range(0..3))).await;
                 if pipe.send(&answer).await.is_err() {
                     return;
                 }

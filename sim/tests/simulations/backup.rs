@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante::backup::{check, restore};
-use restante::client::{Client, ClientSettings, Delivery, Error};
-use restante::server::{self, ServerError, Settings};
-use restante::storage::OpenError;
-use restante::wire::{ClusterId, Name, ServerAddress};
-use restante::world::{BoxFuture, Disk, Host, OpenMode, World};
+use restante_broker::backup::{check, restore};
+use restante_broker::{ServerError, Settings};
+use restante_client::{Client, ClientSettings, Delivery, Error};
+use restante_proto::{ClusterId, Name, ServerAddress};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Disk, Host, OpenMode};
 use restante_sim::disk::Drive;
 use restante_sim::history::What;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
 use restante_sim::scenario::{ClientSeat, Ending, Scenario, ServerSeat, Stage};
 use restante_sim::trace::Lines;
-use restante_sim::world::SimWorld;
+use restante_storage::OpenError;
 
 const OLD: [&str; 3] = ["a", "b", "c"];
 const NEW: [&str; 3] = ["d", "e", "f"];
@@ -47,11 +47,11 @@ struct Seen {
 
 impl Scenario for TwoLives {
     fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-        serve::<SimWorld>(seat, self.file.clone())
+        serve(seat, self.file.clone())
     }
 
     fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-        client::<SimWorld>(seat, self.file.clone(), self.seen.clone())
+        client(seat, self.file.clone(), self.seen.clone())
     }
 
     fn serves_with_a_majority(&self) -> bool {
@@ -72,10 +72,7 @@ fn words(error: impl std::fmt::Display) -> String {
 }
 
 /// Boxed while the world is a parameter, as in `restante_sim::cluster`.
-fn serve<W: World>(
-    seat: ServerSeat,
-    file: Arc<Mutex<Option<Arc<dyn Disk>>>>,
-) -> BoxFuture<'static, Result<(), Ending>> {
+fn serve(seat: ServerSeat, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFuture<'static, Result<(), Ending>> {
     Box::pin(async move {
         let is_old = OLD.contains(&&*seat.name);
         let disk = seat.host.disk.clone().expect("a server has a disk");
@@ -84,16 +81,16 @@ fn serve<W: World>(
                 let there = file.lock().clone();
                 match there {
                     Some(backup) => break backup,
-                    None => W::sleep(Duration::from_millis(50)).await,
+                    None => runtime::sleep(Duration::from_millis(50)).await,
                 }
             };
             let target = disk.clone();
-            let restored = W::blocking(move || {
+            let restored = runtime::blocking(move || {
                 if target.list("").map_err(words)?.iter().any(|name| name == "restored") {
                     return Ok(());
                 }
                 let file = backup.open("backup", OpenMode::Existing).map_err(words)?;
-                restore::<W>(&*file, target).map(drop).map_err(words)
+                restore(&*file, target).map(drop).map_err(words)
             });
             restored.await.map_err(Ending::Other)?;
         }
@@ -104,7 +101,7 @@ fn serve<W: World>(
         settings.checkpoint_log_bytes = 32 << 20;
         settings.body_memory_bytes = 64 << 10;
         let shutdown = seat.shutdown.clone();
-        let ended = server::run::<W>(settings, seat.host, async move { shutdown.raised().await }).await;
+        let ended = restante_server::run(settings, seat.host, async move { shutdown.raised().await }).await;
         ended.map_err(|error| match error {
             ServerError::Disk(_) | ServerError::Data(OpenError::Io(_)) => Ending::Disk(error.to_string()),
             other => Ending::Other(other.to_string()),
@@ -112,12 +109,12 @@ fn serve<W: World>(
     })
 }
 
-async fn connect<W: World>(host: &Host, servers: [&str; 3], cluster: Option<ClusterId>) -> Result<Client<W>, Error> {
+async fn connect(host: &Host, servers: [&str; 3], cluster: Option<ClusterId>) -> Result<Client, Error> {
     let mut settings = ClientSettings::new(servers.map(address));
     settings.cluster = cluster;
     loop {
         match Client::start(settings.clone(), host.clone()).await {
-            Err(Error::Unreachable { .. }) => W::sleep(Duration::from_millis(50)).await,
+            Err(Error::Unreachable { .. }) => runtime::sleep(Duration::from_millis(50)).await,
             started => return started,
         }
     }
@@ -127,26 +124,26 @@ fn body(number: u64) -> Vec<u8> {
     (0..BODY_BYTES).map(|at| (at as u64 * 7 + number * 131) as u8).collect()
 }
 
-fn client<W: World>(
+fn client(
     seat: ClientSeat,
     file: Arc<Mutex<Option<Arc<dyn Disk>>>>,
     seen: Arc<Mutex<Seen>>,
 ) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(async move {
-        let old = live_in_the_old_one::<W>(&seat, &file, &seen).await?;
-        go_on_in_the_new_one::<W>(&seat, old, &seen).await?;
+        let old = live_in_the_old_one(&seat, &file, &seen).await?;
+        go_on_in_the_new_one(&seat, old, &seen).await?;
         seat.journal.write(&seat.process, What::Rested { stage: Stage::Calm });
         seat.stages.reached(Stage::Stop).await;
         Ok(())
     })
 }
 
-async fn live_in_the_old_one<W: World>(
+async fn live_in_the_old_one(
     seat: &ClientSeat,
     file: &Mutex<Option<Arc<dyn Disk>>>,
     seen: &Arc<Mutex<Seen>>,
 ) -> Result<ClusterId, String> {
-    let client = connect::<W>(&seat.host, OLD, None).await.map_err(words)?;
+    let client = connect(&seat.host, OLD, None).await.map_err(words)?;
     let (sender, reader) = (named("sender"), named("reader"));
     client.register(&sender).await.map_err(words)?;
     client.register(&reader).await.map_err(words)?;
@@ -169,11 +166,11 @@ async fn live_in_the_old_one<W: World>(
         }
         if number == MESSAGES / 2 {
             seen.lock().accepted_before = number;
-            let task: BoxFuture<'static, _> = Box::pin(save::<W>(seat.host.clone(), seen.clone()));
-            saving = Some(W::spawn(task));
+            let task: BoxFuture<'static, _> = Box::pin(save(seat.host.clone(), seen.clone()));
+            saving = Some(runtime::spawn(task));
         }
         if number > MESSAGES / 2 {
-            W::sleep(Duration::from_millis(20)).await;
+            runtime::sleep(Duration::from_millis(20)).await;
         }
     }
     let saving = saving.ok_or("no backup was begun")?;
@@ -185,7 +182,7 @@ async fn live_in_the_old_one<W: World>(
     drive.power_cut();
     let disk: Arc<dyn Disk> = Arc::new(drive.attach());
     let checking = disk.clone();
-    let (contents, names) = W::blocking(move || {
+    let (contents, names) = runtime::blocking(move || {
         let file = checking.open("again", OpenMode::Existing)?;
         Ok::<_, std::io::Error>((check(&*file), checking.list("")?))
     })
@@ -198,16 +195,16 @@ async fn live_in_the_old_one<W: World>(
     let cluster = client.status().await.map_err(words)?.cluster.ok_or("it has no cluster")?;
     client.close().await;
     let writing = disk.clone();
-    W::blocking(move || writing.open("backup", OpenMode::CreateNew)?.write_at(0, &bytes)).await.map_err(words)?;
+    runtime::blocking(move || writing.open("backup", OpenMode::CreateNew)?.write_at(0, &bytes)).await.map_err(words)?;
     *file.lock() = Some(disk);
     Ok(cluster)
 }
 
 /// Reads a backup from server a, as long as that lives, at the pace of a slow disk.
-async fn save<W: World>(host: Host, seen: Arc<Mutex<Seen>>) -> Result<Vec<u8>, String> {
+async fn save(host: Host, seen: Arc<Mutex<Seen>>) -> Result<Vec<u8>, String> {
     let mut settings = ClientSettings::new(OLD.map(address));
     settings.home = Some(named("a"));
-    let client = Client::<W>::start(settings, host).await.map_err(words)?;
+    let client = Client::start(settings, host).await.map_err(words)?;
     loop {
         seen.lock().attempts += 1;
         let mut bytes = Vec::new();
@@ -218,21 +215,21 @@ async fn save<W: World>(host: Host, seen: Arc<Mutex<Seen>>) -> Result<Vec<u8>, S
                 Ok(None) => return Ok(bytes),
                 Err(_) => break,
             }
-            W::sleep(SLOW).await;
+            runtime::sleep(SLOW).await;
         }
     }
 }
 
-async fn go_on_in_the_new_one<W: World>(seat: &ClientSeat, old: ClusterId, seen: &Mutex<Seen>) -> Result<(), String> {
+async fn go_on_in_the_new_one(seat: &ClientSeat, old: ClusterId, seen: &Mutex<Seen>) -> Result<(), String> {
     // A server that has not founded it yet greets everybody, and knows nothing.
-    let told = match connect::<W>(&seat.host, NEW, Some(old)).await {
+    let told = match connect(&seat.host, NEW, Some(old)).await {
         Ok(client) => client.who().await.err(),
         Err(error) => Some(error),
     };
     if !matches!(told, Some(Error::WrongCluster { .. })) {
         return Err(format!("a client of the old cluster was not told so: {told:?}"));
     }
-    let client = connect::<W>(&seat.host, NEW, None).await.map_err(words)?;
+    let client = connect(&seat.host, NEW, None).await.map_err(words)?;
     let waiting = loop {
         match client.who().await {
             Ok(rows) => break rows.iter().find(|row| &*row.name == "reader").map_or(0, |row| row.waiting),

@@ -75,7 +75,7 @@ fn places_that_the_code_tells_of_are_listed() {
     assert_eq!(told, listed);
 }
 
-/// The texts of `W::reached("…")`, and of the function that gives effects their names.
+/// The texts of `runtime::probe("…")`, and of the function that gives effects their names.
 #[expect(clippy::disallowed_methods, reason = "a test reads the files of its repository")]
 fn collect(directory: &Path, told: &mut BTreeSet<String>) {
     for entry in directory.read_dir().expect("a directory") {

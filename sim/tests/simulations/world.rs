@@ -1,13 +1,13 @@
 //! The faults do what they say, as the trace shows, and the runner tells how a run failed.
 
-use restante::world::{BoxFuture, World};
+use restante_runtime as runtime;
+use restante_runtime::BoxFuture;
 use restante_sim::plan::Plan;
 use restante_sim::record::Interpreter;
 use restante_sim::run::{Outcome, Verdict, run};
 use restante_sim::scenario::{ClientSeat, Ending, Scenario, ServerSeat, Stage};
 use restante_sim::toy::Toy;
 use restante_sim::trace::Lines;
-use restante_sim::world::SimWorld;
 
 fn run_toy(plan: &str) -> Outcome {
     let outcome = run(&plan.parse().unwrap(), &Toy::default(), Lines::ring(usize::MAX));
@@ -244,7 +244,7 @@ fn a_server_that_ends_by_itself_fails_the_run() {
 fn a_panic_in_a_task_that_nobody_joins_fails_the_run() {
     let panics = |_| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async {
-            drop(SimWorld::spawn(async { panic!("nobody looks") }));
+            drop(runtime::spawn(async { panic!("nobody looks") }));
             std::future::pending().await
         })
     };
@@ -275,10 +275,10 @@ fn a_client_that_does_not_finish_is_missed() {
 fn the_wall_clock_is_the_plans_and_moves_with_simulated_time() {
     let reads = |_| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async {
-            assert_eq!(SimWorld::unix_millis() / 1000, 1_767_225_600);
-            let before = SimWorld::unix_millis();
-            SimWorld::sleep(std::time::Duration::from_millis(250)).await;
-            assert_eq!(SimWorld::unix_millis() - before, 250);
+            assert_eq!(runtime::unix_millis() / 1000, 1_767_225_600);
+            let before = runtime::unix_millis();
+            runtime::sleep(std::time::Duration::from_millis(250)).await;
+            assert_eq!(runtime::unix_millis() - before, 250);
             std::future::pending().await
         })
     };
@@ -289,12 +289,12 @@ fn the_wall_clock_is_the_plans_and_moves_with_simulated_time() {
 fn clocks_jump_and_drift_and_are_right_again() {
     let tells = |seat: ServerSeat| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
-            let start = SimWorld::now();
+            let start = runtime::now();
             for n in 1..=12 {
-                SimWorld::sleep_until(start + std::time::Duration::from_millis(250) * n).await;
-                let (wall, own) = (SimWorld::unix_millis() as i64 - 1_767_225_600_000, SimWorld::now() - start);
+                runtime::sleep_until(start + std::time::Duration::from_millis(250) * n).await;
+                let (wall, own) = (runtime::unix_millis() as i64 - 1_767_225_600_000, runtime::now() - start);
                 let detail = format!("wall={wall} own={}", own.as_millis());
-                SimWorld::observe(|| restante::world::Event { kind: "clock", who: None, detail });
+                runtime::observe(|| restante_runtime::Event { kind: "clock", who: None, detail });
             }
             drop(seat);
             std::future::pending().await

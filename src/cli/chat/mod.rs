@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 
 use clap::Args;
 use futures::FutureExt as _;
-use restante::client::{Client, Error, Inbox, PendingReceipt, SendError, SendStream};
-use restante::limits;
-use restante::wire::{Name, ServerAddress};
-use restante::world::WatchReceiver;
+use restante_client::{Client, Error, Inbox, PendingReceipt, SendError, SendStream};
+use restante_proto::limits;
+use restante_proto::{Name, ServerAddress};
+use restante_runtime::WatchReceiver;
 
 use self::terminal::{Input, Terminal};
 use super::failure::{Exit, Failure};
@@ -276,7 +276,7 @@ impl Talk<'_> {
 }
 
 enum Next {
-    Delivery(Option<Result<restante::client::Delivery, Error>>),
+    Delivery(Option<Result<restante_client::Delivery, Error>>),
     Sent((Name, Result<(), SendError>)),
     Moved,
     Line(Option<Result<String, Failure>>),

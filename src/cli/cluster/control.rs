@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante::world::{RealWorld, World};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -15,6 +14,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::super::failure::{Exit, Failure};
 use super::rolling;
 use super::supervisor::Supervisor;
+use restante_runtime as runtime;
 
 /// What is asked for.
 const ROLLING: &str = "restart-rolling";
@@ -55,7 +55,7 @@ pub async fn is_free(data: &Path) -> Result<(), Failure> {
 /// Serves requests as long as the value lives.
 pub struct Control {
     path: PathBuf,
-    task: tokio::task::JoinHandle<()>,
+    task: restante_runtime::JoinHandle<()>,
 }
 
 impl Drop for Control {
@@ -78,12 +78,12 @@ impl Control {
             _ => {}
         }
         let listener = UnixListener::bind(&path)?;
-        let task = RealWorld::spawn(async move {
+        let task = runtime::spawn(async move {
             loop {
                 match listener.accept().await {
                     // Whoever asks may go away; what was begun is brought to its end.
-                    Ok((stream, _)) => drop(RealWorld::spawn(answer(stream, supervisor.clone()))),
-                    Err(_) => RealWorld::sleep(AGAIN).await,
+                    Ok((stream, _)) => drop(runtime::spawn(answer(stream, supervisor.clone()))),
+                    Err(_) => runtime::sleep(AGAIN).await,
                 }
             }
         });

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante::client::{Client, Error, ServerRow, Status, StatusDetail};
-use restante::wire::{Refusal, ServerAddress};
-use restante::world::{RealWorld, World};
+use restante_client::{Client, Error, ServerRow, Status, StatusDetail};
+use restante_proto::{Refusal, ServerAddress};
+use restante_runtime as runtime;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::super::failure::{Exit, Failure, WhileDoing as _};
@@ -63,7 +63,7 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
         let still = if drained { format!(" It is drained: `restante server undrain {name}`.") } else { String::new() };
         let started = supervisor.start(number);
         started.map_err(|failure| Failure { text: format!("{}.{still}", failure.text), ..failure })?;
-        if RealWorld::timeout(CATCHES_UP, is_back(&client, server)).await.is_err() {
+        if runtime::timeout(CATCHES_UP, is_back(&client, server)).await.is_err() {
             let text = format!("{name} has not come back within {CATCHES_UP:?}; the others were left alone.{still}");
             return Err(Failure::new(Exit::Failed, text));
         }
@@ -72,11 +72,11 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
             client.undrain_server(name).await.while_doing(still)?;
             let serves = async {
                 while !own_status(server).await.is_some_and(|own| own.serves) {
-                    RealWorld::sleep(LOOK).await;
+                    runtime::sleep(LOOK).await;
                 }
             };
             // The next one's clients are to find it.
-            let _ = RealWorld::timeout(MOVES, serves).await;
+            let _ = runtime::timeout(MOVES, serves).await;
         }
         tell(format!("{name} is back{}", if was_drained { ", and drained as before" } else { "" }));
     }
@@ -122,11 +122,11 @@ async fn drain(client: &Client, server: &ServerAddress, alone: bool, tell: &impl
     }
     let moved = async {
         while !own_status(server).await.is_none_or(|own| !own.serves && own.sessions == 0) {
-            RealWorld::sleep(LOOK).await;
+            runtime::sleep(LOOK).await;
         }
     };
     // Clients that do not move are cut off when it stops, and find another one like those of a server that died.
-    let _ = RealWorld::timeout(MOVES, moved).await;
+    let _ = runtime::timeout(MOVES, moved).await;
     tell(format!("{name} is drained"));
     Ok(true)
 }
@@ -144,7 +144,7 @@ async fn is_back(client: &Client, server: &ServerAddress) {
         if caught_up && own.is_some_and(|own| own.leader.is_some()) {
             return;
         }
-        RealWorld::sleep(LOOK).await;
+        runtime::sleep(LOOK).await;
     }
 }
 

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante::world::{RealWorld, World};
+use restante_runtime::JoinHandle;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 
 use super::super::children::{self, Server};
 use super::super::failure::{Exit, Failure};
 use super::super::interrupt::Interrupt;
 use super::super::logging::Logging;
 use super::voice::{Voice, relay};
+use restante_runtime as runtime;
 
 /// How often to look whether a process has ended.
 const LOOK: Duration = Duration::from_millis(20);
@@ -94,14 +94,14 @@ impl Supervisor {
         let mut readers = self.readers.lock();
         readers.retain(|reader| !reader.is_finished());
         if let Some(stdout) = child.stdout.take() {
-            readers.push(RealWorld::spawn(relay(stdout, self.voice.clone(), server.clone(), number)));
+            readers.push(runtime::spawn(relay(stdout, self.voice.clone(), server.clone(), number)));
         }
         if let Some(stderr) = child.stderr.take() {
-            readers.push(RealWorld::spawn(relay(stderr, self.voice.clone(), server.clone(), number)));
+            readers.push(runtime::spawn(relay(stderr, self.voice.clone(), server.clone(), number)));
         }
         drop(readers);
         let with = self.clone();
-        drop(RealWorld::spawn(async move {
+        drop(runtime::spawn(async move {
             let status = child.wait().await;
             with.pids.lock()[number] = None;
             // Nobody is left to be told when we end.
@@ -113,7 +113,7 @@ impl Supervisor {
     /// Stops a server in good order, or kills it if it does not stop, and waits for its end.
     pub async fn stop(&self, number: usize) {
         self.signal(number, Signal::TERM);
-        if RealWorld::timeout(children::GRACE, self.ended(number)).await.is_err() {
+        if runtime::timeout(children::GRACE, self.ended(number)).await.is_err() {
             self.voice.note(&format!("{} does not stop: killed", self.servers[number].name));
             self.signal(number, Signal::KILL);
             self.ended(number).await;
@@ -122,7 +122,7 @@ impl Supervisor {
 
     async fn ended(&self, number: usize) {
         while self.runs(number) {
-            RealWorld::sleep(LOOK).await;
+            runtime::sleep(LOOK).await;
         }
     }
 
@@ -162,7 +162,7 @@ impl Supervisor {
     ) -> Result<(), Failure> {
         let mut stopping = false;
         // While nothing is to be killed, this never comes.
-        let mut grace = std::pin::pin!(RealWorld::sleep(Duration::MAX));
+        let mut grace = std::pin::pin!(runtime::sleep(Duration::MAX));
         loop {
             if self.running() == 0 && (stopping || !*self.restarting.lock()) {
                 return if stopping { Ok(()) } else { Err(Failure::new(Exit::Failed, "all servers have ended")) };
@@ -178,7 +178,7 @@ impl Supervisor {
                 name = interrupt.next() => {
                     if !stopping {
                         self.voice.note(&format!("{name}: stopping all; once more kills them"));
-                        grace.as_mut().reset(RealWorld::now() + children::GRACE);
+                        grace.as_mut().reset(runtime::now() + children::GRACE);
                         *self.stopping.lock() = true;
                     }
                     self.signal_all(if stopping { Signal::KILL } else { Signal::TERM });
@@ -187,10 +187,10 @@ impl Supervisor {
                 () = &mut grace, if stopping => {
                     self.voice.note("some do not stop: killed");
                     self.signal_all(Signal::KILL);
-                    grace.as_mut().reset(RealWorld::now() + children::GRACE);
+                    grace.as_mut().reset(runtime::now() + children::GRACE);
                 }
                 // A restart that fails may leave nothing running.
-                () = RealWorld::sleep(Duration::from_secs(1)) => {}
+                () = runtime::sleep(Duration::from_secs(1)) => {}
             }
         }
     }
@@ -200,7 +200,7 @@ impl Supervisor {
         let readers = std::mem::take(&mut *self.readers.lock());
         for reader in readers {
             // They end with the pipes; one that a grandchild holds open is not waited for.
-            drop(RealWorld::timeout(Duration::from_secs(1), reader).await);
+            drop(runtime::timeout(Duration::from_secs(1), reader).await);
         }
     }
 }

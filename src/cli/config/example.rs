@@ -9,7 +9,7 @@ const SAMPLES: [(&str, &str); 6] = [
     ("cluster", "[\"a=127.0.0.1:8080\", \"b=127.0.0.1:8081\", \"c=127.0.0.1:8082\"]"),
     ("data", "\"/var/lib/restante/a\""),
     ("threads", "2"),
-    ("log", "\"info,restante::raft=debug\""),
+    ("log", "\"info,restante_broker::raft=debug\""),
 ];
 
 /// The example.

@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use restante::world::{Instant, RealWorld, World};
+use restante_runtime as runtime;
+use restante_runtime::Instant;
 
 use super::super::output::grouped;
 
@@ -20,7 +21,7 @@ pub struct Narrator {
 impl Narrator {
     /// Begins now.
     pub fn new(to_stderr: bool) -> Self {
-        Self { began: RealWorld::now(), to_stderr, bar: None, quarters: 0 }
+        Self { began: runtime::now(), to_stderr, bar: None, quarters: 0 }
     }
 
     /// When it began.

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante::client::{Client, Inbox, PendingReceipt, SendStream};
-use restante::limits;
-use restante::wire::Name;
-use restante::world::{Instant, RealWorld, WatchReceiver, World};
+use restante_client::{Client, Inbox, PendingReceipt, SendStream};
+use restante_proto::Name;
+use restante_proto::limits;
+use restante_runtime as runtime;
+use restante_runtime::JoinHandle;
+use restante_runtime::{Instant, WatchReceiver};
 use tokio::sync::{Mutex, mpsc, oneshot};
-use tokio::task::JoinHandle;
 
 use super::super::children::Server;
 use super::super::failure::Failure;
@@ -90,15 +91,15 @@ impl Player {
             client.register(&name).await?;
             let stream = client.open_stream(&name).await?;
             let inbox = client.listen(&name, limits::READER_WINDOW_DEFAULT).await?;
-            Ok::<_, restante::client::Error>((client, stream, inbox))
+            Ok::<_, restante_client::Error>((client, stream, inbox))
         };
         let (client, stream, inbox) =
             joining.await.map_err(|error| Failure::from(error).while_doing(format_args!("client {name}")))?;
         let (stop, stopped) = oneshot::channel();
-        let reading = RealWorld::spawn(read(who, began, inbox, events.clone(), stopped));
-        RealWorld::spawn(watch(who, client.server(), events.clone()));
+        let reading = runtime::spawn(read(who, began, inbox, events.clone(), stopped));
+        runtime::spawn(watch(who, client.server(), events.clone()));
         let (receipts, pending) = mpsc::unbounded_channel();
-        RealWorld::spawn(settle(who, began, pending, events.clone()));
+        runtime::spawn(settle(who, began, pending, events.clone()));
         let sender = Sender { who, began, stream, events, receipts, made: Mutex::new(0) };
         Ok(Self { who, client, sender: Arc::new(sender), stop, reading })
     }
@@ -114,13 +115,13 @@ impl Player {
     /// Sends `messages` to the others in turn, spread over `time` as far as the cluster keeps up.
     pub fn traffic(&self, others: Vec<Who>, messages: u64, time: Duration) -> JoinHandle<()> {
         let sender = Arc::clone(&self.sender);
-        RealWorld::spawn(async move {
-            let start = RealWorld::now();
+        runtime::spawn(async move {
+            let start = runtime::now();
             for n in 0..messages {
                 // In steps of five milliseconds: a timer for each message would cost more than the message.
                 let due = time.mul_f64(n as f64 / messages as f64);
                 let due = Duration::from_millis(due.as_millis() as u64 / 5 * 5);
-                RealWorld::sleep_until(start + due).await;
+                runtime::sleep_until(start + due).await;
                 let to = others[(n as usize + n as usize / others.len()) % others.len()];
                 if let Err(failure) = sender.send(to).await {
                     drop(sender.events.send(Event::Ended(sender.who, failure)));
@@ -233,7 +234,7 @@ fn sender_of(from: &str, number: u64, to: Who, body: &Bytes) -> Option<Who> {
 /// Tells where the client is attached, whenever that changes.
 async fn watch(
     who: Who,
-    mut server: WatchReceiver<Option<restante::wire::ServerAddress>>,
+    mut server: WatchReceiver<Option<restante_proto::ServerAddress>>,
     events: mpsc::UnboundedSender<Event>,
 ) {
     use openraft_rt::watch::WatchReceiver as _;

@@ -1,6 +1,6 @@
 //! How the demo ends: the table, and whether it is as it must be.
 
-use restante::wire::client::Status;
+use restante_proto::client::Status;
 use serde::Serialize;
 
 use super::super::children::Server;
@@ -150,7 +150,7 @@ mod tests {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use restante::wire::Name;
+    use restante_proto::Name;
 
     use super::super::super::observe::made;
     use super::super::journal::Pause;

@@ -3,8 +3,9 @@
 use std::future::Future;
 use std::time::Duration;
 
-use restante::wire::Name;
-use restante::world::{Instant, RealWorld, World};
+use restante_proto::Name;
+use restante_runtime as runtime;
+use restante_runtime::Instant;
 use tokio::sync::mpsc;
 
 use super::super::failure::{Exit, Failure};
@@ -44,7 +45,7 @@ pub async fn play(servers: &mut Servers, narrator: &mut Narrator, messages: u64)
     let outage = stage.run_traffic(servers, &players).await?;
     // Nothing more is to come; a repeat that came late would come now.
     let afterwards = async {
-        RealWorld::sleep(AFTERWARDS).await;
+        runtime::sleep(AFTERWARDS).await;
         Ok(())
     };
     stage.during(afterwards).await?;
@@ -172,7 +173,7 @@ impl<'a> Stage<'a> {
         let (leader, _) = self.during(servers.leader()).await?;
         let killed = servers.all()[leader].clone();
         let pid = servers.kill(leader).await?;
-        let killed_at = RealWorld::now();
+        let killed_at = runtime::now();
         let so_far = grouped(self.delivered());
         self.narrator.say(&format!(
             "killed the leader {} ({}, pid {pid}) with SIGKILL, after {so_far} messages",
@@ -185,7 +186,7 @@ impl<'a> Stage<'a> {
 
         self.until(|stage| stage.delivered() >= greetings + messages * 2 / 3).await?;
         let pid_now = servers.start(leader)?;
-        let started_at = RealWorld::now();
+        let started_at = runtime::now();
         self.narrator.say(&format!("{} is started again (pid {pid_now}), with the data it had", killed.name));
 
         self.until(|stage| stage.settled(greetings)).await?;
@@ -219,7 +220,7 @@ impl<'a> Stage<'a> {
     /// Takes events until `condition` holds, or for so long that it never will.
     async fn until(&mut self, condition: impl Fn(&Self) -> bool) -> Result<(), Failure> {
         while !condition(self) {
-            match RealWorld::timeout(STILL, self.told.recv()).await {
+            match runtime::timeout(STILL, self.told.recv()).await {
                 Ok(Some(event)) => self.note(event)?,
                 // What is missing will be seen in the counts: a loss is for the table, not for an error.
                 Ok(None) | Err(_) => {

@@ -5,9 +5,9 @@ mod progress;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante::client::{Client, Error, StatusDetail};
-use restante::wire::{Name, Refusal, ServerAddress};
-use restante::world::{RealWorld, World};
+use restante_client::{Client, Error, StatusDetail};
+use restante_proto::{Name, Refusal, ServerAddress};
+use restante_runtime as runtime;
 use serde::Serialize;
 
 use self::progress::Progress;
@@ -263,7 +263,7 @@ async fn add(reach: &Reach, server: &ServerAddress, wait: bool, output: Output) 
             Err(failure) => failure.text.clone(),
         };
         progress.tell(&told);
-        RealWorld::sleep(LOOK).await;
+        runtime::sleep(LOOK).await;
     }
     progress.end();
     output.print(&Outcome { server: name, is: "votes" }, |_| format!("{name} belongs to the cluster, and votes"))
@@ -362,7 +362,7 @@ async fn drain(reach: &Reach, server: &Name, wait: bool, output: Output) -> Resu
                 Err(failure) => failure.text.clone(),
             };
             progress.tell(&told);
-            RealWorld::sleep(LOOK).await;
+            runtime::sleep(LOOK).await;
         }
         progress.end();
     }

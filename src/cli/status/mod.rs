@@ -7,7 +7,7 @@ mod watch;
 use std::time::Duration;
 
 use clap::Args;
-use restante::client::StatusDetail;
+use restante_client::StatusDetail;
 
 use super::failure::{Exit, Failure};
 use super::observe::{self, Asked};

@@ -1,6 +1,6 @@
 //! The cluster, put together from what its servers say.
 
-use restante::client::{DiskCondition, DiskStatus, Status as Answer};
+use restante_client::{DiskCondition, DiskStatus, Status as Answer};
 use serde::Serialize;
 
 use super::super::observe::Asked;

@@ -4,13 +4,12 @@ use std::future::Future;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use restante::world::{RealWorld, World};
-
 use super::super::failure::Failure;
 use super::super::interrupt::Interrupt;
 use super::super::output::{self, Output};
 use super::text::text;
 use super::view::View;
+use restante_runtime as runtime;
 
 /// To a screen of its own, without a cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
@@ -67,7 +66,7 @@ async fn refresh<L: Future<Output = Result<View, Failure>>>(
             None => {}
         }
         *last = Some(shown);
-        RealWorld::sleep(interval).await;
+        runtime::sleep(interval).await;
     }
 }
 

@@ -152,7 +152,6 @@ fn rate(value: f64) -> String {
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
-    use restante::world::{RealWorld, World as _};
 
     use super::super::fetch::{Answer, Status};
     use super::*;
@@ -182,7 +181,7 @@ mod tests {
     fn view() -> View {
         // The third one is only known from the others' lists.
         let mut view = View::new(vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()]);
-        let begin = RealWorld::now();
+        let begin = restante_runtime::now();
         for (second, accepted) in [(0_u64, 1000_u64), (1, 3000), (2, 7000)] {
             let mut answers = vec![
                 ("127.0.0.1:1".to_owned(), status("a", "leader", accepted, 1000 + 1000 * second)),
@@ -240,7 +239,7 @@ mod tests {
             (at(8), status("b", "follower", 0, 1000)),
             (at(9), status("d", "follower", 0, 1000)),
         ];
-        view.take(here, RealWorld::now());
+        view.take(here, restante_runtime::now());
         assert_eq!(view.addresses(), [at(1), at(8), at(3), at(9)], "as long as they answer");
         let refused = || Err("connection refused".to_owned());
         // Who is out of touch still has b elsewhere.
@@ -249,7 +248,7 @@ mod tests {
             (c.leader, c.servers[1].address) = (None, at(7));
         }
         let gone = vec![(at(1), status("a", "leader", 0, 2000)), (at(8), refused()), (at(9), refused()), (at(3), c)];
-        view.take(gone, RealWorld::now());
+        view.take(gone, restante_runtime::now());
         assert_eq!(view.addresses(), [at(1), at(2), at(3)]);
     }
 
@@ -258,14 +257,14 @@ mod tests {
         let at = |port: u16| format!("127.0.0.1:{port}");
         let mut view = View::new(vec![at(1), at(9)]);
         let answers = vec![(at(1), status("a", "leader", 0, 1000)), (at(9), Err("connection refused".to_owned()))];
-        view.take(answers, RealWorld::now());
+        view.take(answers, restante_runtime::now());
         assert_eq!(view.addresses(), [at(1), at(2), at(3)]);
     }
 
     #[test]
     fn a_server_that_was_started_again_counts_from_the_beginning() {
         let mut view = view();
-        let later = RealWorld::now() + Duration::from_secs(60);
+        let later = restante_runtime::now() + Duration::from_secs(60);
         view.take(vec![("127.0.0.1:1".to_owned(), status("a", "leader", 10, 100))], later);
         assert_eq!(view.total().accepted, 0.0);
     }

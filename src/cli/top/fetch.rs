@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use restante::world::{RealWorld, World};
 use serde::Deserialize;
 
 use super::super::http;
+use restante_runtime as runtime;
 
 /// Largest answer that is taken, in bytes.
 const ANSWER: usize = 1 << 20;
@@ -65,7 +65,7 @@ pub type Answer = Result<Status, String>;
 /// Asks all of them at once.
 pub async fn fetch_all(addresses: &[String], patience: Duration) -> Vec<(String, Answer)> {
     let each = addresses.iter().map(|address| async move {
-        let answer = match RealWorld::timeout(patience, fetch(address)).await {
+        let answer = match runtime::timeout(patience, fetch(address)).await {
             Ok(answer) => answer,
             Err(_) => Err("does not answer".to_owned()),
         };

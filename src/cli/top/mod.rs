@@ -11,13 +11,13 @@ use clap::Args;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
-use restante::world::{RealWorld, World};
 
 use self::view::View;
 use super::failure::{Exit, Failure};
 use super::interrupt::Interrupt;
 use super::output;
 use super::reach::Reach;
+use restante_runtime as runtime;
 
 /// A server that is down must not make everybody wait for as long as a request may take.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ impl Top {
                 return Err(Failure::new(Exit::Unavailable, "no server answers")
                     .hint("Is the cluster running? --servers names other servers."));
             }
-            <RealWorld as World>::sleep(interval).await;
+            runtime::sleep(interval).await;
             self.look(&mut view, patience).await;
             return output::print(&as_text(&view)?);
         }
@@ -77,7 +77,7 @@ impl Top {
 
     async fn look(&self, view: &mut View, patience: Duration) {
         let answers = fetch::fetch_all(&view.addresses(), patience).await;
-        view.take(answers, RealWorld::now());
+        view.take(answers, runtime::now());
     }
 
     async fn show(
@@ -88,13 +88,13 @@ impl Top {
         patience: Duration,
     ) -> Result<(), Failure> {
         loop {
-            let next = RealWorld::now() + interval;
+            let next = runtime::now() + interval;
             self.look(view, patience).await;
             terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| of_terminal(&error))?;
             loop {
-                let left = next.saturating_duration_since(RealWorld::now());
+                let left = next.saturating_duration_since(runtime::now());
                 // On a thread of its own, or a signal would not be noticed meanwhile.
-                let pressed = RealWorld::blocking(move || event::poll(left)).await;
+                let pressed = runtime::blocking(move || event::poll(left)).await;
                 if !pressed.map_err(|error| of_terminal(&error))? {
                     break;
                 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante::world::Instant;
+use restante_runtime::Instant;
 
 use super::fetch::{Answer, Counts, Status};
 

@@ -1,6 +1,6 @@
 //! Clients of a cluster, and what they take out of their inboxes.
 
-use restante::client::{Client, Delivery, Inbox};
+use restante_client::{Client, Delivery, Inbox};
 
 use super::Cluster;
 use super::traffic::{client, name, within};

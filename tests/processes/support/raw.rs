@@ -5,10 +5,10 @@ use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use restante::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante::wire::command::{self, Command, Headers};
-use restante::wire::types::Refusal;
-use restante::wire::{CLIENT_MAGIC, CLIENT_VERSION, Epoch, Nonce, Number, Position, RegistrationId, StreamId, frame};
+use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::command::{self, Command, Headers};
+use restante_proto::types::Refusal;
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, Epoch, Nonce, Number, Position, RegistrationId, StreamId, frame};
 
 use super::PATIENCE;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use restante::client::{Client, ClientSettings, Inbox, PendingReceipt, SendStream};
-use restante::wire::Name;
+use restante_client::{Client, ClientSettings, Inbox, PendingReceipt, SendStream};
+use restante_proto::Name;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 

@@ -4,8 +4,8 @@
 //! Whatever is lost or comes twice on the way, it came to a client out of an entry that was applied before the one in which he says that he
 //! has it.
 
-use restante::wire::RegistrationId;
-use restante::wire::command::Command;
+use restante_proto::RegistrationId;
+use restante_proto::command::Command;
 
 use super::model::Model;
 use crate::oracle::{Promise, Violation};

@@ -26,7 +26,7 @@ pub(super) fn judge(host: &str, told: &str, model: &Model) -> Result<(), Violati
     Ok(())
 }
 
-/// See [`restante::post_office::Totals`].
+/// See [`restante_state::Totals`].
 fn counts(model: &Model) -> [(&'static str, u64); 10] {
     let (messages, expiring, keeping) = model.messages();
     [
@@ -45,9 +45,9 @@ fn counts(model: &Model) -> [(&'static str, u64); 10] {
 
 #[cfg(test)]
 mod tests {
-    use restante::wire::command::Command;
-    use restante::wire::sharing::{Target, Terms};
-    use restante::wire::{Id, Number, Origin};
+    use restante_proto::command::Command;
+    use restante_proto::sharing::{Target, Terms};
+    use restante_proto::{Id, Number, Origin};
 
     use super::super::model::Told;
     use super::*;

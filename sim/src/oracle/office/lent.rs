@@ -32,8 +32,8 @@ impl Lent {
 
 #[cfg(test)]
 mod tests {
-    use restante::wire::command::Command;
-    use restante::wire::{Id, Origin};
+    use restante_proto::command::Command;
+    use restante_proto::{Id, Origin};
 
     use super::super::model::Told;
     use super::*;

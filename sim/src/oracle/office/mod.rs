@@ -26,10 +26,10 @@ use std::ops::RangeInclusive;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use restante::post_office::{BatchVerdict, Effect, check_command};
-use restante::wire::batch::{Batch, decode_entry};
-use restante::wire::command::Command;
-use restante::wire::{Id, Quotas, RegistrationId, frame};
+use restante_proto::batch::{Batch, decode_entry};
+use restante_proto::command::Command;
+use restante_proto::{Id, Quotas, RegistrationId, frame};
+use restante_state::{BatchVerdict, Effect, check_command};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Promise, Violation};
@@ -366,9 +366,9 @@ fn promise_of_one(kind: &str, missing: bool) -> Promise {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante::post_office::PostOffice;
-    use restante::wire::batch::{BatchHeader, encode_entry};
-    use restante::wire::{Epoch, Number, Origin, Position, Time};
+    use restante_proto::batch::{BatchHeader, encode_entry};
+    use restante_proto::{Epoch, Number, Origin, Position, Time};
+    use restante_state::PostOffice;
 
     use super::super::examples;
     use super::*;
@@ -404,7 +404,7 @@ mod tests {
                     nonce: 4,
                     name: "bob",
                     home: "a",
-                    expected: restante::wire::Epoch(0),
+                    expected: restante_proto::Epoch(0),
                     resumes: None,
                     window: 9,
                 },
@@ -413,8 +413,8 @@ mod tests {
             (
                 Command::Send {
                     stream,
-                    number: restante::wire::Number(1),
-                    confirmed: restante::wire::Number(0),
+                    number: restante_proto::Number(1),
+                    confirmed: restante_proto::Number(0),
                     to: "bob",
                 },
                 b"hello",
@@ -422,8 +422,8 @@ mod tests {
             (
                 Command::Acknowledge {
                     registration: Id::at(2, 0),
-                    epoch: restante::wire::Epoch(1),
-                    up_to: restante::wire::Position(1),
+                    epoch: restante_proto::Epoch(1),
+                    up_to: restante_proto::Position(1),
                     ranges: Vec::new(),
                 },
                 b"",

@@ -8,7 +8,7 @@ mod faults;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use restante::limits::BODY_BYTES_MAX;
+use restante_proto::limits::BODY_BYTES_MAX;
 
 use super::{Fault, Interval, Millis, Mix, Plan};
 use crate::random::{Stream, stream};

@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_place_is_found() {
-        let text = "fn f(&self, a: u32) -> bool {\n    self.note(a);\n    W::reached(\"a place\");\n    a < 3 && !self.done\n}\n";
+        let text = "fn f(&self, a: u32) -> bool {\n    self.note(a);\n    runtime::probe(\"a place\");\n    a < 3 && !self.done\n}\n";
         assert_eq!(
             whats(text),
             [
