@@ -1,8 +1,7 @@
-//! A server that only answers: the ceiling of whoever makes the load.
+//! A null server that measures the ceiling of the load generator.
 //!
-//! It speaks the clients' protocol, gives each send its receipt and its recipient the message, and keeps, syncs,
-//! replicates and compares nothing. What `restante bench` reaches against it is what the clients, the protocol and the
-//! loopback allow.
+//! It speaks the client protocol, acks every send and delivers it, but does not store, replicate or deduplicate.
+//! Running `restante bench` against it shows the limit imposed by the client, the protocol and loopback.
 //!
 //! ```sh
 //! cargo run --release --features answerer --bin answerer -- 127.0.0.1:9900 &
@@ -15,26 +14,27 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{ClientRow, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::client::{ClientInfo, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::{
-    ClusterId, Epoch, Id, Name, Number, Position, Refusal, SendOutcome, SendRefusal, ServerAddress, StreamId, Time,
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence, ServerAddress,
+    Time,
 };
 use restante_runtime::{Network as _, RealNetwork};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
-/// Deliveries in one frame, at most.
+/// Maximum number of deliveries per frame.
 const DELIVERIES_MAX: usize = 1024;
 
-/// One thread, as a server on a small machine has.
+/// Single-threaded, like a server on a small machine.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let Some(address) = std::env::args().skip(1).find(|argument| !argument.starts_with('-')) else {
-        eprintln!("say where to listen, e.g. 127.0.0.1:9900");
+        eprintln!("missing listen address, e.g. 127.0.0.1:9900");
         return ExitCode::FAILURE;
     };
     LocalSet::new().run_until(serve(address)).await
@@ -44,12 +44,12 @@ async fn serve(address: String) -> ExitCode {
     let mut listener = match RealNetwork.listen(&address).await {
         Ok(listener) => listener,
         Err(error) => {
-            eprintln!("cannot listen at {address}: {error}");
+            eprintln!("cannot listen on {address}: {error}");
             return ExitCode::FAILURE;
         }
     };
-    println!("answers at {}", listener.address());
-    let office = Rc::new(RefCell::new(Office::default()));
+    println!("listening on {}", listener.address());
+    let state = Rc::new(RefCell::new(State::default()));
     loop {
         let mut connection = match listener.accept().await {
             Ok(connection) => connection,
@@ -59,24 +59,24 @@ async fn serve(address: String) -> ExitCode {
             }
         };
         let mut session = Session {
-            office: Rc::clone(&office),
+            state: Rc::clone(&state),
             address: address.clone(),
             out: BytesMut::new(),
-            receipts: None,
-            mail: Rc::default(),
+            publish_acks: None,
+            outbox: Rc::default(),
         };
         tokio::task::spawn_local(async move {
             let mut inbound = BytesMut::with_capacity(64 << 10);
             let mut greeted = false;
             loop {
-                let mail = Rc::clone(&session.mail);
+                let outbox = Rc::clone(&session.outbox);
                 tokio::select! {
                     biased;
                     read = connection.reader.read_buf(&mut inbound) => match read {
                         Ok(0) | Err(_) => return,
                         Ok(_) => {}
                     },
-                    () = mail.stirred.notified() => {}
+                    () = outbox.notify.notified() => {}
                 }
                 if !greeted && inbound.len() >= 4 {
                     let _magic = inbound.split_to(4);
@@ -87,7 +87,7 @@ async fn serve(address: String) -> ExitCode {
                         return;
                     }
                 }
-                session.tell_receipts();
+                session.flush_publish_acks();
                 session.deliver();
                 if connection.writer.write_all(&session.out.split()).await.is_err() {
                     return;
@@ -98,10 +98,10 @@ async fn serve(address: String) -> ExitCode {
 }
 
 #[derive(Default)]
-struct Office {
+struct State {
     inboxes: BTreeMap<String, Inbox>,
-    /// The senders' names.
-    streams: BTreeMap<u64, Name>,
+    /// The sender's name for each producer.
+    producers: BTreeMap<u64, Name>,
     last_id: u64,
 }
 
@@ -109,23 +109,23 @@ struct Inbox {
     id: u64,
     epoch: u64,
     last: u64,
-    reader: Option<Rc<Mail>>,
+    consumer: Option<Rc<Outbox>>,
 }
 
-/// What waits for the connection of a reader.
+/// Deliveries queued for a consumer's connection.
 #[derive(Default)]
-struct Mail {
-    waiting: RefCell<Vec<(Id, Epoch, Delivery, Bytes)>>,
-    stirred: Notify,
+struct Outbox {
+    backlog: RefCell<Vec<(Id, Epoch, Delivery, Bytes)>>,
+    notify: Notify,
 }
 
 struct Session {
-    office: Rc<RefCell<Office>>,
+    state: Rc<RefCell<State>>,
     address: String,
     out: BytesMut,
-    /// Receipts that are told together.
-    receipts: Option<(StreamId, Number, Vec<SendOutcome>)>,
-    mail: Rc<Mail>,
+    /// Consecutive publish acks that will share one reply.
+    publish_acks: Option<(ProducerId, Sequence, Vec<SendOutcome>)>,
+    outbox: Rc<Outbox>,
 }
 
 impl Session {
@@ -133,11 +133,11 @@ impl Session {
         frame::put(&mut self.out, REPLY_KIND, reply, &[]);
     }
 
-    fn refuse(&mut self, nonce: restante_proto::Nonce, refusal: Refusal) {
-        self.reply(&Reply::Refused { nonce: Some(nonce), refusal });
+    fn reject(&mut self, request_id: restante_proto::RequestId, error_code: ErrorCode) {
+        self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
     }
 
-    /// `None`: the connection ends.
+    /// Handles a frame. Returns `None` to close the connection.
     fn frame(&mut self, frame: &Frame) -> Option<()> {
         match frame.kind {
             REQUEST_KIND => self.request(frame::take::<Request>(&frame.payload).ok()?.0),
@@ -157,28 +157,28 @@ impl Session {
                 self.reply(&Reply::Welcome { cluster: Some(ClusterId(1)), server, servers });
             }
             Request::Ping(n) => self.reply(&Reply::Pong(n)),
-            Request::Who { nonce, after, limit } => {
-                let office = Rc::clone(&self.office);
-                let office = office.borrow();
+            Request::ListClients { request_id, after, limit } => {
+                let state = Rc::clone(&self.state);
+                let state = state.borrow();
                 let mut rows =
-                    office.inboxes.iter().filter(|(name, _)| after.as_deref().is_none_or(|a| name.as_str() > a));
+                    state.inboxes.iter().filter(|(name, _)| after.as_deref().is_none_or(|a| name.as_str() > a));
                 let row = |(name, inbox): (&String, &Inbox)| {
-                    Some(ClientRow {
+                    Some(ClientInfo {
                         name: Name::new(name).ok()?,
                         registration: Id(inbox.id),
-                        home: Name::new("answerer").ok()?,
-                        online: inbox.reader.is_some(),
+                        server: Name::new("answerer").ok()?,
+                        online: inbox.consumer.is_some(),
                         last_seen: Time(0),
-                        waiting: 0,
-                        waiting_bytes: 0,
-                        streams: 0,
+                        backlog: 0,
+                        backlog_bytes: 0,
+                        producers: 0,
                     })
                 };
                 let clients = rows.by_ref().take(limit as usize).filter_map(row).collect();
                 let more = rows.next().is_some();
-                self.reply(&Reply::Who { nonce, clients, more });
+                self.reply(&Reply::Clients { request_id, clients, more });
             }
-            Request::Hurry => {}
+            Request::Flush => {}
             Request::Goodbye => return None,
             _ => return None,
         }
@@ -186,53 +186,53 @@ impl Session {
     }
 
     fn command(&mut self, command: &Command<'_>, content: Bytes) -> Option<()> {
-        let office = Rc::clone(&self.office);
-        let office = &mut *office.borrow_mut();
+        let state = Rc::clone(&self.state);
+        let state = &mut *state.borrow_mut();
         match command {
-            Command::Register { nonce, name, .. } => {
-                office.last_id += 1;
-                let id = office.last_id;
-                office.inboxes.insert((*name).to_owned(), Inbox { id, epoch: 0, last: 0, reader: None });
-                self.reply(&Reply::Registered { nonce: *nonce, registration: Id(id) });
+            Command::Register { request_id, name, .. } => {
+                state.last_id += 1;
+                let id = state.last_id;
+                state.inboxes.insert((*name).to_owned(), Inbox { id, epoch: 0, last: 0, consumer: None });
+                self.reply(&Reply::Registered { request_id: *request_id, registration: Id(id) });
             }
-            Command::Deregister { nonce, name, .. } => {
-                office.inboxes.remove(*name);
-                self.reply(&Reply::Deregistered { nonce: *nonce });
+            Command::Deregister { request_id, name, .. } => {
+                state.inboxes.remove(*name);
+                self.reply(&Reply::Deregistered { request_id: *request_id });
             }
-            Command::OpenStream { nonce, name } => {
-                let Some(inbox) = office.inboxes.get(*name) else {
-                    self.refuse(*nonce, Refusal::NotRegistered);
+            Command::OpenProducer { request_id, name } => {
+                let Some(inbox) = state.inboxes.get(*name) else {
+                    self.reject(*request_id, ErrorCode::NotRegistered);
                     return Some(());
                 };
-                office.last_id += 1;
-                office.streams.insert(office.last_id, Name::new(name).ok()?);
-                let (stream, registration) = (Id(office.last_id), Id(inbox.id));
-                self.reply(&Reply::StreamOpened { nonce: *nonce, stream, registration });
+                state.last_id += 1;
+                state.producers.insert(state.last_id, Name::new(name).ok()?);
+                let (producer, registration) = (Id(state.last_id), Id(inbox.id));
+                self.reply(&Reply::ProducerOpened { request_id: *request_id, producer, registration });
             }
-            Command::CloseStream { nonce, stream } => {
-                office.streams.remove(&stream.0);
-                self.reply(&Reply::StreamClosed { nonce: *nonce });
+            Command::CloseProducer { request_id, producer } => {
+                state.producers.remove(&producer.0);
+                self.reply(&Reply::ProducerClosed { request_id: *request_id });
             }
-            Command::Send { stream, number, to, .. } => self.send(office, *stream, *number, to, content)?,
-            Command::Attach { nonce, name, .. } => {
-                let Some(inbox) = office.inboxes.get_mut(*name) else {
-                    self.refuse(*nonce, Refusal::NotRegistered);
+            Command::Send { producer, sequence, to, .. } => self.send(state, *producer, *sequence, to, content)?,
+            Command::Attach { request_id, name, .. } => {
+                let Some(inbox) = state.inboxes.get_mut(*name) else {
+                    self.reject(*request_id, ErrorCode::NotRegistered);
                     return Some(());
                 };
                 inbox.epoch += 1;
-                inbox.reader = Some(Rc::clone(&self.mail));
+                inbox.consumer = Some(Rc::clone(&self.outbox));
                 let (registration, epoch) = (Id(inbox.id), Epoch(inbox.epoch));
-                let acknowledged = Position(inbox.last);
-                self.reply(&Reply::Attached { nonce: *nonce, registration, epoch, acknowledged });
+                let acked = Offset(inbox.last);
+                self.reply(&Reply::Attached { request_id: *request_id, registration, epoch, acked });
             }
-            Command::Detach { nonce, registration, .. } => {
-                if let Some(inbox) = office.inboxes.values_mut().find(|inbox| inbox.id == registration.0) {
-                    inbox.reader = None;
+            Command::Detach { request_id, registration, .. } => {
+                if let Some(inbox) = state.inboxes.values_mut().find(|inbox| inbox.id == registration.0) {
+                    inbox.consumer = None;
                 }
-                self.reply(&Reply::Detached { nonce: *nonce });
+                self.reply(&Reply::Detached { request_id: *request_id });
             }
-            Command::Acknowledge { registration, epoch, up_to, .. } => {
-                self.reply(&Reply::Acknowledged { registration: *registration, epoch: *epoch, up_to: *up_to });
+            Command::Ack { registration, epoch, up_to, .. } => {
+                self.reply(&Reply::Acked { registration: *registration, epoch: *epoch, up_to: *up_to });
             }
             Command::Confirm { .. } => {}
             _ => return None,
@@ -240,53 +240,60 @@ impl Session {
         Some(())
     }
 
-    fn send(&mut self, office: &mut Office, stream: StreamId, number: Number, to: &str, content: Bytes) -> Option<()> {
-        let outcome = match office.inboxes.get_mut(to) {
+    fn send(
+        &mut self,
+        state: &mut State,
+        producer: ProducerId,
+        sequence: Sequence,
+        to: &str,
+        content: Bytes,
+    ) -> Option<()> {
+        let outcome = match state.inboxes.get_mut(to) {
             Some(inbox) => {
                 inbox.last += 1;
-                let position = Position(inbox.last);
-                if let Some(reader) = &inbox.reader {
+                let offset = Offset(inbox.last);
+                if let Some(consumer) = &inbox.consumer {
                     let delivery = Delivery {
-                        position,
-                        message: Id(number.0),
-                        from: office.streams.get(&stream.0)?.clone(),
-                        stream,
-                        number,
+                        offset,
+                        message: Id(sequence.0),
+                        from: state.producers.get(&producer.0)?.clone(),
+                        producer,
+                        sequence,
                         time: Time(0),
                         redelivered: false,
                         content_bytes: content.len() as u32,
-                        channel: None,
-                        notice: None,
+                        topic: None,
+                        receipt: None,
                     };
-                    reader.waiting.borrow_mut().push((Id(inbox.id), Epoch(inbox.epoch), delivery, content));
-                    reader.stirred.notify_one();
+                    consumer.backlog.borrow_mut().push((Id(inbox.id), Epoch(inbox.epoch), delivery, content));
+                    consumer.notify.notify_one();
                 }
-                SendOutcome::Accepted(position)
+                SendOutcome::Accepted(offset)
             }
-            None => SendOutcome::Refused(SendRefusal::NoSuchClient),
+            None => SendOutcome::Rejected(SendRejection::NoSuchClient),
         };
-        match &mut self.receipts {
-            Some((of, first, outcomes)) if *of == stream && first.0 + outcomes.len() as u64 == number.0 => {
+        match &mut self.publish_acks {
+            Some((of, first, outcomes)) if *of == producer && first.0 + outcomes.len() as u64 == sequence.0 => {
                 outcomes.push(outcome);
             }
             _ => {
-                self.tell_receipts();
-                self.receipts = Some((stream, number, vec![outcome]));
+                self.flush_publish_acks();
+                self.publish_acks = Some((producer, sequence, vec![outcome]));
             }
         }
         Some(())
     }
 
-    fn tell_receipts(&mut self) {
-        if let Some((stream, first, outcomes)) = self.receipts.take() {
-            self.reply(&Reply::Receipts { stream, first, outcomes });
+    fn flush_publish_acks(&mut self) {
+        if let Some((producer, first, outcomes)) = self.publish_acks.take() {
+            self.reply(&Reply::PublishAcks { producer, first, outcomes });
         }
     }
 
-    /// One frame for what came for one inbox in a row.
+    /// Encodes the queued deliveries, grouping consecutive ones for the same inbox.
     fn deliver(&mut self) {
-        let waiting = self.mail.waiting.take();
-        for run in waiting.chunk_by(|one, other| one.0 == other.0 && one.1 == other.1) {
+        let backlog = self.outbox.backlog.take();
+        for run in backlog.chunk_by(|one, other| one.0 == other.0 && one.1 == other.1) {
             for part in run.chunks(DELIVERIES_MAX) {
                 let deliveries = part.iter().map(|(_, _, delivery, _)| delivery.clone()).collect();
                 let contents: Vec<u8> = part.iter().flat_map(|(_, _, _, content)| content.iter().copied()).collect();

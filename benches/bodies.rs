@@ -1,10 +1,8 @@
-//! Where the bodies of waiting messages live best: in the checkpoint, as they do, or in the log's segments, with only their
-//! places in the checkpoint. On the disk of the temporary directory.
+//! Compares storing payloads in the checkpoint with leaving them in the WAL and checkpointing only their locations.
 //!
-//! `cargo bench --bench bodies`. The state is 65,536 messages for 64 inboxes in turn, with bodies of so many bytes. `write`
-//! is a checkpoint of all of them, with the bodies or with places of 24 bytes in place of them. `read` gets 1,024 messages of one inbox back
-//! as a delivery does, which are spread over what holds them, as the system remembers the files. To leave bodies in the log would have a cost besides
-//! that is not measured here: a segment could not be removed while one of its bodies waits.
+//! The state has 65,536 messages spread over 64 inboxes; the argument is the payload size in bytes. `write_*`
+//! checkpoints all of them. `read_*` reads 1,024 messages of one inbox with a warm page cache. The cost of pending
+//! payloads pinning WAL segments is not measured.
 
 use std::sync::Arc;
 
@@ -18,10 +16,10 @@ use restante_storage::Checkpoint;
 const MESSAGES: u64 = 65_536;
 const INBOXES: u64 = 64;
 const READ: u64 = 1024;
-/// About what a message's record has besides its body.
+/// Stands in for a message record without its payload.
 const HEAD: [u8; 48] = [3; 48];
-/// A segment, an offset, a length and a checksum.
-const PLACE: [u8; 24] = [5; 24];
+/// Stands in for a segment, an offset, a length and a checksum.
+const LOCATION: [u8; 24] = [5; 24];
 
 fn main() {
     divan::main();
@@ -60,7 +58,7 @@ fn written(disk: Arc<dyn Disk>, content: Bytes) -> Checkpoint {
     checkpoint
 }
 
-/// The file of bodies that stands for the log: each behind a head of about what an entry and a batch cost it.
+/// Creates a stand-in for the WAL: each payload follows 32 bytes of overhead.
 fn log(disk: &Arc<dyn Disk>, bytes: usize) -> Arc<dyn File> {
     let opened = disk.open("log", OpenMode::Create);
     let Ok(file) = opened else { panic!("{opened:?}") };
@@ -72,7 +70,7 @@ fn log(disk: &Arc<dyn Disk>, bytes: usize) -> Arc<dyn File> {
 }
 
 #[divan::bench(args = [64, 256, 4096], sample_count = 5, sample_size = 1)]
-fn write_with_bodies(bencher: Bencher<'_, '_>, bytes: usize) {
+fn write_with_payloads(bencher: Bencher<'_, '_>, bytes: usize) {
     let content = Bytes::from(vec![7; bytes]);
     let make = || {
         let (directory, disk) = disk();
@@ -88,8 +86,8 @@ fn write_with_bodies(bencher: Bencher<'_, '_>, bytes: usize) {
 }
 
 #[divan::bench(sample_count = 5, sample_size = 1)]
-fn write_with_places(bencher: Bencher<'_, '_>) {
-    let content = Bytes::from_static(&PLACE);
+fn write_with_locations(bencher: Bencher<'_, '_>) {
+    let content = Bytes::from_static(&LOCATION);
     let make = || {
         let (directory, disk) = disk();
         (directory, checkpoint(disk), changes(&content))
@@ -117,10 +115,10 @@ fn read_from_checkpoint(bencher: Bencher<'_, '_>, bytes: usize) {
 #[divan::bench(args = [64, 256, 4096], sample_count = 20, sample_size = 1)]
 fn read_from_log(bencher: Bencher<'_, '_>, bytes: usize) {
     let (_directory, disk) = disk();
-    let checkpoint = written(disk.clone(), Bytes::from_static(&PLACE));
+    let checkpoint = written(disk.clone(), Bytes::from_static(&LOCATION));
     let file = log(&disk, bytes);
     bencher.counter(ItemsCount::new(READ)).bench_local(|| {
-        // The places are in memory, as the positions of an inbox are; only the bodies are read.
+        // Locations are assumed to be in memory, so only the payloads are read.
         let mut out = Vec::with_capacity(READ as usize * bytes);
         let mut body = vec![0; bytes];
         for n in 0..READ {

@@ -1,7 +1,7 @@
-//! How fast the log takes entries, on the disk of the temporary directory: what is measured is mostly that disk.
+//! WAL append latency and throughput. Results depend mostly on the disk that holds the temporary directory.
 //!
-//! `cargo bench --bench log`. `one_at_a_time` is the time of a write with its sync, and of the two task switches to the
-//! thread that does it and back; `pipelined` has 64 entries on their way; `floor` is the write and the sync alone.
+//! `one_at_a_time` measures a write, its sync and the two thread handoffs. `pipelined` keeps 64 entries in flight.
+//! `raw_write_and_sync` is the baseline without the WAL.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::{BytesCount, ItemsCount};
 use restante_runtime::{Disk, OpenMode, RealDisk};
-use restante_storage::{Log, LogEntry, LogSettings};
+use restante_storage::{Wal, WalEntry, WalSettings};
 use tokio::sync::oneshot;
 
 const ENTRIES: u64 = 64;
@@ -18,53 +18,53 @@ fn main() {
     divan::main();
 }
 
-struct Bed {
+struct Fixture {
     runtime: tokio::runtime::Runtime,
-    log: Log,
+    log: Wal,
     next: u64,
     _directory: tempfile::TempDir,
 }
 
-fn bed() -> Bed {
+fn fixture() -> Fixture {
     let Ok(directory) = tempfile::tempdir() else { panic!("no temporary directory") };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { panic!("no runtime") };
     let disk: Arc<dyn Disk> = match RealDisk::new(directory.path()) {
         Ok(disk) => Arc::new(disk),
         Err(error) => panic!("{error}"),
     };
-    let settings = LogSettings { segment_bytes: 16 << 20, cache_bytes: 1 << 20, shard: 0, reserve_bytes: 0 };
-    match runtime.block_on(Log::open(disk, settings)) {
-        Ok(log) => Bed { runtime, log, next: 1, _directory: directory },
+    let settings = WalSettings { segment_bytes: 16 << 20, cache_bytes: 1 << 20, shard: 0, reserve_bytes: 0 };
+    match runtime.block_on(Wal::open(disk, settings)) {
+        Ok(log) => Fixture { runtime, log, next: 1, _directory: directory },
         Err(error) => panic!("{error}"),
     }
 }
 
-impl Bed {
+impl Fixture {
     fn append(&mut self, bytes: usize) -> oneshot::Receiver<bool> {
-        let (told, done) = oneshot::channel();
-        let entry = LogEntry { index: self.next, head: Bytes::new(), body: Bytes::from(vec![7; bytes]) };
+        let (sender, done) = oneshot::channel();
+        let entry = WalEntry { index: self.next, head: Bytes::new(), body: Bytes::from(vec![7; bytes]) };
         self.next += 1;
-        self.log.append(vec![entry], Box::new(move |result| told.send(result.is_ok()).unwrap_or_default()));
+        self.log.append(vec![entry], Box::new(move |result| sender.send(result.is_ok()).unwrap_or_default()));
         done
     }
 }
 
 #[divan::bench(args = [256, 65_536], sample_count = 200)]
 fn one_at_a_time(bencher: Bencher<'_, '_>, bytes: usize) {
-    let mut bed = bed();
+    let mut fixture = fixture();
     bencher.counter(BytesCount::new(bytes)).bench_local(|| {
-        let done = bed.append(bytes);
-        assert_eq!(bed.runtime.block_on(done), Ok(true));
+        let done = fixture.append(bytes);
+        assert_eq!(fixture.runtime.block_on(done), Ok(true));
     });
 }
 
 #[divan::bench(args = [256, 65_536], sample_count = 50)]
 fn pipelined(bencher: Bencher<'_, '_>, bytes: usize) {
-    let mut bed = bed();
+    let mut fixture = fixture();
     bencher.counter(ItemsCount::new(ENTRIES)).bench_local(|| {
-        let waiting: Vec<_> = (0..ENTRIES).map(|_| bed.append(bytes)).collect();
-        bed.runtime.block_on(async {
-            for done in waiting {
+        let pending: Vec<_> = (0..ENTRIES).map(|_| fixture.append(bytes)).collect();
+        fixture.runtime.block_on(async {
+            for done in pending {
                 assert_eq!(done.await, Ok(true));
             }
         });
@@ -72,7 +72,7 @@ fn pipelined(bencher: Bencher<'_, '_>, bytes: usize) {
 }
 
 #[divan::bench(args = [512, 65_536], sample_count = 200)]
-fn floor(bencher: Bencher<'_, '_>, bytes: usize) {
+fn raw_write_and_sync(bencher: Bencher<'_, '_>, bytes: usize) {
     let Ok(directory) = tempfile::tempdir() else { panic!("no temporary directory") };
     let opened = RealDisk::new(directory.path()).and_then(|disk| disk.open("file", OpenMode::Create));
     let file = match opened {

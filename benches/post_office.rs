@@ -1,26 +1,25 @@
-//! How fast the post office applies: commands per second on one core, frames decoded and contents digested.
+//! State machine throughput in commands per second on one core, including frame decoding and content digests.
 //!
-//! `cargo bench --bench post_office`. Entries are encoded beforehand; every sample applies all of them to a state that
-//! was made ready before the clock starts.
+//! Entries are encoded and the state is prepared before timing starts.
 
 use bytes::{Bytes, BytesMut};
 use divan::counter::ItemsCount;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::{Epoch, Number, Origin, Position, Quotas, RegistrationId, StreamId, Time};
-use restante_state::{Answer, Effect, PostOffice};
+use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time};
+use restante_state::{Effect, Response, StateMachine};
 
 const RECIPIENTS: u64 = 64;
 const ENTRY_COMMANDS: u64 = 256;
 const ENTRIES: u64 = 1000;
 const COMMANDS: u64 = ENTRIES * ENTRY_COMMANDS;
-const BODY: [u8; 257] = [0; 257]; // no headers (one byte) and 256 bytes of body
+const CONTENT: [u8; 257] = [0; 257]; // no headers (one byte) and a 256-byte payload
 
 fn main() {
     divan::main();
 }
 
-/// Encodes commands into entries behind each other.
+/// Encodes commands into consecutive entries.
 struct Writer {
     index: u64,
     buffer: BytesMut,
@@ -29,8 +28,8 @@ struct Writer {
 }
 
 impl Writer {
-    fn after(office: &PostOffice) -> Self {
-        Self { index: office.applied(), buffer: BytesMut::new(), commands: 0, entries: Vec::new() }
+    fn after(state: &StateMachine) -> Self {
+        Self { index: state.applied(), buffer: BytesMut::new(), commands: 0, entries: Vec::new() }
     }
 
     fn put(&mut self, command: &Command<'_>, content: &[u8]) {
@@ -45,7 +44,7 @@ impl Writer {
         self.index += 1;
         let frames = self.buffer.split().freeze();
         let header = BatchHeader {
-            origin: Origin { incarnation: 1, boot: 1 },
+            origin: Origin { replica_id: 1, boot: 1 },
             sequence: self.index,
             bytes: frames.len() as u32,
             commands: self.commands as u32,
@@ -55,101 +54,104 @@ impl Writer {
     }
 }
 
-/// 64 clients that read, and one stream of a sender.
-fn ready() -> (PostOffice, StreamId, Vec<RegistrationId>) {
-    let mut office = PostOffice::new();
-    let mut writer = Writer::after(&office);
-    let quotas = Quotas { stream_window: u32::MAX, ..Quotas::default() };
+/// A state with 64 attached consumers and one producer.
+fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
+    let mut state = StateMachine::new();
+    let mut writer = Writer::after(&state);
+    let quotas = Quotas { producer_max_in_flight: u32::MAX, ..Quotas::default() };
     writer.put(&Command::SetQuotas(quotas), b"");
-    writer.put(&Command::Register { nonce: 1, name: "sender", home: "a" }, b"");
-    writer.put(&Command::OpenStream { nonce: 2, name: "sender" }, b"");
+    writer.put(&Command::Register { request_id: 1, name: "sender", server: "a" }, b"");
+    writer.put(&Command::OpenProducer { request_id: 2, name: "sender" }, b"");
     for recipient in 0..RECIPIENTS {
-        let (name, nonce) = (format!("recipient-{recipient}"), 10 + u128::from(recipient));
-        writer.put(&Command::Register { nonce, name: &name, home: "a" }, b"");
-        let window = 1024;
-        let attach = Command::Attach { nonce, name: &name, home: "a", expected: Epoch(0), resumes: None, window };
+        let (name, request_id) = (format!("recipient-{recipient}"), 10 + u128::from(recipient));
+        writer.put(&Command::Register { request_id, name: &name, server: "a" }, b"");
+        let prefetch = 1024;
+        let attach =
+            Command::Attach { request_id, name: &name, server: "a", expected: Epoch(0), resumes: None, prefetch };
         writer.put(&attach, b"");
     }
     writer.end();
     let mut opened = None;
     let mut registrations = Vec::new();
     for (index, entry) in writer.entries {
-        let mut see = |effect: Effect<'_>| match effect {
-            Effect::Answered { answer: Answer::StreamOpened { stream, .. }, .. } => opened = Some(stream),
-            Effect::Answered { answer: Answer::Attached { registration, .. }, .. } => registrations.push(registration),
+        let mut collect = |effect: Effect<'_>| match effect {
+            Effect::Responded { response: Response::ProducerOpened { producer, .. }, .. } => opened = Some(producer),
+            Effect::Responded { response: Response::Attached { registration, .. }, .. } => {
+                registrations.push(registration)
+            }
             _ => {}
         };
-        office.apply_entry(index, &entry, &mut see).expect("a good entry");
+        state.apply_entry(index, &entry, &mut collect).expect("a good entry");
     }
-    (office, opened.expect("a stream"), registrations)
+    (state, opened.expect("the producer was opened"), registrations)
 }
 
-fn send(writer: &mut Writer, stream: StreamId, number: u64) {
-    // Receipts come back about four entries later.
-    let confirmed = Number(number.saturating_sub(4 * ENTRY_COMMANDS));
-    let to = format!("recipient-{}", number % RECIPIENTS);
-    writer.put(&Command::Send { stream, number: Number(number), confirmed, to: &to }, &BODY);
+fn send(writer: &mut Writer, producer: ProducerId, sequence: u64) {
+    // Publish acks are confirmed about four entries later.
+    let confirmed = Sequence(sequence.saturating_sub(4 * ENTRY_COMMANDS));
+    let to = format!("recipient-{}", sequence % RECIPIENTS);
+    writer.put(&Command::Send { producer, sequence: Sequence(sequence), confirmed, to: &to }, &CONTENT);
 }
 
-fn acknowledge(writer: &mut Writer, registrations: &[RegistrationId], number: u64) {
-    // The n-th message of a recipient has number n × 64 + its own.
-    let registration = registrations[(number % RECIPIENTS) as usize];
-    let up_to = Position((number - 1) / RECIPIENTS + 1);
-    writer.put(&Command::Acknowledge { registration, epoch: Epoch(1), up_to, ranges: Vec::new() }, b"");
+fn ack(writer: &mut Writer, registrations: &[RegistrationId], sequence: u64) {
+    // Recipients are served round-robin, so the offset follows from the sequence.
+    let registration = registrations[(sequence % RECIPIENTS) as usize];
+    let up_to = Offset((sequence - 1) / RECIPIENTS + 1);
+    writer.put(&Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new() }, b"");
 }
 
-fn apply(office: &mut PostOffice, entries: &[(u64, Bytes)]) -> u64 {
+fn apply(state: &mut StateMachine, entries: &[(u64, Bytes)]) -> u64 {
     let mut effects = 0;
     for (index, entry) in entries {
-        office.apply_entry(*index, entry, &mut |_| effects += 1).expect("a good entry");
+        state.apply_entry(*index, entry, &mut |_| effects += 1).expect("a good entry");
     }
     effects
 }
 
-/// Sends to 64 recipients, 256-byte bodies, 256 commands an entry.
+/// Sends 256-byte payloads to 64 recipients, with 256 commands per entry.
 #[divan::bench(sample_count = 20, sample_size = 1)]
 fn sends(bencher: divan::Bencher<'_, '_>) {
-    let (office, stream, _) = ready();
-    let mut writer = Writer::after(&office);
-    (1..=COMMANDS).for_each(|number| send(&mut writer, stream, number));
-    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|office| {
-        let effects = apply(office, &writer.entries);
-        assert_eq!(effects, ENTRIES + 2 * COMMANDS, "every send is judged and arrives");
+    let (state, producer, _) = ready();
+    let mut writer = Writer::after(&state);
+    (1..=COMMANDS).for_each(|sequence| send(&mut writer, producer, sequence));
+    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|state| {
+        let effects = apply(state, &writer.entries);
+        assert_eq!(effects, ENTRIES + 2 * COMMANDS, "every send is accepted and appended");
     });
 }
 
-/// Acknowledgements of one message each, for messages that were sent before.
+/// Acks previously sent messages one at a time.
 #[divan::bench(sample_count = 20, sample_size = 1)]
-fn acknowledgements(bencher: divan::Bencher<'_, '_>) {
-    let (office, stream, registrations) = ready();
-    let mut writer = Writer::after(&office);
-    (1..=COMMANDS).for_each(|number| send(&mut writer, stream, number));
+fn acks(bencher: divan::Bencher<'_, '_>) {
+    let (state, producer, registrations) = ready();
+    let mut writer = Writer::after(&state);
+    (1..=COMMANDS).for_each(|sequence| send(&mut writer, producer, sequence));
     let sent = std::mem::take(&mut writer.entries);
-    (1..=COMMANDS).for_each(|number| acknowledge(&mut writer, &registrations, number));
+    (1..=COMMANDS).for_each(|sequence| ack(&mut writer, &registrations, sequence));
     let filled = || {
-        let mut office = ready().0;
-        apply(&mut office, &sent);
-        office
+        let mut state = ready().0;
+        apply(&mut state, &sent);
+        state
     };
-    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(filled).bench_local_refs(|office| {
-        let effects = apply(office, &writer.entries);
-        assert_eq!(effects, ENTRIES + COMMANDS, "every acknowledgement counts");
-        assert_eq!(office.totals().waiting, 0);
+    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(filled).bench_local_refs(|state| {
+        let effects = apply(state, &writer.entries);
+        assert_eq!(effects, ENTRIES + COMMANDS, "every ack is applied");
+        assert_eq!(state.totals().backlog, 0);
     });
 }
 
-/// Half sends and half acknowledgements, each message acknowledged about four entries after it was sent.
+/// Alternates sends and acks, acking each message about four entries after its send.
 #[divan::bench(sample_count = 20, sample_size = 1)]
-fn sends_and_acknowledgements(bencher: divan::Bencher<'_, '_>) {
-    let (office, stream, registrations) = ready();
-    let mut writer = Writer::after(&office);
-    for number in 1..=COMMANDS / 2 {
-        send(&mut writer, stream, number);
-        let earlier = number.saturating_sub(4 * ENTRY_COMMANDS).max(1);
-        acknowledge(&mut writer, &registrations, earlier);
+fn sends_and_acks(bencher: divan::Bencher<'_, '_>) {
+    let (state, producer, registrations) = ready();
+    let mut writer = Writer::after(&state);
+    for sequence in 1..=COMMANDS / 2 {
+        send(&mut writer, producer, sequence);
+        let earlier = sequence.saturating_sub(4 * ENTRY_COMMANDS).max(1);
+        ack(&mut writer, &registrations, earlier);
     }
-    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|office| {
-        let effects = apply(office, &writer.entries);
+    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|state| {
+        let effects = apply(state, &writer.entries);
         assert_eq!(effects, ENTRIES + 3 * COMMANDS / 2, "every command counts");
     });
 }

@@ -1,7 +1,6 @@
-//! How fast the client's session takes sends, receipts and deliveries, on one core and without a connection.
+//! Throughput of the client's session for sends and deliveries, on one core and without I/O.
 //!
-//! `cargo bench --bench session`. Every sample works through 1,024 messages of 256 bytes, 64 at a time, as a sender with
-//! 64 sends on their way does.
+//! Each sample processes 1,024 messages of 256 bytes, with 64 in flight.
 
 use std::time::Duration;
 
@@ -9,18 +8,18 @@ use bytes::{Bytes, BytesMut};
 use divan::Bencher;
 use divan::counter::ItemsCount;
 
-use restante_client::session::{Answer, Next, Output, Sending, Session};
+use restante_client::session::{Next, Output, Response, SendAttempt, Session};
 use restante_client::{ClientSettings, Message};
 use restante_proto::client::{Delivery, REPLY_KIND, Reply};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::{
-    CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Nonce, Number, Position, SendOutcome, ServerAddress, Time,
+    CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendOutcome, Sequence, ServerAddress, Time,
 };
 
 const MESSAGES: u64 = 1024;
-const WINDOW: u64 = 64;
+const IN_FLIGHT: u64 = 64;
 const NOW: Duration = Duration::ZERO;
 
 fn main() {
@@ -31,40 +30,40 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// A session with a server that does as it is told.
+/// A session connected to a scripted server.
 struct Attached {
     session: Session,
-    /// The stream, or the inbox.
+    /// The key of the producer or consumer.
     key: usize,
     done: u64,
 }
 
-/// The frame of a reply.
+/// Encodes a reply as a frame.
 fn reply(reply: &Reply, contents: &[u8]) -> Frame {
     let mut buffer = BytesMut::new();
     frame::put(&mut buffer, REPLY_KIND, reply, contents);
     frame::split(&mut buffer, limits::CLIENT_FRAME_BYTES_MAX).expect("a frame").expect("a whole one")
 }
 
-/// What the session sends, and the nonce of the last command in it.
-fn transmitted(session: &mut Session) -> Option<Nonce> {
+/// Drains the session's output and returns the last request id in it.
+fn transmitted(session: &mut Session) -> Option<RequestId> {
     let mut out = BytesMut::new();
     session.transmit(NOW, &mut out);
     if out.starts_with(&CLIENT_MAGIC) {
         drop(out.split_to(CLIENT_MAGIC.len()));
     }
     let mut rest = out.freeze();
-    let mut nonce = None;
+    let mut request_id = None;
     while let Some(frame) = frame::split_bytes(&mut rest).expect("good frames") {
         if frame.kind == command::KIND {
-            nonce = Command::decode(&frame.payload).expect("a good command").0.nonce().or(nonce);
+            request_id = Command::decode(&frame.payload).expect("a good command").0.request_id().or(request_id);
         }
     }
-    nonce
+    request_id
 }
 
-/// Connects, asks for something, and has it answered.
-fn attached(ask: impl FnOnce(&mut Session), answer: impl FnOnce(Nonce) -> Reply) -> Attached {
+/// Connects a session, makes one request and feeds it the reply.
+fn attached(ask: impl FnOnce(&mut Session), answer: impl FnOnce(RequestId) -> Reply) -> Attached {
     let mut session = Session::new(ClientSettings::new(["a:1"]), [3; 32]);
     session.tick(NOW);
     session.connected(NOW);
@@ -72,93 +71,96 @@ fn attached(ask: impl FnOnce(&mut Session), answer: impl FnOnce(Nonce) -> Reply)
     let servers = vec![ServerAddress { name: name("a"), address: "a:1".to_owned() }];
     session.received(NOW, &reply(&Reply::Welcome { cluster: Some(ClusterId(7)), server: name("a"), servers }, &[]));
     ask(&mut session);
-    let nonce = transmitted(&mut session).expect("it asked");
-    session.received(NOW, &reply(&answer(nonce), &[]));
+    let request_id = transmitted(&mut session).expect("the request was sent");
+    session.received(NOW, &reply(&answer(request_id), &[]));
     let key = std::iter::from_fn(|| session.poll_output()).find_map(|output| match output {
-        Output::Answered { result: Ok(Answer::StreamOpened(key) | Answer::Listening(key)), .. } => Some(key),
+        Output::Response { result: Ok(Response::ProducerOpened(key) | Response::ConsumerAttached(key)), .. } => {
+            Some(key)
+        }
         _ => None,
     });
-    Attached { session, key: key.expect("it has what it asked for"), done: 0 }
+    Attached { session, key: key.expect("the request succeeded"), done: 0 }
 }
 
 #[divan::bench]
-fn sends_and_receipts(bencher: Bencher<'_, '_>) {
+fn sends_and_publish_acks(bencher: Bencher<'_, '_>) {
     let opened = || {
         attached(
-            |session| session.open_stream(NOW, &name("sender-1"), 1),
-            |nonce| Reply::StreamOpened { nonce, stream: Id(1 << 16), registration: Id(2 << 16) },
+            |session| session.open_producer(NOW, &name("sender-1"), 1),
+            |request_id| Reply::ProducerOpened { request_id, producer: Id(1 << 16), registration: Id(2 << 16) },
         )
     };
     let (to, message) = (name("recipient-1"), Message::from("x".repeat(256)));
-    bencher.counter(ItemsCount::new(MESSAGES)).with_inputs(opened).bench_values(|mut at| {
+    bencher.counter(ItemsCount::new(MESSAGES)).with_inputs(opened).bench_values(|mut fixture| {
         let mut out = BytesMut::with_capacity(64 << 10);
-        while at.done < MESSAGES {
-            for token in 0..WINDOW as usize {
-                let sent = at.session.send(NOW, at.key, &to, &message, token);
-                assert!(matches!(sent, Sending::Sent(_)), "there is room");
+        while fixture.done < MESSAGES {
+            for token in 0..IN_FLIGHT as usize {
+                let sent = fixture.session.send(NOW, fixture.key, &to, &message, token);
+                assert!(matches!(sent, SendAttempt::Sent(_)), "the producer has capacity");
             }
             out.clear();
-            at.session.transmit(NOW, &mut out);
-            let outcomes = (1..=WINDOW).map(|n| SendOutcome::Accepted(Position(at.done + n))).collect();
-            let receipts = Reply::Receipts { stream: Id(1 << 16), first: Number(at.done + 1), outcomes };
-            at.session.received(NOW, &reply(&receipts, &[]));
-            let mut receipts = 0;
-            while let Some(output) = at.session.poll_output() {
-                receipts += u64::from(matches!(output, Output::Receipt { result: Ok(_), .. }));
+            fixture.session.transmit(NOW, &mut out);
+            let outcomes = (1..=IN_FLIGHT).map(|n| SendOutcome::Accepted(Offset(fixture.done + n))).collect();
+            let publish_acks =
+                Reply::PublishAcks { producer: Id(1 << 16), first: Sequence(fixture.done + 1), outcomes };
+            fixture.session.received(NOW, &reply(&publish_acks, &[]));
+            let mut publish_acks = 0;
+            while let Some(output) = fixture.session.poll_output() {
+                publish_acks += u64::from(matches!(output, Output::PublishAck { result: Ok(_), .. }));
             }
-            assert_eq!(receipts, WINDOW);
-            at.done += WINDOW;
+            assert_eq!(publish_acks, IN_FLIGHT);
+            fixture.done += IN_FLIGHT;
         }
-        at
+        fixture
     });
 }
 
 #[divan::bench]
-fn deliveries_and_acknowledgements(bencher: Bencher<'_, '_>) {
+fn deliveries_and_acks(bencher: Bencher<'_, '_>) {
     let (registration, epoch) = (Id(2 << 16), Epoch(1));
     let listening = || {
         attached(
-            |session| session.attach(NOW, &name("recipient-1"), WINDOW as u32 * 2, 1),
-            |nonce| Reply::Attached { nonce, registration, epoch, acknowledged: Position(0) },
+            |session| session.attach(NOW, &name("recipient-1"), IN_FLIGHT as u32 * 2, 1),
+            |request_id| Reply::Attached { request_id, registration, epoch, acked: Offset(0) },
         )
     };
     let mut content = BytesMut::new();
-    for _ in 0..WINDOW {
+    for _ in 0..IN_FLIGHT {
         content.extend_from_slice(&command::encode_content(&Vec::new(), &[0; 256]));
     }
     let content = content.freeze();
     let frames: Vec<Frame> =
-        (0..MESSAGES / WINDOW).map(|n| deliver(n * WINDOW, registration, epoch, &content)).collect();
-    bencher.counter(ItemsCount::new(MESSAGES)).with_inputs(listening).bench_values(|mut at| {
+        (0..MESSAGES / IN_FLIGHT).map(|n| deliver(n * IN_FLIGHT, registration, epoch, &content)).collect();
+    bencher.counter(ItemsCount::new(MESSAGES)).with_inputs(listening).bench_values(|mut fixture| {
         let mut out = BytesMut::with_capacity(4 << 10);
         for frame in &frames {
-            at.session.received(NOW, frame);
-            while at.session.poll_output().is_some() {}
-            while let Next::Delivery(delivery) = at.session.next_delivery(at.key) {
-                at.session.acknowledge(at.key, delivery.position);
-                at.done += 1;
+            fixture.session.received(NOW, frame);
+            while fixture.session.poll_output().is_some() {}
+            while let Next::Delivery(delivery) = fixture.session.next_delivery(fixture.key) {
+                fixture.session.ack_up_to(fixture.key, delivery.offset);
+                fixture.done += 1;
             }
             out.clear();
-            at.session.transmit(NOW, &mut out);
+            fixture.session.transmit(NOW, &mut out);
         }
-        assert_eq!(at.done, MESSAGES);
-        at
+        assert_eq!(fixture.done, MESSAGES);
+        fixture
     });
 }
 
 fn deliver(before: u64, registration: Id, epoch: Epoch, contents: &Bytes) -> Frame {
     let delivery = |n: u64| Delivery {
-        position: Position(before + n),
+        offset: Offset(before + n),
         message: Id((before + n) << 16),
         from: name("sender-1"),
-        stream: Id(1 << 16),
-        number: Number(before + n),
+        producer: Id(1 << 16),
+        sequence: Sequence(before + n),
         time: Time(0),
         redelivered: false,
-        content_bytes: (contents.len() as u64 / WINDOW) as u32,
-        channel: None,
-        notice: None,
+        content_bytes: (contents.len() as u64 / IN_FLIGHT) as u32,
+        topic: None,
+        receipt: None,
     };
-    let deliveries = (1..=WINDOW).map(delivery).collect();
+    let deliveries = (1..=IN_FLIGHT).map(delivery).collect();
     reply(&Reply::Deliver { registration, epoch, deliveries }, contents)
 }

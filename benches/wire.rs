@@ -1,6 +1,6 @@
-//! How fast frames, batches and entries are made and taken apart, on one core.
+//! Encoding and decoding throughput of frames, batches and entries, on one core.
 //!
-//! `cargo bench --bench wire`. Every sample works through 1,024 sends of 256 bytes.
+//! Each sample processes 1,024 sends of 256 bytes.
 
 use bytes::{Bytes, BytesMut};
 use divan::Bencher;
@@ -8,7 +8,7 @@ use divan::counter::{BytesCount, ItemsCount};
 use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry};
 use restante_proto::client::{Delivery, REPLY_KIND, Reply};
 use restante_proto::command::{Command, encode_content};
-use restante_proto::{Epoch, Id, Name, Number, Origin, Position, Time, frame};
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time, frame};
 
 const SENDS: usize = 1024;
 
@@ -19,9 +19,13 @@ fn main() {
 fn frames() -> Bytes {
     let content = encode_content(&Vec::new(), &[0; 256]);
     let mut frames = BytesMut::new();
-    for number in 1..=SENDS as u64 {
-        let send =
-            Command::Send { stream: Id(1 << 16), number: Number(number), confirmed: Number(0), to: "recipient-1" };
+    for sequence in 1..=SENDS as u64 {
+        let send = Command::Send {
+            producer: Id(1 << 16),
+            sequence: Sequence(sequence),
+            confirmed: Sequence(0),
+            to: "recipient-1",
+        };
         send.put(&mut frames, &content);
     }
     frames.freeze()
@@ -29,7 +33,7 @@ fn frames() -> Bytes {
 
 fn batches(frames: &Bytes) -> Vec<Batch> {
     let header = BatchHeader {
-        origin: Origin { incarnation: 1, boot: 1 },
+        origin: Origin { replica_id: 1, boot: 1 },
         sequence: 1,
         bytes: frames.len() as u32,
         commands: SENDS as u32,
@@ -42,11 +46,11 @@ fn put_sends(bencher: Bencher<'_, '_>) {
     let content = encode_content(&Vec::new(), &[0; 256]);
     bencher.counter(ItemsCount::new(SENDS)).with_inputs(|| BytesMut::with_capacity(1 << 20)).bench_values(
         |mut buffer| {
-            for number in 1..=SENDS as u64 {
+            for sequence in 1..=SENDS as u64 {
                 let send = Command::Send {
-                    stream: Id(1 << 16),
-                    number: Number(number),
-                    confirmed: Number(0),
+                    producer: Id(1 << 16),
+                    sequence: Sequence(sequence),
+                    confirmed: Sequence(0),
                     to: "recipient-1",
                 };
                 send.put(&mut buffer, &content);
@@ -89,17 +93,17 @@ fn put_deliveries(bencher: Bencher<'_, '_>) {
     let body = vec![0; 257 * 512];
     bencher.counter(ItemsCount::new(512usize)).with_inputs(|| BytesMut::with_capacity(1 << 20)).bench_values(
         |mut buffer| {
-            let delivery = |position| Delivery {
-                position: Position(position),
-                message: Id(position << 16),
+            let delivery = |offset| Delivery {
+                offset: Offset(offset),
+                message: Id(offset << 16),
                 from: from.clone(),
-                stream: Id(1 << 16),
-                number: Number(position),
+                producer: Id(1 << 16),
+                sequence: Sequence(offset),
                 time: Time(1),
                 redelivered: false,
                 content_bytes: 257,
-                channel: None,
-                notice: None,
+                topic: None,
+                receipt: None,
             };
             let deliveries = (1..=512).map(delivery).collect();
             let reply = Reply::Deliver { registration: Id(1 << 16), epoch: Epoch(1), deliveries };

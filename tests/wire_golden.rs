@@ -1,21 +1,18 @@
-//! The wire's bytes, pinned: every frame, every command, every refusal as it must be encoded for ever.
+//! Golden tests that pin the encoding of every frame, command and error code.
 //!
-//! Clients and servers of different builds talk to each other, and what a client sent stands in the log of every
-//! server. So what is encoded today has to decode tomorrow. Here fixed values are encoded and compared with files, and
-//! the files are decoded and compared with the values.
+//! Different builds talk to each other and replay each other's logs, so encodings must stay stable. These tests encode
+//! fixed values and compare them with files, then decode the files and compare the values.
 //!
-//! **When a golden differs**, the format has changed, and other builds do not understand it. Either that was not
-//! meant (a field or variant that was put in the middle: move it to the end), or it needs a new version of the
-//! protocol ([`restante_proto::CLIENT_VERSION`], [`restante_proto::PEER_VERSION`]), and the old one has to be read on.
+//! **If a golden differs**, the format has changed. If that was accidental, such as a variant inserted in the middle of
+//! an enum, move it to the end. Otherwise increase `CLIENT_VERSION` or `PEER_VERSION` and keep decoding the old format.
 //!
-//! **When a golden is missing**, there is a new variant. Give it an example below, then
+//! **If a golden is missing**, add an example for the new variant and run:
 //!
 //! ```text
-//! RESTANTE_WRITE_GOLDEN=1 cargo test --test wire_golden
+//! RESTANTE_WRITE_GOLDEN=1 cargo test -p restante-proto --test wire_golden
 //! ```
 //!
-//! adds what the files lack. It never changes a line that is there. To write a line anew, delete it by hand first:
-//! allowed only for what is in no released version, since no file and no other build can hold it.
+//! That only appends lines. To regenerate a line, delete it first, and only if its format was never released.
 
 #[path = "wire_golden/client.rs"]
 mod client;
@@ -36,8 +33,8 @@ use restante_proto::{Id, Name, ServerAddress, frame};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Lists the variants of an enum: their names, and the name of a value. The match has no wildcard, so a variant that is
-/// added does not compile until it has a name here, and its name is no use without an example.
+/// Defines the list of an enum's variant names and a function that names a value. The match is exhaustive, so a new
+/// variant must be listed here, and then needs an example.
 macro_rules! variants {
     ($enum:ident: $($variant:ident),+ $(,)?) => {
         const VARIANTS: &[&str] = &[$(stringify!($variant)),+];
@@ -51,9 +48,8 @@ macro_rules! variants {
 }
 pub(crate) use variants;
 
-/// What these tests check of a golden.
 impl Golden {
-    /// Checks the postcard form of `value` both ways.
+    /// Checks that `value` encodes to its golden and decodes from it.
     fn value<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, value: &T) {
         let mut encoded = BytesMut::new();
         frame::put_postcard(&mut encoded, value);
@@ -61,7 +57,7 @@ impl Golden {
         self.decodes(name, &golden, value);
     }
 
-    /// Checks the frame of `value` with `body` behind it, both ways.
+    /// Checks that the frame of `value` and `body` encodes to its golden and decodes from it.
     fn frame<T: Serialize + DeserializeOwned + PartialEq + Debug>(
         &mut self,
         name: &str,
@@ -75,7 +71,7 @@ impl Golden {
         let Ok(Some(split)) = frame::split(&mut golden, 1 << 20) else {
             return self.problem(format!("{name}: the golden is not one frame"));
         };
-        assert!(golden.is_empty(), "{name}: bytes are left behind the frame");
+        assert!(golden.is_empty(), "{name}: trailing bytes after the frame");
         assert_eq!(split.kind, kind, "{name}");
         let Some(header) = split.payload.strip_suffix(body) else {
             return self.problem(format!("{name}: the golden does not end with the body"));
@@ -94,9 +90,9 @@ impl Golden {
     }
 }
 
-/// A command's or an answer's nonce: all its bytes differ.
-const NONCE: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
-/// An id as a log index and a place make it.
+/// A request id whose bytes are all different.
+const REQUEST_ID: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
+/// An id whose significant bytes are all different.
 const ID: Id = Id(0x0102_0304_0506);
 
 fn name(text: &str) -> Name {

@@ -1,7 +1,7 @@
-//! Decoding against whoever may be at the other end: any bytes, cut anywhere, with lengths that lie.
+//! Decoding of hostile input: arbitrary bytes, truncation and false lengths.
 //!
-//! Nothing panics, and nothing allocates more than a small multiple of the bytes that are really there.
-#![expect(unsafe_code, reason = "an allocator that counts is a trait with unsafe methods")]
+//! Decoders must not panic or allocate more than a fixed multiple of the input's size.
+#![expect(unsafe_code, reason = "a counting allocator must implement the unsafe GlobalAlloc trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -16,31 +16,31 @@ use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::frame::{self, BadFrame, Frame};
 use restante_proto::limits;
 use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
-use restante_proto::{Epoch, Id, Name, Number, Origin, Position, Time};
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time};
 
-/// Counts what each thread asks for.
+/// An allocator that counts the bytes requested by each thread.
 struct Counting;
 
 thread_local! {
     static ALLOCATED: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: everything is handed to the system's allocator unchanged.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = ALLOCATED.try_with(|count| count.set(count.get() + layout.size()));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let _ = ALLOCATED.try_with(|count| count.set(count.get() + size));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }
@@ -48,20 +48,20 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Bytes that this thread asked for while `work` ran, those given back included.
+/// Runs `work` and returns its result with the bytes that it allocated, including those freed again.
 fn allocated<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.get();
     let result = work();
     (result, ALLOCATED.get() - before)
 }
 
-/// Bytes that decoding `input` bytes may ask for. One byte can stand for an element of a list, which is some words in
-/// memory, and a list that grows is asked for twice over; besides there is what an error's text takes.
+/// The allocation budget for decoding `input` bytes. One byte can decode to a list element of many words, growing lists
+/// reallocate, and errors allocate their messages.
 fn allowance(input: usize) -> usize {
     4096 + input * 400
 }
 
-/// Decodes `bytes` as everything that could be meant, and returns what was asked for at most.
+/// Runs every decoder on `bytes` and returns the most that any of them allocated.
 fn decode_all(bytes: &[u8]) -> usize {
     fn one<T>(bytes: &[u8], decode: impl FnOnce(&Bytes) -> T) -> usize {
         let bytes = Bytes::copy_from_slice(bytes);
@@ -85,24 +85,25 @@ fn decode_all(bytes: &[u8]) -> usize {
     .unwrap_or(0)
 }
 
-/// Bytes of a real thing.
+/// Generates valid encodings.
 fn sample() -> impl Strategy<Value = Vec<u8>> {
     let name = "[A-Za-z0-9._-]{1,64}";
-    let post = |value: &dyn Fn(&mut BytesMut)| {
+    let encode = |value: &dyn Fn(&mut BytesMut)| {
         let mut buffer = BytesMut::new();
         value(&mut buffer);
         buffer.to_vec()
     };
     prop_oneof![
-        (any::<u64>(), name, vec(any::<u8>(), 0..200)).prop_map(move |(n, to, content)| post(&|buffer| {
-            let send = Command::Send { stream: Id(n), number: Number(n / 2), confirmed: Number(n / 3), to: &to };
+        (any::<u64>(), name, vec(any::<u8>(), 0..200)).prop_map(move |(n, to, content)| encode(&|buffer| {
+            let send =
+                Command::Send { producer: Id(n), sequence: Sequence(n / 2), confirmed: Sequence(n / 3), to: &to };
             frame::put_postcard(buffer, &send);
             buffer.put_slice(&content);
         })),
-        vec(any::<(u64, u64)>(), 0..100).prop_map(move |ranges| post(&|buffer| {
-            let ranges = ranges.iter().map(|&(a, b)| (Position(a), Position(b))).collect();
-            let (registration, epoch, up_to) = (Id(1), Epoch(1), Position(1));
-            frame::put_postcard(buffer, &Command::Acknowledge { registration, epoch, up_to, ranges });
+        vec(any::<(u64, u64)>(), 0..100).prop_map(move |ranges| encode(&|buffer| {
+            let ranges = ranges.iter().map(|&(a, b)| (Offset(a), Offset(b))).collect();
+            let (registration, epoch, up_to) = (Id(1), Epoch(1), Offset(1));
+            frame::put_postcard(buffer, &Command::Ack { registration, epoch, up_to, ranges });
         })),
         entry().prop_map(|(time, batches)| encode_entry(time, &batches).to_vec()),
         (vec((".{0,20}", ".{0,20}"), 0..10), vec(any::<u8>(), 0..100))
@@ -112,8 +113,8 @@ fn sample() -> impl Strategy<Value = Vec<u8>> {
 
 fn batch() -> impl Strategy<Value = Batch> {
     (any::<(u64, u64, u64, u32)>(), vec(any::<u8>(), 0..200)).prop_map(
-        |((incarnation, boot, sequence, commands), bytes)| {
-            let origin = Origin { incarnation, boot };
+        |((replica_id, boot, sequence, commands), bytes)| {
+            let origin = Origin { replica_id, boot };
             let header = BatchHeader { origin, sequence, bytes: bytes.len() as u32, commands };
             Batch { header, frames: bytes.into() }
         },
@@ -124,7 +125,7 @@ fn entry() -> impl Strategy<Value = (Time, Vec<Batch>)> {
     (any::<u64>().prop_map(Time), vec(batch(), 0..20))
 }
 
-/// Takes frames off `buffer` until it ends or is bad.
+/// Splits frames off `buffer` until it is exhausted or invalid.
 fn split_all(buffer: &mut BytesMut, max: usize) -> Result<Vec<Frame>, BadFrame> {
     let mut frames = Vec::new();
     while let Some(frame) = frame::split(buffer, max)? {
@@ -137,18 +138,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn arbitrary_bytes_neither_panic_nor_allocate(bytes in vec(any::<u8>(), 0..2000)) {
+    fn arbitrary_bytes_neither_panic_nor_overallocate(bytes in vec(any::<u8>(), 0..2000)) {
         prop_assert!(decode_all(&bytes) <= allowance(bytes.len()));
     }
 
-    /// Small numbers are valid tags and lengths more often than arbitrary ones.
+    /// Small bytes are more often valid tags and lengths than arbitrary ones.
     #[test]
-    fn small_numbers_neither_panic_nor_allocate(bytes in vec(0u8..24, 0..2000)) {
+    fn small_bytes_neither_panic_nor_overallocate(bytes in vec(0u8..24, 0..2000)) {
         prop_assert!(decode_all(&bytes) <= allowance(bytes.len()));
     }
 
     #[test]
-    fn what_is_cut_or_changed_neither_panics_nor_allocates(
+    fn corrupted_input_neither_panics_nor_overallocates(
         bytes in sample(),
         cut in any::<prop::sample::Index>(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
@@ -165,7 +166,7 @@ proptest! {
         prop_assert!(decode_all(&changed) <= allowance(changed.len()));
     }
 
-    /// Whatever pieces a stream of frames arrives in, the same frames come out.
+    /// Decoding does not depend on how the input is split into reads.
     #[test]
     fn frames_survive_being_cut_into_pieces(
         frames in vec((any::<u8>(), vec(any::<u8>(), 0..300)), 0..10),
@@ -202,7 +203,7 @@ proptest! {
     }
 
     #[test]
-    fn entries_and_batches_come_back((time, batches) in entry()) {
+    fn entries_and_batches_round_trip((time, batches) in entry()) {
         let encoded = encode_entry(time, &batches);
         let (header, decoded) = decode_entry(&encoded).unwrap();
         prop_assert_eq!(header.time, time);
@@ -210,26 +211,26 @@ proptest! {
         prop_assert_eq!(decoded, batches);
     }
 
-    /// An entry that is cut anywhere is an error, never a shorter entry.
+    /// A truncated entry is always an error, never a shorter entry.
     #[test]
-    fn a_cut_entry_is_noticed((time, batches) in entry(), at in any::<prop::sample::Index>()) {
+    fn truncated_entry_is_an_error((time, batches) in entry(), at in any::<prop::sample::Index>()) {
         let encoded = encode_entry(time, &batches);
         prop_assert!(decode_entry(&encoded.slice(..at.index(encoded.len()))).is_err());
     }
 
     #[test]
-    fn contents_come_back(headers in vec((".{0,20}", ".{0,20}"), 0..10), body in vec(any::<u8>(), 0..200)) {
+    fn contents_round_trip(headers in vec((".{0,20}", ".{0,20}"), 0..10), body in vec(any::<u8>(), 0..200)) {
         let (decoded, rest) = decode_content(&encode_content(&headers, &body)).unwrap();
         prop_assert_eq!((decoded, &rest[..]), (headers, &body[..]));
     }
 
     #[test]
-    fn names_are_what_they_say(text in prop_oneof!["[A-Za-z0-9._-]{0,70}", ".{0,70}"]) {
+    fn name_validation_matches_its_documentation(text in prop_oneof!["[A-Za-z0-9._-]{0,70}", ".{0,70}"]) {
         let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
         let good = !text.is_empty() && text.len() <= 64 && text.chars().all(plain);
         prop_assert_eq!(Name::new(&text).is_ok(), good);
         prop_assert_eq!(Name::is_valid(&text), good);
-        // A name from the wire is checked like one from a person.
+        // Decoding validates names just as `Name::new` does.
         let mut encoded = BytesMut::new();
         frame::put_postcard(&mut encoded, text.as_str());
         let decoded = frame::take::<Name>(&encoded);
@@ -241,35 +242,35 @@ proptest! {
 }
 
 #[test]
-fn a_length_that_is_too_large_is_refused_before_anything_is_allocated() {
+fn a_length_that_is_too_large_is_rejected_before_anything_is_allocated() {
     for (length, max) in
         [(u32::MAX, limits::PEER_FRAME_BYTES_MAX), (0x8000_0000, limits::CLIENT_FRAME_BYTES_MAX), (11, 10)]
     {
         let mut buffer = BytesMut::from(&length.to_le_bytes()[..]);
-        let (refused, bytes) = allocated(|| frame::split(&mut buffer, max));
-        assert_eq!(refused, Err(BadFrame::TooLarge { bytes: length as usize, max }));
+        let (rejected, bytes) = allocated(|| frame::split(&mut buffer, max));
+        assert_eq!(rejected, Err(BadFrame::TooLarge { bytes: length as usize, max }));
         assert_eq!(bytes, 0);
     }
     let mut buffer = BytesMut::from(&[0, 0, 0, 0, 1][..]);
     assert_eq!(frame::split(&mut buffer, 10), Err(BadFrame::Empty));
 }
 
-/// A list's length is the sender's word. What is set aside for it must not be.
+/// A declared list length is untrusted and must not size an allocation.
 #[test]
-fn lengths_of_lists_that_lie_allocate_nothing() {
+fn false_list_lengths_do_not_overallocate() {
     fn check<T: Debug>(what: &str, bytes: &[u8], decode: impl Fn(&Bytes) -> Result<T, String>) {
         let bytes = Bytes::copy_from_slice(bytes);
-        let (decoded, asked) = allocated(|| decode(&bytes));
+        let (decoded, allocated_bytes) = allocated(|| decode(&bytes));
         assert!(decoded.is_err(), "{what}: {decoded:?}");
-        assert!(asked <= allowance(bytes.len()), "{what}: {asked} bytes were asked for");
+        assert!(allocated_bytes <= allowance(bytes.len()), "{what}: allocated {allocated_bytes} bytes");
     }
     fn text(error: impl std::fmt::Display) -> String {
         error.to_string()
     }
-    // 2^32 - 1 and 2^60 as postcard writes them.
+    // The varint encodings of 2^32 - 1 and 2^60.
     for huge in [&[0xff, 0xff, 0xff, 0xff, 0x0f][..], &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10]] {
         let with = |front: &[u8]| [front, huge, &[1; 32]].concat();
-        check("an acknowledgement's ranges", &with(&[1, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
+        check("an ack's ranges", &with(&[1, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
         check("a send's recipient", &with(&[0, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
         check("headers", &with(&[]), |b| decode_content(b).map_err(text));
         check("a header's name", &with(&[1]), |b| decode_content(b).map_err(text));

@@ -3,7 +3,7 @@
 //! The functions are here, and not in `fuzz_targets/`, so that ordinary tests run them over the corpus, too
 //! (`tests/corpus.rs`).
 
-// The tests in those files belong where the files belong.
+// Some modules are included by path from other crates. Their unit tests run there, not here.
 #![cfg(not(test))]
 
 mod targets;

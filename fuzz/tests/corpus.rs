@@ -1,4 +1,4 @@
-//! Every target over its corpus, and over arbitrary bytes. What fuzzing found once is in the corpus.
+//! Runs every fuzz target over its corpus, the golden files and random bytes. Past findings are kept in the corpus.
 #![expect(clippy::disallowed_methods, reason = "a test reads the files of its repository")]
 
 use std::fs;
@@ -13,14 +13,14 @@ fn root() -> PathBuf {
 fn corpus(target: &str) -> Vec<PathBuf> {
     let directory = root().join("corpus").join(target);
     let files = fs::read_dir(&directory).unwrap_or_else(|e| panic!("{}: {e}", directory.display()));
-    // What somebody's own fuzzing left there is no part of the repository.
-    let ours = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("seed-"));
-    let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).filter(ours).collect();
+    // Ignore untracked files left by local fuzzing runs.
+    let is_seed = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("seed-"));
+    let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).filter(is_seed).collect();
     files.sort();
     files
 }
 
-/// The goldens, by their names.
+/// Returns the name and bytes of every golden example.
 fn goldens() -> Vec<(String, Vec<u8>)> {
     let directory = root().join("../tests/golden");
     let mut found = Vec::new();
@@ -37,7 +37,7 @@ fn goldens() -> Vec<(String, Vec<u8>)> {
     found
 }
 
-/// Whose seed a golden is.
+/// Returns the target whose corpus contains this golden example.
 fn target_of(name: &str) -> Option<&'static str> {
     match name.split('-').next()? {
         "commands" | "contents" | "requests" | "replies" => Some("wire"),
@@ -47,7 +47,7 @@ fn target_of(name: &str) -> Option<&'static str> {
 }
 
 #[test]
-fn the_seeds_of_the_wire_are_the_goldens() {
+fn wire_seeds_match_golden_files() {
     let write = std::env::var_os("RESTANTE_WRITE_SEEDS").is_some();
     for (name, bytes) in goldens() {
         let Some(target) = target_of(&name) else { continue };
@@ -57,52 +57,52 @@ fn the_seeds_of_the_wire_are_the_goldens() {
             fs::write(&path, &bytes).unwrap();
         }
         let seed = fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}: see fuzz/README.md", path.display()));
-        assert_eq!(seed, bytes, "{} is not the golden: see fuzz/README.md", path.display());
+        assert_eq!(seed, bytes, "{} differs from its golden example: see fuzz/README.md", path.display());
     }
 }
 
 #[test]
-fn no_target_minds_its_corpus() {
+fn targets_accept_their_corpus() {
     for (target, run) in TARGETS {
         let files = corpus(target);
         assert!(!files.is_empty(), "{target} has no corpus");
         for file in files {
             let bytes = fs::read(&file).unwrap();
-            let _named = Named(format!("target {target}, {}", file.display()));
+            let _context = PanicContext(format!("target {target}, {}", file.display()));
             run(&bytes);
         }
     }
 }
 
 #[test]
-fn no_target_minds_a_golden() {
+fn targets_accept_golden_files() {
     for (name, bytes) in goldens() {
         for (target, run) in TARGETS {
-            let _named = Named(format!("target {target}, golden {name}"));
+            let _context = PanicContext(format!("target {target}, golden {name}"));
             run(&bytes);
         }
     }
 }
 
 #[test]
-fn no_target_minds_arbitrary_bytes() {
+fn targets_accept_random_bytes() {
     let rounds: u64 = std::env::var("RESTANTE_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(100);
     for (target, run) in TARGETS {
         for round in 0..rounds {
-            let mut dice = Dice(round);
-            let bytes: Vec<u8> = (0..dice.next() % 3000).map(|_| dice.next() as u8).collect();
+            let mut rng = SplitMix64(round);
+            let bytes: Vec<u8> = (0..rng.next() % 3000).map(|_| rng.next() as u8).collect();
             let small: Vec<u8> = bytes.iter().map(|byte| byte % 24).collect();
-            let _named = Named(format!("target {target}, round {round}"));
+            let _context = PanicContext(format!("target {target}, round {round}"));
             run(&bytes);
             run(&small);
         }
     }
 }
 
-/// A small generator (splitmix64).
-struct Dice(u64);
+/// A small deterministic random number generator.
+struct SplitMix64(u64);
 
-impl Dice {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -112,10 +112,10 @@ impl Dice {
     }
 }
 
-/// Says which input it was, if it panics.
-struct Named(String);
+/// Prints which input was running if it panics.
+struct PanicContext(String);
 
-impl Drop for Named {
+impl Drop for PanicContext {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.0);
@@ -124,7 +124,7 @@ impl Drop for Named {
 }
 
 #[test]
-fn every_target_has_a_program() {
+fn every_target_has_a_binary() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     for (target, _) in TARGETS {
         assert!(root().join("fuzz_targets").join(format!("{target}.rs")).exists(), "{target}");

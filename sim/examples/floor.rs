@@ -1,5 +1,7 @@
-//! What turmoil takes for a simulated minute in which the seven hosts of `sim/benches/*.plan` do nothing at all: no
-//! run of those plans can be faster. `cargo run --profile sim -p restante-sim --example floor`
+//! Measures turmoil's own cost for one simulated minute with seven idle hosts, as many as `sim/benches/*.plan` use.
+//! This is a lower bound on the run time of those plans.
+//!
+//! Run with `cargo run --profile sim -p restante-sim --example floor`.
 
 use std::time::Duration;
 
@@ -17,8 +19,11 @@ fn main() -> turmoil::Result {
         while sim.elapsed() < MINUTE {
             sim.step()?;
         }
-        let took = cpu()? - before;
-        println!("tick {tick:?}: cpu {took:.2?}, {:.0} simulated seconds a second", MINUTE.div_duration_f64(took));
+        let cpu_used = cpu()? - before;
+        println!(
+            "tick {tick:?}: cpu {cpu_used:.2?}, {:.0} simulated seconds per second",
+            MINUTE.div_duration_f64(cpu_used)
+        );
     }
     Ok(())
 }

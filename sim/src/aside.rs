@@ -1,5 +1,5 @@
-//! A world beside the run, in which nothing takes time: a server's code runs there on a copy of its disk, and nobody hears
-//! of it.
+//! A runtime for running server code on a copied disk, outside the simulation. It takes no simulated time and leaves no
+//! trace events.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -10,51 +10,53 @@ use restante_runtime::{AnyOutput, BlockingWork, BoxFuture, Event};
 
 use crate::context;
 use crate::disk::ambush;
-use crate::random::Stream;
+use crate::random::SeededRng;
 
-/// Tasks and blocking work at once, random numbers from a seed, a clock that stands unless somebody waits.
+/// A runtime with inline blocking work, a seeded RNG and a clock that advances only when every task is waiting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Aside;
 
 #[derive(Debug)]
 struct State {
-    random: Stream,
-    /// The kind of event that is waited for, and the one that came.
+    random: SeededRng,
+    /// The event kind that `capture_event` is waiting for.
     wanted: Option<&'static str>,
     told: Option<Event>,
 }
 
 thread_local! {
-    static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
+    static CHECKPOINT_DIR: RefCell<Option<State>> = const { RefCell::new(None) };
 }
 
 impl Aside {
-    /// Runs `future` to its end, outside of the run that this thread may be in. What it draws grows from `seed`.
+    /// Runs `future` to completion, detached from this thread's simulation. `seed` determines its random numbers.
     ///
     /// # Panics
-    /// If `future` does, or there is no memory for a runtime.
+    /// If `future` panics or the tokio runtime cannot be created.
     pub fn run<F: Future>(seed: u64, future: F) -> F::Output {
-        /// Takes the state away however the run ends.
-        struct Over;
-        impl Drop for Over {
+        /// Clears the thread-local state, even after a panic.
+        struct Closed;
+        impl Drop for Closed {
             fn drop(&mut self) {
-                STATE.take();
+                CHECKPOINT_DIR.take();
             }
         }
         context::outside(|| {
-            STATE.set(Some(State { random: Stream::seed_from_u64(seed), wanted: None, told: None }));
-            let _over = Over;
+            CHECKPOINT_DIR.set(Some(State { random: SeededRng::seed_from_u64(seed), wanted: None, told: None }));
+            let _over = Closed;
             let _runtime = runtime::install(&Self);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+            let runtime =
+                tokio::runtime::CheckpointBuilder::new_current_thread().enable_time().start_paused(true).build();
             match runtime {
                 Ok(runtime) => runtime.block_on(future),
-                Err(error) => panic!("no runtime: {error}"),
+                Err(error) => panic!("cannot create a tokio runtime: {error}"),
             }
         })
     }
 
-    /// Keeps the first event of a kind while `future` runs. Later ones are not even made: that of an applied entry
-    /// takes a digest of the whole state.
+    /// Runs `future` and returns the first event of `kind` that it emits.
+    ///
+    /// Later events are never constructed, because an apply event computes a digest of the whole state.
     pub async fn listen<F: Future>(kind: &'static str, future: F) -> (F::Output, Option<Event>) {
         with(|state| state.wanted = Some(kind));
         let output = future.await;
@@ -67,13 +69,13 @@ impl Aside {
 }
 
 fn with<R>(f: impl FnOnce(&mut State) -> R) -> R {
-    STATE.with_borrow_mut(|state| match state {
+    CHECKPOINT_DIR.with_borrow_mut(|state| match state {
         Some(state) => f(state),
-        None => panic!("the world beside was used outside of Aside::run"),
+        None => panic!("OfflineWorld was used outside of OfflineWorld::run"),
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
+#[expect(clippy::disallowed_methods, reason = "this is the runtime implementation")]
 impl runtime::Runtime for Aside {
     fn spawn(&self, task: BoxFuture<'static, AnyOutput>) -> tokio::task::JoinHandle<AnyOutput> {
         tokio::spawn(task)

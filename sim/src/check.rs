@@ -1,9 +1,9 @@
-//! What a test does with many plans: runs them, makes the first that fails small, keeps it, and tells all of that.
+//! Test helpers that run many plans, then shrink, save and report the first one that fails.
 //!
 //! ```no_run
-//! use restante_sim::{check::{Checks, seed_of_the_day}, cluster::Cluster};
+//! use restante_sim::{check::{Checks, seed_from_env}, cluster::Cluster};
 //!
-//! Checks::new(&Cluster).seeds(seed_of_the_day(7), 100);
+//! Checks::new(&Cluster).seeds(seed_from_env(7), 100);
 //! ```
 
 use std::ops::ControlFlow;
@@ -19,160 +19,170 @@ use crate::plan::Plan;
 use crate::plan::strategy::Plans;
 use crate::run::run;
 use crate::scenario::Scenario;
-use crate::search::{Ran, Tally, Watch, all_cores, in_order};
+use crate::search::{Observer, RunSummary, SearchStats, all_cores, run_ordered};
 use crate::shrink::size;
-use crate::symptom::Symptom;
-use crate::trace::Lines;
+use crate::symptom::FailureKind;
+use crate::trace::TraceOutput;
 
-/// How long a test tries to make a plan smaller.
-const SHRINK_FOR: Duration = Duration::from_secs(120);
+/// Default time limit for shrinking a failing plan.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The seed of runs that are fresh: `RESTANTE_SIM_SEED`, a number or any other text, or else `fixed`. It is printed.
-pub fn seed_of_the_day(fixed: u64) -> u64 {
+/// Returns and prints the seed in `RESTANTE_SIM_SEED`, or `default` if it is unset. A value that is not a number is
+/// hashed.
+pub fn seed_from_env(default: u64) -> u64 {
     let text = std::env::var("RESTANTE_SIM_SEED").ok().filter(|text| !text.is_empty());
-    let seed = text.map_or(fixed, |text| text.parse().unwrap_or_else(|_| xxh3_64(text.as_bytes())));
+    let seed = text.map_or(default, |text| text.parse().unwrap_or_else(|_| xxh3_64(text.as_bytes())));
     println!("RESTANTE_SIM_SEED={seed}");
     seed
 }
 
-/// How many fresh runs there are to be: `RESTANTE_SIM_RUNS`, or else `fixed`.
-pub fn runs_of_the_day(fixed: u32) -> u32 {
-    std::env::var("RESTANTE_SIM_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(fixed)
+/// Returns the run count in `RESTANTE_SIM_RUNS`, or `default` if it is unset.
+pub fn runs_from_env(default: u32) -> u32 {
+    std::env::var("RESTANTE_SIM_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// How plans are checked.
+/// Settings for running a batch of plans in a test.
 #[derive(Clone)]
 pub struct Checks<'a> {
     scenario: &'a (dyn Scenario + Sync),
-    /// What a command line needs to run this scenario, with a space before it.
-    pub flag: &'a str,
-    /// Where plans that fail are kept.
-    pub save: PathBuf,
-    /// How many plans run at once.
+    /// The command-line flag that selects this scenario, with a leading space.
+    pub scenario_flag: &'a str,
+    /// Directory in which failing plans are saved.
+    pub save_dir: PathBuf,
+    /// Number of plans to run in parallel.
     pub jobs: usize,
-    /// How long a plan that fails is made smaller.
-    pub shrink_for: Duration,
+    /// Time limit for shrinking a failing plan.
+    pub shrink_timeout: Duration,
 }
 
 impl std::fmt::Debug for Checks<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Checks").field("flag", &self.flag).field("save", &self.save).finish_non_exhaustive()
+        f.debug_struct("Checks")
+            .field("flag", &self.scenario_flag)
+            .field("save", &self.save_dir)
+            .finish_non_exhaustive()
     }
 }
 
 impl<'a> Checks<'a> {
-    /// On all cores; plans that fail are kept in `target/simulation` of this workspace.
+    /// Uses all cores and saves failing plans in the workspace's `target/simulation`.
     pub fn new(scenario: &'a (dyn Scenario + Sync)) -> Self {
         let save = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/simulation"));
-        Self { scenario, flag: "", save, jobs: all_cores(), shrink_for: SHRINK_FOR }
+        Self { scenario, scenario_flag: "", save_dir: save, jobs: all_cores(), shrink_timeout: SHRINK_TIMEOUT }
     }
 
-    /// Runs so many seeds from `first` on.
+    /// Runs `runs` consecutive seeds, starting at `first`.
     ///
     /// # Panics
-    /// If one fails: with the promise, the shrunk plan, where it was saved and the command that replays it.
-    pub fn seeds(&self, first: u64, runs: u32) -> Tally {
+    /// If a seed fails. The message has the violated guarantee, the shrunk plan, its path and the replay command.
+    pub fn seeds(&self, first: u64, runs: u32) -> SearchStats {
         match self.try_seeds(first, runs) {
-            Ok(tally) => tally,
+            Ok(stats) => stats,
             Err(failure) => self.fail(&failure),
         }
     }
 
-    /// Runs random plans under proptest, which grow from `seed`.
+    /// Runs `runs` plans under proptest, generated from `seed`.
     ///
     /// # Panics
-    /// As [`Checks::seeds`].
+    /// Like [`Checks::seeds`].
     pub fn random_plans(&self, plans: Plans, seed: u64, runs: u32) {
         if let Err(failure) = self.try_random_plans(plans, seed, runs) {
             self.fail(&failure);
         }
     }
 
-    /// [`Checks::seeds`], with the shrunk failure of the first seed that fails.
+    /// Like [`Checks::seeds`], but returns the failure.
     ///
     /// # Errors
-    /// That failure.
-    pub fn try_seeds(&self, first: u64, runs: u32) -> Result<Tally, Box<Failure>> {
-        let mut watch = UntilOneFails { tally: Tally::default(), failed: None };
-        let one = |plan: &Plan| Ran::by(|| run(plan, self.scenario, Lines::Discard));
-        let plans = (0..u64::from(runs)).map(|n| self.scenario.plan_of(first.wrapping_add(n)));
-        in_order(plans, self.jobs, one, &mut watch);
-        let Some((plan, ran)) = watch.failed else { return Ok(watch.tally) };
-        let Some(failure) = Failure::of(&plan, &ran.verdict, self.flag) else { return Ok(watch.tally) };
-        let start = now();
-        let in_time = |_: &_| {
-            if start.elapsed() < self.shrink_for { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    /// The shrunk failure of the first seed that fails.
+    pub fn try_seeds(&self, first: u64, runs: u32) -> Result<SearchStats, Box<Failure>> {
+        let mut observer = StopAtFirstFailure { stats: SearchStats::default(), failed: None };
+        let run_plan = |plan: &Plan| RunSummary::measure(|| run(plan, self.scenario, TraceOutput::Discard));
+        let plans = (0..u64::from(runs)).map(|n| self.scenario.plan_for_seed(first.wrapping_add(n)));
+        run_ordered(plans, self.jobs, run_plan, &mut observer);
+        let Some((plan, summary)) = observer.failed else { return Ok(observer.stats) };
+        let Some(failure) = Failure::from_verdict(&plan, &summary.verdict, self.scenario_flag) else {
+            return Ok(observer.stats);
         };
-        Err(Box::new(failure.shrink(self.scenario, self.jobs, in_time).unwrap_or(failure)))
+        let start = now();
+        let check_deadline = |_: &_| {
+            if start.elapsed() < self.shrink_timeout { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        Err(Box::new(failure.shrink(self.scenario, self.jobs, check_deadline).unwrap_or(failure)))
     }
 
-    /// [`Checks::random_plans`], with the failure that proptest shrunk.
+    /// Like [`Checks::random_plans`], but returns the failure.
     ///
     /// # Errors
-    /// That failure.
+    /// The first failure, shrunk by proptest.
     ///
     /// # Panics
-    /// If proptest gives up.
+    /// If proptest aborts.
     pub fn try_random_plans(&self, plans: Plans, seed: u64, runs: u32) -> Result<(), Box<Failure>> {
         let config = Config {
             cases: runs,
             failure_persistence: None,
-            // The largest number stands for four times the cases. What ends it is the time.
+            // proptest reads `u32::MAX` as four times `cases`. Only the time limit should end shrinking.
             max_shrink_iters: u32::MAX - 1,
-            max_shrink_time: u32::try_from(self.shrink_for.as_millis()).unwrap_or(u32::MAX),
+            max_shrink_time: u32::try_from(self.shrink_timeout.as_millis()).unwrap_or(u32::MAX),
             ..Config::default()
         };
         let seed: Vec<u8> = seed.to_le_bytes().repeat(4);
         let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &seed));
-        // What failed first, and in how large a plan. A smaller plan in which something else fails counts as passed.
-        let first: Mutex<Option<(Symptom, String)>> = Mutex::new(None);
-        let ended = runner.run(&plans, |plan| {
-            let verdict = run(&plan, self.scenario, Lines::Discard).verdict;
-            let Some(symptom) = Symptom::of(&verdict) else { return Ok(()) };
+        // The kind of the first failure and the size of its plan. While shrinking, a different failure counts as a
+        // pass.
+        let first: Mutex<Option<(FailureKind, String)>> = Mutex::new(None);
+        let result = runner.run(&plans, |plan| {
+            let verdict = run(&plan, self.scenario, TraceOutput::Discard).verdict;
+            let Some(kind) = FailureKind::of(&verdict) else { return Ok(()) };
             let mut first = first.lock();
-            let (wanted, _) = first.get_or_insert_with(|| (symptom, size(&plan)));
-            if wanted.is_shown_by(&verdict) { Err(TestCaseError::fail(wanted.to_string())) } else { Ok(()) }
+            let (expected, _) = first.get_or_insert_with(|| (kind, size(&plan)));
+            if expected.matches(&verdict) { Err(TestCaseError::fail(expected.to_string())) } else { Ok(()) }
         });
-        let plan = match ended {
+        let plan = match result {
             Ok(()) => return Ok(()),
             Err(TestError::Fail(_, plan)) => plan,
-            Err(TestError::Abort(reason)) => panic!("proptest gave up: {reason}"),
+            Err(TestError::Abort(reason)) => panic!("proptest aborted: {reason}"),
         };
-        let verdict = run(&plan, self.scenario, Lines::Discard).verdict;
-        let (first, failure) = (first.into_inner(), Failure::of(&plan, &verdict, self.flag));
-        let (Some((symptom, whole)), Some(failure)) = (first, failure) else {
-            panic!("a plan that failed passed when it was run again: a run is no function of its plan\n{plan}")
+        let verdict = run(&plan, self.scenario, TraceOutput::Discard).verdict;
+        let (first, failure) = (first.into_inner(), Failure::from_verdict(&plan, &verdict, self.scenario_flag));
+        let (Some((kind, original_size)), Some(failure)) = (first, failure) else {
+            panic!("the simulation is not deterministic: this plan failed, then passed on a rerun\n{plan}")
         };
-        let shrunk = format!("Shrunk by proptest from {whole} to {}.", size(&plan));
-        Err(Box::new(Failure { symptom, shrunk: Some(shrunk), ..failure }))
+        let shrunk = format!("Shrunk by proptest from {original_size} to {}.", size(&plan));
+        Err(Box::new(Failure { kind, shrink_summary: Some(shrunk), ..failure }))
     }
 
     fn fail(&self, failure: &Failure) -> ! {
-        match failure.save(&self.save) {
+        match failure.save(&self.save_dir) {
             Ok(saved) => panic!("{saved}"),
-            Err(error) => panic!("{}\nnot saved: {error}", failure.text("save this as FILE and replay FILE")),
+            Err(error) => panic!(
+                "{}\ncannot save the plan: {error}",
+                failure.text("save this text as FILE, then run `restante-sim replay FILE`")
+            ),
         }
     }
 }
 
-/// The first plan that fails ends it.
-struct UntilOneFails {
-    tally: Tally,
-    failed: Option<(Plan, Ran)>,
+/// Collects statistics until a plan fails.
+struct StopAtFirstFailure {
+    stats: SearchStats,
+    failed: Option<(Plan, RunSummary)>,
 }
 
-impl Watch<Plan, Ran> for UntilOneFails {
-    fn ended(&mut self, plan: Plan, ran: Ran) -> ControlFlow<()> {
-        self.tally.add(plan.seed, &ran);
-        if Symptom::of(&ran.verdict).is_none() {
+impl Observer<Plan, RunSummary> for StopAtFirstFailure {
+    fn on_result(&mut self, plan: Plan, summary: RunSummary) -> ControlFlow<()> {
+        self.stats.add(plan.seed, &summary);
+        if FailureKind::of(&summary.verdict).is_none() {
             return ControlFlow::Continue(());
         }
-        self.failed = Some((plan, ran));
+        self.failed = Some((plan, summary));
         ControlFlow::Break(())
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long a test may take is a matter of the real machine")]
+#[expect(clippy::disallowed_methods, reason = "the shrink timeout is in real time")]
 fn now() -> Instant {
     Instant::now()
 }

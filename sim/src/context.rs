@@ -1,8 +1,8 @@
-//! The state of the run that this thread is in.
+//! Thread-local state of the current simulation run.
 //!
-//! [`restante_runtime::World`] is made of static functions, so what they stand on must be found without an argument:
-//! it hangs on the thread. The runner installs it and takes it away at the end, so runs in one process do not
-//! disturb each other, whether one after another or on several threads.
+//! Runtime functions such as `restante_runtime::spawn` take no handle, so the simulator finds its state through a
+//! thread-local. The runner installs it for the duration of a run, which keeps sequential and parallel runs
+//! independent.
 
 mod clock;
 
@@ -17,71 +17,71 @@ use std::time::Duration;
 use rand::RngExt;
 
 use self::clock::Clock;
-use crate::network::{Buffers, Wire};
-use crate::random::{Stream, stream};
+use crate::network::{Endpoint, SocketBuffers};
+use crate::random::{SeededRng, seeded_rng};
 use crate::scenario::Signal;
 use crate::trace::{Event, Trace};
 
-/// A host's place in [`Context`]; [`RUNNER`] is the runner itself.
+/// A host's index in [`Context`]. [`RUNNER`] is the runner itself.
 pub(crate) type HostIndex = usize;
 
-/// Who acts between the steps: faults, starts, checks.
+/// The pseudo-host that acts between steps: it injects faults, starts hosts and runs checkers.
 pub(crate) const RUNNER: HostIndex = 0;
 
-/// A task's panic. tokio keeps it for whoever joins the task, and mostly nobody does.
+/// A panic in a simulated task. tokio reports a panic only to a caller that joins the task, and most tasks are never
+/// joined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Panicked {
-    /// The host whose task it was.
+    /// The host that ran the task.
     pub host: String,
-    /// The panic's message.
+    /// The panic message.
     pub message: String,
 }
 
 #[derive(Debug)]
 struct HostState {
     name: Rc<str>,
-    /// What the host's own code draws.
-    draws: Stream,
-    /// How long its blocking work waits.
-    delays: Stream,
+    /// The RNG that the host's own code uses.
+    rng: SeededRng,
+    /// Draws the scheduling delay of blocking work.
+    delay_rng: SeededRng,
     gate: Gate,
     clock: Clock,
-    /// A bit of each snapshot that it receives changes on the way, and what says which one.
-    flips: Option<Stream>,
-    /// Raised, and replaced, when its disk is less slow than it was.
-    disk_is_faster: Signal,
-    /// Until when it is no wonder if little gets done on its disk.
-    disk_is_slow_until: Duration,
-    /// By how much its port is another one than at first.
-    moved: u16,
+    /// Set while incoming snapshots are corrupted; picks the bit to flip.
+    snapshot_flip_rng: Option<SeededRng>,
+    /// Raised and replaced whenever the disk's sync delay decreases.
+    disk_speedup: Signal,
+    /// Until this time the host may legitimately report a slow disk.
+    disk_slow_until: Duration,
+    /// Added to the host's original port.
+    port_offset: u16,
 }
 
-/// A piece of work that waits for its disk for so long is slow,
-const SLOW_DISK: Duration = Duration::from_millis(100);
-/// and a server may notice that so long after it is done.
-const SLOW_DISK_SHOWS: Duration = Duration::from_secs(3);
+/// A disk wait of at least this duration counts as slow.
+const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(100);
+/// How long after a slow disk wait a server may still report it.
+const SLOW_DISK_GRACE: Duration = Duration::from_secs(3);
 
-/// How long the disk operations of a piece of blocking work took.
+/// Simulated time spent on the disk operations of one blocking call.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Cost {
-    /// All of it.
-    pub(crate) all: Duration,
-    /// So much of it since syncs are slow for now.
+pub(crate) struct DiskCost {
+    pub(crate) total: Duration,
+    /// The part of `total` caused by a `slow-sync` fault.
     pub(crate) slowed: Duration,
-    /// A sync stood still until a moment that is fixed.
-    pub(crate) stood_still: bool,
+    /// Whether a `stuck-sync` fault held a sync until a fixed time.
+    pub(crate) stalled: bool,
 }
 
-/// Holds a host's tasks: turmoil itself cannot pause a host.
+/// Suspends a host's tasks, since turmoil cannot pause a host.
 #[derive(Debug, Default)]
 struct Gate {
-    /// The process stands still and will go on.
+    /// The process is paused and will resume.
     paused: bool,
-    /// The machine lost its power in the middle of this step; the runner clears up after it.
+    /// The machine lost power during this step. The runner takes the host down afterwards.
     dead: bool,
-    /// Counts closings, so that a task leaves its waker once for each.
-    closing: u64,
-    waiting: Vec<Waker>,
+    /// Incremented each time the gate closes, so that a task registers its waker only once per closing.
+    close_count: u64,
+    wakers: Vec<Waker>,
 }
 
 impl Gate {
@@ -94,80 +94,80 @@ impl Gate {
 pub(crate) struct Context {
     seed: u64,
     epoch_ms: u64,
-    /// How long blocking work waits for its thread, in milliseconds.
-    work_ms: RangeInclusive<u64>,
+    /// Range of the delay before blocking work starts.
+    blocking_delay_ms: RangeInclusive<u64>,
     trace: RefCell<Option<Trace>>,
     hosts: RefCell<Vec<HostState>>,
     current: Cell<HostIndex>,
-    /// The time while the runner acts. Destructors that a crash runs are outside of every runtime, where tokio's clock
-    /// would be the real one.
+    /// The simulated time while the runner acts between steps. Destructors run by a crash are outside any runtime,
+    /// where tokio's clock would return real time.
     between_steps: Cell<Option<Duration>>,
     last_time: Cell<Duration>,
     in_blocking: Cell<bool>,
-    cost: Cell<Cost>,
+    cost: Cell<DiskCost>,
     outside_blocking: Cell<u64>,
     panics: RefCell<Vec<Panicked>>,
-    /// The ends of connections that are open, oldest first.
-    wires: RefCell<Vec<Weak<Wire>>>,
-    /// Bytes that a socket takes before the other end has read any.
+    /// Open connection endpoints, oldest first.
+    endpoints: RefCell<Vec<Weak<Endpoint>>>,
+    /// Socket buffer size per direction.
     socket_bytes: usize,
-    /// Bytes a second that a connection carries between servers, and with a client.
-    rates: [u64; 2],
-    /// Milliseconds that a sync of a checkpoint takes longer than others, at most.
-    flush_ms: u64,
-    /// What is under way on each connection.
-    buffers: RefCell<BTreeMap<String, Weak<Buffers>>>,
-    /// The latest observed event of each host and kind.
+    /// Bytes per second on server-to-server and on client connections, in that order.
+    bandwidths: [u64; 2],
+    /// Maximum extra duration of a checkpoint sync.
+    checkpoint_sync_ms: u64,
+    /// The socket buffers of each connection, by label.
+    buffers: RefCell<BTreeMap<String, Weak<SocketBuffers>>>,
+    /// The latest observed event per host and kind.
     observed: RefCell<BTreeMap<(HostIndex, &'static str), Rc<str>>>,
-    /// The last log entry of which a server has been asked to tell what came of it.
-    told_entry: Cell<u64>,
-    /// The observed events that the runner has not looked at yet.
-    news: RefCell<Vec<News>>,
+    /// Index of the last log entry whose effects a server was asked to report.
+    last_reported_entry: Cell<u64>,
+    /// Observed events that the runner has not checked yet.
+    unread_events: RefCell<Vec<ObservedEvent>>,
 }
 
 /// An observed event: host, kind and detail.
-pub(crate) type News = (Rc<str>, &'static str, Rc<str>);
+pub(crate) type ObservedEvent = (Rc<str>, &'static str, Rc<str>);
 
 thread_local! {
     static CONTEXT: RefCell<Option<Rc<Context>>> = const { RefCell::new(None) };
 }
 
-/// Takes the context off the thread when the run is over, however it ends.
+/// Removes the context from the thread when dropped, including after a panic.
 #[derive(Debug)]
-pub(crate) struct Installed(
+pub(crate) struct ContextGuard(
     pub(crate) Rc<Context>,
     #[expect(dead_code, reason = "held until the run ends")] restante_runtime::RuntimeGuard,
 );
 
-impl Drop for Installed {
+impl Drop for ContextGuard {
     fn drop(&mut self) {
         CONTEXT.with(|slot| slot.borrow_mut().take());
     }
 }
 
-/// Calls `f` with this thread's context, if it is in a run.
+/// Calls `f` with this thread's context. Returns `None` outside a run.
 pub(crate) fn with<R>(f: impl FnOnce(&Context) -> R) -> Option<R> {
-    // `f` may come back here: it is borrowed more than once then, and changes only before and after a run.
+    // `f` may re-enter. Nested shared borrows are safe because the slot changes only before and after a run.
     CONTEXT.try_with(|slot| slot.borrow().as_deref().map(f)).ok().flatten()
 }
 
-/// Like [`with`], for what makes no sense outside of a run.
+/// Like [`with`], but panics outside a run.
 pub(crate) fn expect<R>(f: impl FnOnce(&Context) -> R) -> R {
     match with(f) {
         Some(value) => value,
-        None => panic!("the simulated world was used outside of a run: start it through restante_sim::run"),
+        None => panic!("the simulated runtime was used outside a run; start one with restante_sim::run"),
     }
 }
 
-/// Calls `f` outside of the run that this thread is in: what it does to disks takes no time and leaves no trace.
+/// Calls `f` with the context removed, so that its disk operations take no simulated time and leave no trace events.
 pub(crate) fn outside<R>(f: impl FnOnce() -> R) -> R {
-    struct Back(Option<Rc<Context>>);
-    impl Drop for Back {
+    struct Restore(Option<Rc<Context>>);
+    impl Drop for Restore {
         fn drop(&mut self) {
             CONTEXT.with(|slot| *slot.borrow_mut() = self.0.take());
         }
     }
-    let _back = Back(CONTEXT.with(|slot| slot.borrow_mut().take()));
+    let _restore = Restore(CONTEXT.with(|slot| slot.borrow_mut().take()));
     f()
 }
 
@@ -175,16 +175,16 @@ impl Context {
     pub(crate) fn install(
         seed: u64,
         epoch_ms: u64,
-        work_ms: RangeInclusive<u64>,
+        blocking_delay_ms: RangeInclusive<u64>,
         socket_bytes: usize,
-        rates: [u64; 2],
-        flush_ms: u64,
+        bandwidths: [u64; 2],
+        checkpoint_sync_ms: u64,
         trace: Trace,
-    ) -> Installed {
+    ) -> ContextGuard {
         let context = Rc::new(Self {
             seed,
             epoch_ms,
-            work_ms,
+            blocking_delay_ms,
             trace: RefCell::new(Some(trace)),
             hosts: RefCell::default(),
             current: Cell::new(RUNNER),
@@ -194,53 +194,53 @@ impl Context {
             cost: Cell::default(),
             outside_blocking: Cell::default(),
             panics: RefCell::default(),
-            wires: RefCell::default(),
+            endpoints: RefCell::default(),
             socket_bytes,
-            rates,
-            flush_ms,
+            bandwidths,
+            checkpoint_sync_ms,
             buffers: RefCell::default(),
             observed: RefCell::default(),
-            told_entry: Cell::new(0),
-            news: RefCell::default(),
+            last_reported_entry: Cell::new(0),
+            unread_events: RefCell::default(),
         });
         let runner = context.add_host("-");
         assert_eq!(runner, RUNNER);
         CONTEXT.with(|slot| {
             let before = slot.borrow_mut().replace(context.clone());
-            assert!(before.is_none(), "a run was started inside another one");
+            assert!(before.is_none(), "simulation runs cannot be nested");
         });
-        Installed(context, restante_runtime::install(&crate::world::SimRuntime))
+        ContextGuard(context, restante_runtime::install(&crate::world::SimRuntime))
     }
 
     pub(crate) fn add_host(&self, name: &str) -> HostIndex {
         let mut hosts = self.hosts.borrow_mut();
         hosts.push(HostState {
             name: name.into(),
-            draws: stream(self.seed, &format!("draws of {name}")),
-            delays: stream(self.seed, &format!("delays of {name}")),
+            rng: seeded_rng(self.seed, &format!("draws of {name}")),
+            delay_rng: seeded_rng(self.seed, &format!("delays of {name}")),
             gate: Gate::default(),
-            clock: Clock::RIGHT,
-            flips: None,
-            disk_is_faster: Signal::default(),
-            disk_is_slow_until: Duration::ZERO,
-            moved: 0,
+            clock: Clock::ACCURATE,
+            snapshot_flip_rng: None,
+            disk_speedup: Signal::default(),
+            disk_slow_until: Duration::ZERO,
+            port_offset: 0,
         });
         hosts.len() - 1
     }
 
-    /// A host is at another port from now on.
-    pub(crate) fn move_host(&self, host: HostIndex, by: u16) {
-        self.hosts.borrow_mut()[host].moved = by;
+    /// Makes `host` listen on its original port plus `offset`.
+    pub(crate) fn set_port_offset(&self, host: HostIndex, offset: u16) {
+        self.hosts.borrow_mut()[host].port_offset = offset;
     }
 
-    /// By how much a host's port is another one than at first.
-    pub(crate) fn moved(&self, name: &str) -> u16 {
-        self.hosts.borrow().iter().find(|host| &*host.name == name).map_or(0, |host| host.moved)
+    /// The offset of a host's port from its original one.
+    pub(crate) fn port_offset(&self, name: &str) -> u16 {
+        self.hosts.borrow().iter().find(|host| &*host.name == name).map_or(0, |host| host.port_offset)
     }
 
     /// Makes `host` the current one until the guard is dropped.
-    pub(crate) fn enter(&self, host: HostIndex) -> Entered<'_> {
-        Entered { context: self, before: self.current.replace(host) }
+    pub(crate) fn enter(&self, host: HostIndex) -> HostGuard<'_> {
+        HostGuard { context: self, previous: self.current.replace(host) }
     }
 
     pub(crate) fn current(&self) -> HostIndex {
@@ -251,7 +251,7 @@ impl Context {
         self.hosts.borrow()[self.current.get()].name.clone()
     }
 
-    /// `Some` while the runner acts, `None` while turmoil steps.
+    /// Sets the time to `Some` while the runner acts, and to `None` while turmoil steps.
     pub(crate) fn set_between_steps(&self, at: Option<Duration>) {
         self.between_steps.set(at);
     }
@@ -262,30 +262,30 @@ impl Context {
         now
     }
 
-    /// From now on a bit of each snapshot that `host` receives changes on the way, or none.
-    pub(crate) fn flip_snapshots(&self, host: HostIndex, on: bool) {
+    /// Turns corruption of the snapshots that `host` receives on or off.
+    pub(crate) fn flip_snapshots(&self, host: HostIndex, enabled: bool) {
         let host = &mut self.hosts.borrow_mut()[host];
-        if on != host.flips.is_some() {
-            host.flips = on.then(|| stream(self.seed, &format!("flips of {}", host.name)));
+        if enabled != host.snapshot_flip_rng.is_some() {
+            host.snapshot_flip_rng = enabled.then(|| seeded_rng(self.seed, &format!("flips of {}", host.name)));
         }
     }
 
-    /// Draws which bit of a snapshot that the current host receives changes, if one does.
-    pub(crate) fn draw_flip<R>(&self, f: impl FnOnce(&mut Stream) -> R) -> Option<R> {
-        self.hosts.borrow_mut()[self.current.get()].flips.as_mut().map(f)
+    /// Calls `f` with the current host's snapshot corruption RNG, if corruption is on.
+    pub(crate) fn draw_flip<R>(&self, f: impl FnOnce(&mut SeededRng) -> R) -> Option<R> {
+        self.hosts.borrow_mut()[self.current.get()].snapshot_flip_rng.as_mut().map(f)
     }
 
-    /// Keeps one end of a connection, so that it can be reset.
-    pub(crate) fn keep_connection(&self, wire: &Arc<Wire>) {
-        let mut wires = self.wires.borrow_mut();
-        if wires.len() >= 64 && wires.len().is_power_of_two() {
-            wires.retain(|wire| wire.strong_count() > 0);
+    /// Tracks a connection endpoint so that a fault can reset it.
+    pub(crate) fn register_endpoint(&self, endpoint: &Arc<Endpoint>) {
+        let mut endpoints = self.endpoints.borrow_mut();
+        if endpoints.len() >= 64 && endpoints.len().is_power_of_two() {
+            endpoints.retain(|endpoint| endpoint.strong_count() > 0);
         }
-        wires.push(Arc::downgrade(wire));
+        endpoints.push(Arc::downgrade(endpoint));
     }
 
-    /// What is under way on that connection, for both of its ends.
-    pub(crate) fn buffers(&self, connection: &str, of_client: bool) -> Arc<Buffers> {
+    /// Returns the socket buffers shared by both ends of `connection`, creating them if needed.
+    pub(crate) fn buffers(&self, connection: &str, is_client: bool) -> Arc<SocketBuffers> {
         let mut buffers = self.buffers.borrow_mut();
         if let Some(known) = buffers.get(connection).and_then(Weak::upgrade) {
             return known;
@@ -293,31 +293,31 @@ impl Context {
         if buffers.len() >= 64 && buffers.len().is_power_of_two() {
             buffers.retain(|_, known| known.strong_count() > 0);
         }
-        let new = Buffers::new(self.socket_bytes, self.rates[usize::from(of_client)]);
+        let new = SocketBuffers::new(self.socket_bytes, self.bandwidths[usize::from(is_client)]);
         buffers.insert(connection.to_owned(), Arc::downgrade(&new));
         new
     }
 
-    /// How many connections that the current host accepted are open at its end.
+    /// Counts the open connections that the current host accepted.
     pub(crate) fn accepted_connections(&self) -> usize {
         let host = &self.hosts.borrow()[self.current.get()].name;
-        self.wires
+        self.endpoints
             .borrow()
             .iter()
             .filter_map(Weak::upgrade)
-            .filter(|wire| *wire.host == **host && wire.accepted)
+            .filter(|endpoint| *endpoint.host == **host && endpoint.accepted)
             .count()
     }
 
-    /// Resets the ends that `host` has of connections with `peer`.
+    /// Resets `host`'s end of every connection with `peer`.
     pub(crate) fn reset_connections(&self, host: &str, peer: &str) {
-        let wires: Vec<_> = self.wires.borrow().iter().filter_map(Weak::upgrade).collect();
-        for wire in wires.into_iter().filter(|wire| *wire.host == *host && wire.peer == *peer) {
-            wire.reset();
+        let endpoints: Vec<_> = self.endpoints.borrow().iter().filter_map(Weak::upgrade).collect();
+        for endpoint in endpoints.into_iter().filter(|endpoint| *endpoint.host == *host && endpoint.peer == *peer) {
+            endpoint.reset();
         }
     }
 
-    /// Adds an event of the current host to the trace.
+    /// Adds an event to the trace, attributed to the current host.
     pub(crate) fn trace(&self, event: &Event<'_>) {
         self.trace_as(&self.current_name(), event);
     }
@@ -329,89 +329,90 @@ impl Context {
         }
     }
 
-    /// Shows the recorder what is about to be written to a connection, if there is a recorder.
-    pub(crate) fn wrote(&self, host: &str, connection: &str, bytes: &[u8]) {
+    /// Passes bytes written to a connection to the recorder, if the run is being recorded.
+    pub(crate) fn record_write(&self, host: &str, connection: &str, bytes: &[u8]) {
         if let Some(recorder) = self.trace.borrow().as_ref().and_then(Trace::recorder) {
             recorder.write(self.elapsed(), host, connection, bytes);
         }
     }
 
-    /// Records a line that the current host's code logged.
+    /// Records a log line of the current host, if the run is being recorded.
     pub(crate) fn log(&self, level: &'static str, line: String) {
         if let Some(recorder) = self.trace.borrow().as_ref().and_then(Trace::recorder) {
             recorder.log(self.elapsed(), &self.current_name(), level, line);
         }
     }
 
-    /// Ends the trace; what happens after that (destructors) leaves none.
+    /// Ends the trace. Later events, such as those from destructors, are dropped.
     pub(crate) fn take_trace(&self) -> Option<Trace> {
         self.trace.borrow_mut().take()
     }
 
-    /// Draws from the current host's stream.
-    pub(crate) fn draw<R>(&self, f: impl FnOnce(&mut Stream) -> R) -> R {
-        f(&mut self.hosts.borrow_mut()[self.current.get()].draws)
+    /// Calls `f` with the current host's RNG.
+    pub(crate) fn draw<R>(&self, f: impl FnOnce(&mut SeededRng) -> R) -> R {
+        f(&mut self.hosts.borrow_mut()[self.current.get()].rng)
     }
 
-    /// How long the current host's blocking work waits for its thread.
-    pub(crate) fn draw_work_delay(&self) -> Duration {
-        let delays = &mut self.hosts.borrow_mut()[self.current.get()].delays;
-        Duration::from_millis(delays.random_range(self.work_ms.clone()))
+    /// Draws how long the current host's blocking work waits for a thread.
+    pub(crate) fn draw_blocking_delay(&self) -> Duration {
+        let delays = &mut self.hosts.borrow_mut()[self.current.get()].delay_rng;
+        Duration::from_millis(delays.random_range(self.blocking_delay_ms.clone()))
     }
 
-    /// Runs blocking work inline; also returns how long its disk operations took.
-    pub(crate) fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> (T, Cost) {
+    /// Runs blocking work inline, and returns its result and the simulated time its disk operations took.
+    pub(crate) fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> (T, DiskCost) {
         let outer = (self.in_blocking.replace(true), self.cost.take());
         let value = work();
         self.in_blocking.set(outer.0);
         (value, self.cost.replace(outer.1))
     }
 
-    /// See the plan's `flush`.
-    pub(crate) fn flush_ms(&self) -> u64 {
-        self.flush_ms
+    /// The plan's `checkpoint-sync-ms` setting.
+    pub(crate) fn checkpoint_sync_ms(&self) -> u64 {
+        self.checkpoint_sync_ms
     }
 
-    /// A disk operation took so long.
-    pub(crate) fn add_cost(&self, cost: Cost) {
-        let Cost { all, slowed, stood_still } = self.cost.get();
-        let stood_still = stood_still || cost.stood_still;
-        self.cost.set(Cost { all: all + cost.all, slowed: slowed + cost.slowed, stood_still });
+    /// Charges a disk operation's duration to the current blocking call.
+    pub(crate) fn add_cost(&self, cost: DiskCost) {
+        let DiskCost { total, slowed, stalled } = self.cost.get();
+        let stalled = stalled || cost.stalled;
+        self.cost.set(DiskCost { total: total + cost.total, slowed: slowed + cost.slowed, stalled });
     }
 
-    /// The current host begins to wait for its disk, for so long.
-    pub(crate) fn note_disk_wait(&self, lasts: Duration) {
-        if lasts >= SLOW_DISK {
-            let until = self.elapsed() + lasts + SLOW_DISK_SHOWS;
-            let known = &mut self.hosts.borrow_mut()[self.current.get()].disk_is_slow_until;
+    /// Records that the current host starts waiting `duration` for its disk.
+    pub(crate) fn note_disk_wait(&self, duration: Duration) {
+        if duration >= SLOW_DISK_THRESHOLD {
+            let until = self.elapsed() + duration + SLOW_DISK_GRACE;
+            let known = &mut self.hosts.borrow_mut()[self.current.get()].disk_slow_until;
             *known = (*known).max(until);
         }
     }
 
-    /// Whether the current host may find that its disk hangs.
+    /// Whether the current host has reason to report a stalled disk.
     pub(crate) fn is_disk_slow(&self) -> bool {
-        self.elapsed() < self.hosts.borrow()[self.current.get()].disk_is_slow_until
+        self.elapsed() < self.hosts.borrow()[self.current.get()].disk_slow_until
     }
 
-    /// Raised when the current host's disk is less slow than it is now.
-    pub(crate) fn disk_is_faster(&self) -> Signal {
-        self.hosts.borrow()[self.current.get()].disk_is_faster.clone()
+    /// A signal that is raised when the current host's sync delay next decreases.
+    pub(crate) fn disk_speedup(&self) -> Signal {
+        self.hosts.borrow()[self.current.get()].disk_speedup.clone()
     }
 
-    /// A host's disk is less slow from now on.
-    pub(crate) fn disk_became_faster(&self, host: HostIndex) {
-        let signal = std::mem::take(&mut self.hosts.borrow_mut()[host].disk_is_faster);
+    /// Wakes the tasks of `host` that are waiting for a slow sync.
+    pub(crate) fn notify_disk_speedup(&self, host: HostIndex) {
+        let signal = std::mem::take(&mut self.hosts.borrow_mut()[host].disk_speedup);
         let _entered = self.enter(host);
         signal.raise();
     }
 
-    /// When the present disk operation begins: those before it in the same blocking work have taken their time already,
-    /// which the work waits for when it is done.
+    /// The start time of the current disk operation. It includes the cost of earlier operations in the same blocking
+    /// call, which the call waits out only when it returns.
     pub(crate) fn disk_time(&self) -> Duration {
-        self.elapsed() + self.cost.get().all
+        self.elapsed() + self.cost.get().total
     }
 
-    /// Tells that a disk operation runs. Outside of `runtime::blocking` it would hold up a thread of the real runtime.
+    /// Counts a disk operation made outside `restante_runtime::blocking`. In production it would block an async worker
+    /// thread.
     pub(crate) fn count_disk_operation(&self) {
         if !self.in_blocking.get() {
             self.outside_blocking.set(self.outside_blocking.get() + 1);
@@ -422,15 +423,16 @@ impl Context {
         self.outside_blocking.get()
     }
 
-    /// Whether a task of `host` must wait. If so, its waker is kept, once for each closing (`left` remembers which).
-    pub(crate) fn must_wait(&self, host: HostIndex, left: &mut u64, waker: &Waker) -> bool {
+    /// Returns whether `host`'s gate is closed. If so, stores `waker`, once per closing; `registered_at` tracks the
+    /// last closing.
+    pub(crate) fn must_wait(&self, host: HostIndex, registered_at: &mut u64, waker: &Waker) -> bool {
         let gate = &mut self.hosts.borrow_mut()[host].gate;
         if !gate.is_closed() {
             return false;
         }
-        if *left != gate.closing {
-            *left = gate.closing;
-            gate.waiting.push(waker.clone());
+        if *registered_at != gate.close_count {
+            *registered_at = gate.close_count;
+            gate.wakers.push(waker.clone());
         }
         true
     }
@@ -438,27 +440,27 @@ impl Context {
     pub(crate) fn pause(&self, host: HostIndex) {
         let gate = &mut self.hosts.borrow_mut()[host].gate;
         if !gate.is_closed() {
-            gate.closing += 1;
+            gate.close_count += 1;
         }
         gate.paused = true;
     }
 
-    /// Lets a paused host's tasks go on, in the order in which they were held.
+    /// Wakes a paused host's tasks in the order in which they were suspended.
     pub(crate) fn resume(&self, host: HostIndex) {
-        let waiting = {
+        let wakers = {
             let gate = &mut self.hosts.borrow_mut()[host].gate;
             gate.paused = false;
-            if gate.is_closed() { Vec::new() } else { std::mem::take(&mut gate.waiting) }
+            if gate.is_closed() { Vec::new() } else { std::mem::take(&mut gate.wakers) }
         };
-        waiting.into_iter().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// The host's machine stops in the middle of a step: none of its tasks runs any more.
+    /// Stops all tasks of `host` immediately, in the middle of a step.
     pub(crate) fn kill(&self, host: &str) {
         let mut hosts = self.hosts.borrow_mut();
         if let Some(host) = hosts.iter_mut().find(|h| *h.name == *host) {
             if !host.gate.is_closed() {
-                host.gate.closing += 1;
+                host.gate.close_count += 1;
             }
             host.gate.dead = true;
         }
@@ -468,15 +470,15 @@ impl Context {
         self.hosts.borrow()[host].gate.dead
     }
 
-    /// The host starts again (or its dead tasks are about to go away): an open gate, nobody waiting at it. A pause
-    /// that is still on holds the new tasks, too.
+    /// Reopens the gate after a power loss and drops the stored wakers. A pause that is still active also applies to
+    /// the new tasks.
     pub(crate) fn revive(&self, host: HostIndex) {
-        // A waker may be the last thing that holds a task, whose destructor comes back here: the borrow ends first.
-        let _waiting = {
+        // Dropping a waker can drop its task, whose destructor borrows the context again. Release the borrow first.
+        let _wakers = {
             let gate = &mut self.hosts.borrow_mut()[host].gate;
             gate.dead = false;
-            gate.closing += 1;
-            std::mem::take(&mut gate.waiting)
+            gate.close_count += 1;
+            std::mem::take(&mut gate.wakers)
         };
     }
 
@@ -486,41 +488,41 @@ impl Context {
         self.panics.borrow_mut().push(Panicked { host, message });
     }
 
-    /// Keeps an event that the current host's code told of.
-    pub(crate) fn keep_observed(&self, kind: &'static str, detail: String) {
+    /// Passes an event of the current host to the runner and stores it as the latest of its kind.
+    pub(crate) fn store_observed(&self, kind: &'static str, detail: String) {
         let detail: Rc<str> = detail.into();
-        self.tell_runner(kind, detail.clone());
+        self.notify_runner(kind, detail.clone());
         self.observed.borrow_mut().insert((self.current.get(), kind), detail);
     }
 
-    /// Whether nobody has told of this entry yet.
+    /// Returns true for the first server that asks about log entry `index`, so each entry is reported once.
     pub(crate) fn wants_entry(&self, index: u64) -> bool {
-        let wanted = index > self.told_entry.get();
+        let wanted = index > self.last_reported_entry.get();
         if wanted {
-            self.told_entry.set(index);
+            self.last_reported_entry.set(index);
         }
         wanted
     }
 
-    /// Passes on to the runner an event that the current host's code told of.
-    pub(crate) fn tell_runner(&self, kind: &'static str, detail: Rc<str>) {
-        self.news.borrow_mut().push((self.current_name(), kind, detail));
+    /// Queues an event of the current host for the checkers.
+    pub(crate) fn notify_runner(&self, kind: &'static str, detail: Rc<str>) {
+        self.unread_events.borrow_mut().push((self.current_name(), kind, detail));
     }
 
-    /// Forgets what a host's code told of in an earlier life, apart from what it did to its state: that lasts.
+    /// Clears a host's per-process events (member status and role) on restart. Events about durable state are kept.
     pub(crate) fn forget_observed(&self, host: HostIndex) {
-        let is_of_a_life = |kind: &str| matches!(kind, "standing" | "role");
-        self.observed.borrow_mut().retain(|(of, kind), _| *of != host || !is_of_a_life(kind));
+        let is_per_process = |kind: &str| matches!(kind, "standing" | "role");
+        self.observed.borrow_mut().retain(|(of, kind), _| *of != host || !is_per_process(kind));
     }
 
-    /// What a host's code told last of this kind.
+    /// The detail of the latest event of `kind` from `host`.
     pub(crate) fn last_observed(&self, host: HostIndex, kind: &'static str) -> Option<Rc<str>> {
         self.observed.borrow().get(&(host, kind)).cloned()
     }
 
-    /// What was observed since the last call.
-    pub(crate) fn take_news(&self) -> Vec<News> {
-        self.news.take()
+    /// Returns the events observed since the last call.
+    pub(crate) fn take_unread_events(&self) -> Vec<ObservedEvent> {
+        self.unread_events.take()
     }
 
     pub(crate) fn observed(&self) -> BTreeMap<(String, &'static str), String> {
@@ -536,14 +538,14 @@ impl Context {
     }
 }
 
-/// Puts the host before back.
-pub(crate) struct Entered<'a> {
+/// Restores the previous current host when dropped.
+pub(crate) struct HostGuard<'a> {
     context: &'a Context,
-    before: HostIndex,
+    previous: HostIndex,
 }
 
-impl Drop for Entered<'_> {
+impl Drop for HostGuard<'_> {
     fn drop(&mut self) {
-        self.context.current.set(self.before);
+        self.context.current.set(self.previous);
     }
 }

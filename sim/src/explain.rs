@@ -1,73 +1,73 @@
-//! A run as readable text: what each server and client saw, in order.
+//! Renders a run as a text timeline of what each server and client saw.
 //!
-//! What there is much of (sends, receipts, deliveries) is counted where nothing else happens, and told one by one where
-//! the verdict speaks of it, where one host is asked for, or where everything is.
+//! Frequent events (sends, publish acks, deliveries) are summarized as counts, unless they are involved in a violation
+//! or [`Options`] asks for them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
 use crate::plan::Plan;
-use crate::record::{Message, Record};
+use crate::record::{Message, Recording};
 use crate::run::{Outcome, Verdict};
-use crate::story::{Kind, Moment, Story};
+use crate::story::{Kind, Moment, Timeline};
 
-/// What of a run is told.
+/// Selects the events to print.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Nothing before.
+    /// Skip events before this time.
     pub from: Option<Duration>,
-    /// Nothing after.
+    /// Skip events after this time.
     pub to: Option<Duration>,
-    /// Only what this host saw, and the faults; every send of it, too.
+    /// Print only faults and this host's events, without summarizing.
     pub host: Option<String>,
-    /// Everything one by one, and every message.
+    /// Print every event and every network message.
     pub all: bool,
 }
 
-/// How many violations are told entry by entry.
+/// Maximum number of violations listed with their events.
 const VIOLATIONS_SHOWN: usize = 5;
-/// How wide a line of counts may be.
+/// Maximum width of a summary line.
 pub const COLUMNS: usize = 118;
-/// So few are told one by one rather than counted.
-const FEW: usize = 3;
+/// Runs of up to this many events are printed instead of summarized.
+const SUMMARY_THRESHOLD: usize = 3;
 
-/// Writes the run.
+/// Writes the timeline to `out`.
 ///
 /// # Errors
-/// Those of `out`; [`io::ErrorKind::InvalidInput`] if there is no such host.
+/// Errors from `out`, or [`io::ErrorKind::InvalidInput`] if `options.host` is not a host of the run.
 pub fn write(
     out: &mut dyn Write,
     plan: &Plan,
     outcome: &Outcome,
-    record: &Record,
-    story: &Story,
+    record: &Recording,
+    timeline: &Timeline,
     options: &Options,
 ) -> io::Result<()> {
     let host = match &options.host {
-        Some(name) => Some(story.lane(name).ok_or_else(|| {
-            let names: Vec<&str> = story.lanes.iter().map(|lane| lane.name.as_str()).collect();
-            let text = format!("no host is called {name:?}; there are {}", names.join(", "));
+        Some(name) => Some(timeline.lane(name).ok_or_else(|| {
+            let names: Vec<&str> = timeline.lanes.iter().map(|lane| lane.name.as_str()).collect();
+            let text = format!("unknown host {name:?}; the hosts are {}", names.join(", "));
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })?),
         None => None,
     };
-    head(out, plan, outcome)?;
-    let mut teller = Teller { out, story, options, host, counted: Counted::default() };
-    writeln!(teller.out, "     time    event  who       what")?;
+    write_header(out, plan, outcome)?;
+    let mut printer = Printer { out, story: timeline, options, host, summary: Summary::default() };
+    writeln!(printer.out, "     time    event  host      description")?;
     let mut messages = record.messages.iter().filter(|_| options.all).peekable();
-    for (n, moment) in story.moments.iter().enumerate() {
+    for (n, moment) in timeline.moments.iter().enumerate() {
         while let Some(message) = messages.next_if(|message| message.written < moment.ordinal) {
-            teller.message(message)?;
+            printer.message(message)?;
         }
-        teller.moment(n, moment)?;
+        printer.moment(n, moment)?;
     }
-    messages.try_for_each(|message| teller.message(message))?;
-    teller.tell_counted()?;
-    tail(out, outcome, story)
+    messages.try_for_each(|message| printer.message(message))?;
+    printer.flush_summary()?;
+    write_violations(out, outcome, timeline)
 }
 
-fn head(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Result<()> {
+fn write_header(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Result<()> {
     let servers = match &plan.servers[..] {
         [one] => format!("server {one}"),
         [rest @ .., last] => format!("servers {} and {last}", rest.join(", ")),
@@ -83,114 +83,115 @@ fn head(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Result<()> {
         outcome.simulated.as_secs_f64(),
         outcome.hash
     )?;
-    writeln!(out, "{}", sentence(&outcome.verdict))?;
+    writeln!(out, "{}", describe_verdict(&outcome.verdict))?;
     if !matches!(outcome.verdict, Verdict::Passed) {
-        writeln!(out, "Lines with ! are what this speaks of.")?;
+        writeln!(out, "Lines marked with ! are involved in the failure.")?;
     }
     writeln!(out)
 }
 
-fn sentence(verdict: &Verdict) -> String {
+fn describe_verdict(verdict: &Verdict) -> String {
     match verdict {
-        Verdict::Passed => "Every promise was kept.".to_owned(),
-        broken => format!("FAILED. {broken}"),
+        Verdict::Passed => "All guarantees held.".to_owned(),
+        failed => format!("FAILED. {failed}"),
     }
 }
 
-/// The violations, each with its moments.
-fn tail(out: &mut dyn Write, outcome: &Outcome, story: &Story) -> io::Result<()> {
+/// Writes the end of the run, then each violation with its events.
+fn write_violations(out: &mut dyn Write, outcome: &Outcome, timeline: &Timeline) -> io::Result<()> {
     writeln!(out, "{:>9.3}           -         the run ends", outcome.simulated.as_secs_f64())?;
-    for focus in story.focuses.iter().take(VIOLATIONS_SHOWN) {
-        writeln!(out, "\n{}: {}", focus.promise, focus.text)?;
-        for moment in focus.moments.iter().map(|n| &story.moments[*n]) {
-            line(out, '!', story, moment)?;
+    for focus in timeline.focuses.iter().take(VIOLATIONS_SHOWN) {
+        writeln!(out, "\n{}: {}", focus.guarantee, focus.text)?;
+        for moment in focus.moments.iter().map(|n| &timeline.moments[*n]) {
+            write_line(out, '!', timeline, moment)?;
         }
     }
-    if let Some(more) = story.focuses.len().checked_sub(VIOLATIONS_SHOWN).filter(|more| *more > 0) {
+    if let Some(more) = timeline.focuses.len().checked_sub(VIOLATIONS_SHOWN).filter(|more| *more > 0) {
         writeln!(out, "\nand {more} more violations")?;
     }
     Ok(())
 }
 
-fn line(out: &mut dyn Write, mark: char, story: &Story, moment: &Moment) -> io::Result<()> {
-    let who = moment.lane.map_or("-", |lane| &story.lanes[lane].name);
+fn write_line(out: &mut dyn Write, mark: char, timeline: &Timeline, moment: &Moment) -> io::Result<()> {
+    let host = moment.lane.map_or("-", |lane| &timeline.lanes[lane].name);
     let text = match moment.kind {
         Kind::FaultBegins => format!("fault begins: {}", moment.text),
         Kind::FaultEnds => format!("fault ends: {}", moment.text),
-        Kind::Logged => format!("says: {}", moment.text),
+        Kind::Logged => format!("logs: {}", moment.text),
         Kind::Warned => format!("warns: {}", moment.text),
         _ => moment.text.clone(),
     };
     let (at, ordinal) = (moment.at.as_secs_f64(), moment.ordinal);
-    writeln!(out, "{mark}{at:>8.3} {ordinal:>8}  {who:<9} {text}")
+    writeln!(out, "{mark}{at:>8.3} {ordinal:>8}  {host:<9} {text}")
 }
 
-/// What happened since the last line, not told one by one.
+/// Frequent events accumulated since the last printed line.
 #[derive(Default)]
-struct Counted {
+struct Summary {
     moments: Vec<usize>,
     by_lane: BTreeMap<usize, BTreeMap<Kind, usize>>,
 }
 
-struct Teller<'a> {
+struct Printer<'a> {
     out: &'a mut dyn Write,
-    story: &'a Story,
+    story: &'a Timeline,
     options: &'a Options,
     host: Option<usize>,
-    counted: Counted,
+    summary: Summary,
 }
 
-impl Teller<'_> {
-    fn is_in_time(&self, at: Duration) -> bool {
+impl Printer<'_> {
+    fn is_in_range(&self, at: Duration) -> bool {
         self.options.from.is_none_or(|from| at >= from) && self.options.to.is_none_or(|to| at <= to)
     }
 
     fn moment(&mut self, n: usize, moment: &Moment) -> io::Result<()> {
-        // What is about the run (its faults and phases) is told with every host.
-        let is_others = moment.lane.is_some() && self.host.is_some_and(|host| moment.lane != Some(host));
-        if is_others || !self.is_in_time(moment.at) {
+        // Faults and phases have no lane, and are printed for every host.
+        let is_other_host = moment.lane.is_some() && self.host.is_some_and(|host| moment.lane != Some(host));
+        if is_other_host || !self.is_in_range(moment.at) {
             return Ok(());
         }
-        let is_pointed_at = self.story.focuses.iter().any(|focus| focus.moments.binary_search(&n).is_ok());
-        let is_many = moment.kind.is_traffic() || moment.kind == Kind::Moved;
-        let is_counted = is_many && !is_pointed_at && !self.options.all && self.host.is_none();
-        match moment.lane.filter(|_| is_counted) {
+        let is_marked = self.story.focuses.iter().any(|focus| focus.moments.binary_search(&n).is_ok());
+        let is_frequent = moment.kind.is_traffic() || moment.kind == Kind::Connected;
+        let is_summarized = is_frequent && !is_marked && !self.options.all && self.host.is_none();
+        match moment.lane.filter(|_| is_summarized) {
             Some(lane) => {
-                self.counted.moments.push(n);
-                *self.counted.by_lane.entry(lane).or_default().entry(moment.kind).or_default() += 1;
+                self.summary.moments.push(n);
+                *self.summary.by_lane.entry(lane).or_default().entry(moment.kind).or_default() += 1;
                 Ok(())
             }
             None => {
-                self.tell_counted()?;
-                line(self.out, if is_pointed_at { '!' } else { ' ' }, self.story, moment)
+                self.flush_summary()?;
+                write_line(self.out, if is_marked { '!' } else { ' ' }, self.story, moment)
             }
         }
     }
 
     fn message(&mut self, message: &Message) -> io::Result<()> {
         let is_host = |name: &str| self.host.is_none_or(|host| self.story.lanes[host].name == name);
-        if !(is_host(&message.from) || is_host(&message.to)) || !self.is_in_time(message.sent) {
+        if !(is_host(&message.from) || is_host(&message.to)) || !self.is_in_range(message.sent) {
             return Ok(());
         }
-        let fate = message.read.map_or("never read".to_owned(), |(at, _)| format!("read {:.3}", at.as_secs_f64()));
+        let delivery = message.read.map_or("never read".to_owned(), |(at, _)| format!("read {:.3}", at.as_secs_f64()));
         let (at, ordinal, from, to) = (message.sent.as_secs_f64(), message.written, &message.from, &message.to);
-        writeln!(self.out, " {at:>8.3} {ordinal:>8}  {from:<9} -> {to}: {} ({fate})", message.said.text)
+        writeln!(self.out, " {at:>8.3} {ordinal:>8}  {from:<9} -> {to}: {} ({delivery})", message.summary.text)
     }
 
-    fn tell_counted(&mut self) -> io::Result<()> {
-        let Counted { moments, by_lane } = std::mem::take(&mut self.counted);
-        if moments.len() <= FEW {
-            return moments.iter().try_for_each(|n| line(self.out, ' ', self.story, &self.story.moments[*n]));
+    fn flush_summary(&mut self) -> io::Result<()> {
+        let Summary { moments, by_lane } = std::mem::take(&mut self.summary);
+        if moments.len() <= SUMMARY_THRESHOLD {
+            return moments.iter().try_for_each(|n| write_line(self.out, ' ', self.story, &self.story.moments[*n]));
         }
         let last = moments.last().map_or(Duration::ZERO, |n| self.story.moments[*n].at);
-        let told: Vec<String> = by_lane
+        let parts: Vec<String> = by_lane
             .iter()
             .map(|(lane, counts)| {
-                let mut counts: Vec<String> = counts.iter().map(|(kind, count)| counted(*kind, *count)).collect();
+                let mut counts: Vec<String> =
+                    counts.iter().map(|(kind, count)| describe_count(*kind, *count)).collect();
                 let at = |n: &&usize| {
-                    (self.story.moments[**n].lane, self.story.moments[**n].kind) == (Some(*lane), Kind::Moved)
+                    (self.story.moments[**n].lane, self.story.moments[**n].kind) == (Some(*lane), Kind::Connected)
                 };
-                // Of its moves, where it is now matters.
+                // Of a client's reconnections, print only the last.
                 counts.extend(moments.iter().rfind(at).map(|n| self.story.moments[*n].text.clone()));
                 counts.retain(|count| !count.is_empty());
                 format!("{} {}", self.story.lanes[*lane].name, counts.join(", "))
@@ -200,7 +201,7 @@ impl Teller<'_> {
         let indent = 20 + until.chars().count();
         write!(self.out, "{:>20}{until}", "")?;
         let mut column = indent;
-        for (n, part) in told.iter().enumerate() {
+        for (n, part) in parts.iter().enumerate() {
             let width = part.chars().count() + 2;
             if n > 0 {
                 write!(self.out, ";")?;
@@ -219,16 +220,16 @@ impl Teller<'_> {
     }
 }
 
-fn counted(kind: Kind, count: usize) -> String {
+fn describe_count(kind: Kind, count: usize) -> String {
     let s = if count == 1 { "" } else { "s" };
     match kind {
         Kind::Sent => format!("sent {count}"),
-        Kind::Receipt => format!("got {count} receipt{s}"),
+        Kind::PublishAck => format!("got {count} publish ack{s}"),
         Kind::Delivered => format!("received {count}"),
-        Kind::Acknowledged => format!("acknowledged {count} time{s}"),
+        Kind::Acked => format!("acked {count} time{s}"),
         Kind::Confirmed => format!("{count} confirmed"),
-        Kind::Moved if count > 1 => format!("moved {count} times"),
-        Kind::Moved => String::new(),
+        Kind::Connected if count > 1 => format!("reconnected {count} times"),
+        Kind::Connected => String::new(),
         other => format!("{count} × {}", other.name()),
     }
 }
@@ -239,29 +240,29 @@ mod tests {
     use crate::record::record;
     use crate::toy::{Flaw, Toy};
 
-    fn told(plan: &Plan, outcome: &Outcome, record: &Record, options: &Options) -> String {
-        let story = Story::new(plan, outcome, record);
+    fn explain(plan: &Plan, outcome: &Outcome, record: &Recording, options: &Options) -> String {
+        let timeline = Timeline::new(plan, outcome, record);
         let mut out = Vec::new();
-        write(&mut out, plan, outcome, record, &story, options).unwrap();
+        write(&mut out, plan, outcome, record, &timeline, options).unwrap();
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn a_host_that_is_not_there_is_named() {
+    fn unknown_host_error_lists_hosts() {
         let plan: Plan = "seed 1\nclients 1\nmessages 1\nduration 1s".parse().unwrap();
         let (outcome, record) = record(&plan, &Toy::default());
-        let story = Story::new(&plan, &outcome, &record);
+        let timeline = Timeline::new(&plan, &outcome, &record);
         let options = Options { host: Some("zoe".to_owned()), ..Options::default() };
-        let error = write(&mut Vec::new(), &plan, &outcome, &record, &story, &options).unwrap_err();
+        let error = write(&mut Vec::new(), &plan, &outcome, &record, &timeline, &options).unwrap_err();
         assert!(error.to_string().contains("\"zoe\"") && error.to_string().contains("client1"), "{error}");
     }
 
     #[test]
-    fn a_violation_is_told_entry_by_entry() {
+    fn marks_events_of_a_violation() {
         let mut plan = Plan::from_seed(2);
         plan.faults.clear();
         let (outcome, record) = record(&plan, &Toy { flaw: Some(Flaw::NoOrder) });
-        let text = told(&plan, &outcome, &record, &Options::default());
+        let text = explain(&plan, &outcome, &record, &Options::default());
         assert!(text.contains("FAILED. safety"), "{text}");
         let marked = text.lines().filter(|line| line.starts_with('!'));
         assert!(marked.filter(|line| line.contains("receives")).count() >= 2, "{text}");

@@ -1,4 +1,4 @@
-//! A plan that failed, as it is told and kept.
+//! Reporting, shrinking and saving a failing plan.
 
 use std::fmt;
 use std::io;
@@ -8,107 +8,107 @@ use std::path::{Path, PathBuf};
 use crate::plan::Plan;
 use crate::run::{Verdict, run};
 use crate::scenario::Scenario;
-use crate::shrink::{Shrunk, shrink, size};
-use crate::symptom::Symptom;
-use crate::trace::Lines;
+use crate::shrink::{ShrinkProgress, shrink, size};
+use crate::symptom::FailureKind;
+use crate::trace::TraceOutput;
 
-/// How a plan is replayed by whoever has built the workspace.
-pub const REPLAY: &str = "cargo run -p restante-sim -- replay";
+/// The command prefix that replays a plan from the workspace root.
+pub const REPLAY_COMMAND: &str = "cargo run -p restante-sim -- replay";
 
-/// A plan that failed.
+/// A failing plan and its verdict.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// What failed.
-    pub symptom: Symptom,
-    /// How the plan's run ended.
+    /// The class of failure, which shrinking must preserve.
+    pub kind: FailureKind,
+    /// The verdict of running `plan`.
     pub verdict: Verdict,
-    /// The plan.
+    /// The plan that failed.
     pub plan: Plan,
-    /// What a command line needs to run the same scenario, with a space before it.
-    pub flag: String,
-    /// What was done to get this plan from the first one that failed, if it is smaller.
-    pub shrunk: Option<String>,
+    /// The command-line flag that selects the scenario, with a leading space.
+    pub scenario_flag: String,
+    /// Describes the shrinking that produced `plan`, if any.
+    pub shrink_summary: Option<String>,
 }
 
 impl Failure {
-    /// Of a plan whose run did not pass.
-    pub fn of(plan: &Plan, verdict: &Verdict, flag: &str) -> Option<Self> {
-        let (plan, verdict, symptom) = (plan.clone(), verdict.clone(), Symptom::of(verdict)?);
-        Some(Self { symptom, verdict, plan, flag: flag.to_owned(), shrunk: None })
+    /// Returns `None` if the verdict is a pass.
+    pub fn from_verdict(plan: &Plan, verdict: &Verdict, scenario_flag: &str) -> Option<Self> {
+        let (plan, verdict, kind) = (plan.clone(), verdict.clone(), FailureKind::of(verdict)?);
+        Some(Self { kind, verdict, plan, scenario_flag: scenario_flag.to_owned(), shrink_summary: None })
     }
 
-    /// The name of the plan's file.
+    /// A file name made of the failure kind and the seed.
     pub fn file_name(&self) -> String {
-        let shrunk = if self.shrunk.is_some() { "-shrunk" } else { "" };
-        format!("{}-seed-{}{shrunk}.plan", self.symptom.word(), self.plan.seed)
+        let shrunk = if self.shrink_summary.is_some() { "-shrunk" } else { "" };
+        format!("{}-seed-{}{shrunk}.plan", self.kind.slug(), self.plan.seed)
     }
 
-    /// The plan's file: comments that say what is known, and the plan.
+    /// The plan's text, preceded by comments that describe the failure and give the replay `command`.
     pub fn text(&self, command: &str) -> String {
-        let mut comments = vec![self.symptom.to_string()];
+        let mut comments = vec![self.kind.to_string()];
         comments.extend(self.verdict.to_string().lines().skip(1).take(3).map(str::to_owned));
-        comments.push(format!("Grown from seed {}.", self.plan.seed));
-        comments.extend(self.shrunk.clone());
-        comments.push(format!("Again: {command}"));
+        comments.push(format!("Generated from seed {}.", self.plan.seed));
+        comments.extend(self.shrink_summary.clone());
+        comments.push(format!("Replay: {command}"));
         let comments: String = comments.iter().map(|line| format!("# {line}\n")).collect();
         format!("{comments}{}", self.plan)
     }
 
-    /// The same failure of a plan that is as small as it can be; nothing if that plan, run once more, does not fail.
+    /// Shrinks the plan while preserving the failure kind. Returns `None` if the result does not fail on a rerun.
     ///
-    /// `watch` sees every step and may end it (see [`shrink`]).
+    /// `on_progress` is called after every step and can stop early; see [`shrink`].
     pub fn shrink(
         &self,
         scenario: &(dyn Scenario + Sync),
         jobs: usize,
-        watch: impl FnMut(&Shrunk) -> ControlFlow<()>,
+        on_progress: impl FnMut(&ShrinkProgress) -> ControlFlow<()>,
     ) -> Option<Self> {
-        let verdict = |plan: &Plan| run(plan, scenario, Lines::Discard).verdict;
-        let Shrunk { plan, tried, finished } =
-            shrink(&self.plan, jobs, |plan| self.symptom.is_shown_by(&verdict(plan)), watch);
-        // With the verdict of its own, in which the same thing is shown, perhaps among others.
+        let verdict = |plan: &Plan| run(plan, scenario, TraceOutput::Discard).verdict;
+        let ShrinkProgress { plan, tried, finished } =
+            shrink(&self.plan, jobs, |plan| self.kind.matches(&verdict(plan)), on_progress);
+        // Rerun to get the shrunk plan's own verdict, which may contain additional violations.
         let verdict = verdict(&plan);
-        let end = if finished { "nothing smaller fails" } else { "smaller ones are left to try" };
+        let end = if finished { "nothing smaller fails" } else { "stopped early" };
         let (from, to) = (size(&self.plan), size(&plan));
         let shrunk = format!("Shrunk from {from} to {to} in {tried} runs; {end}.");
-        let (symptom, flag) = (self.symptom.clone(), self.flag.clone());
-        symptom.is_shown_by(&verdict).then_some(Self { symptom, verdict, plan, flag, shrunk: Some(shrunk) })
+        let (kind, scenario_flag) = (self.kind.clone(), self.scenario_flag.clone());
+        kind.matches(&verdict).then_some(Self { kind, verdict, plan, scenario_flag, shrink_summary: Some(shrunk) })
     }
 
-    /// Writes the plan's file into a directory, which is made if need be.
+    /// Saves the plan in `directory`, creating the directory if needed.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub fn save(&self, directory: &Path) -> io::Result<Saved<'_>> {
+    /// If the file cannot be written.
+    pub fn save(&self, directory: &Path) -> io::Result<SavedFailure<'_>> {
         self.save_as(directory.join(self.file_name()))
     }
 
-    /// Writes the plan's file.
+    /// Saves the plan at `path`.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub fn save_as(&self, path: PathBuf) -> io::Result<Saved<'_>> {
-        let saved = Saved { failure: self, path };
+    /// If the file cannot be written.
+    pub fn save_as(&self, path: PathBuf) -> io::Result<SavedFailure<'_>> {
+        let saved = SavedFailure { failure: self, path };
         saved.write()?;
         Ok(saved)
     }
 }
 
-/// A failure whose plan has been kept. Its text is what a person is told.
+/// A failure whose plan was saved. Its `Display` output is the report for the user.
 #[derive(Debug)]
-pub struct Saved<'a> {
+pub struct SavedFailure<'a> {
     failure: &'a Failure,
-    /// Where.
+    /// Path of the plan file.
     pub path: PathBuf,
 }
 
-impl Saved<'_> {
+impl SavedFailure<'_> {
     /// The command that replays the plan.
     pub fn command(&self) -> String {
-        format!("{REPLAY} {}{}", self.path.display(), self.failure.flag)
+        format!("{REPLAY_COMMAND} {}{}", self.path.display(), self.failure.scenario_flag)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "plans are kept on the real machine")]
+    #[expect(clippy::disallowed_methods, reason = "plans are saved on the real disk")]
     fn write(&self) -> io::Result<()> {
         if let Some(directory) = self.path.parent() {
             std::fs::create_dir_all(directory)?;
@@ -117,16 +117,16 @@ impl Saved<'_> {
     }
 }
 
-impl fmt::Display for Saved<'_> {
+impl fmt::Display for SavedFailure<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure { symptom, verdict, plan, shrunk, .. } = self.failure;
-        writeln!(f, "seed {} failed: {symptom}", plan.seed)?;
+        let Failure { kind, verdict, plan, shrink_summary: shrunk, .. } = self.failure;
+        writeln!(f, "seed {} failed: {kind}", plan.seed)?;
         writeln!(f, "{verdict}\n\n{plan}")?;
         if let Some(shrunk) = shrunk {
             writeln!(f, "{shrunk}")?;
         }
         writeln!(f, "saved {}", self.path.display())?;
-        writeln!(f, "again {}", self.command())
+        writeln!(f, "replay with: {}", self.command())
     }
 }
 
@@ -135,17 +135,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_the_plan_and_says_what_failed_and_how_to_see_it_again() {
+    fn saved_plan_parses_and_describes_the_failure() {
         let plan = Plan::from_seed(12);
-        let mut failure = Failure::of(&plan, &Verdict::Liveness("nobody leads".into()), " --scenario toy").unwrap();
+        let mut failure =
+            Failure::from_verdict(&plan, &Verdict::Liveness("no leader".into()), " --scenario toy").unwrap();
         assert_eq!(failure.file_name(), "liveness-seed-12.plan");
-        failure.shrunk = Some("Shrunk from 3 faults to 1.".to_owned());
+        failure.shrink_summary = Some("Shrunk from 3 faults to 1.".to_owned());
         assert_eq!(failure.file_name(), "liveness-seed-12-shrunk.plan");
         let text = failure.text("replay it");
         assert_eq!(text.parse(), Ok(plan));
-        for part in ["# liveness", "# Grown from seed 12", "# Shrunk from 3", "# Again: replay it"] {
+        for part in ["# liveness", "# Generated from seed 12", "# Shrunk from 3", "# Replay: replay it"] {
             assert!(text.contains(part), "{text}");
         }
-        assert!(Failure::of(&Plan::default(), &Verdict::Passed, "").is_none());
+        assert!(Failure::from_verdict(&Plan::default(), &Verdict::Passed, "").is_none());
     }
 }

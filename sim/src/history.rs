@@ -1,8 +1,8 @@
-//! What clients saw: the journals that they keep themselves, which is all that the [`crate::oracle`] judges by.
+//! The history of client observations that the [`crate::oracle`] checks.
 //!
-//! A client writes an entry at the moment it knows: when it hands a send to the library, when the library answers, when
-//! a delivery is in its hands. The journals of a run share one order, which is the order in which things happened, and
-//! survive the client's death like a notebook on the desk.
+//! A client appends an entry as soon as it knows something: when it invokes a send, when the library returns a result,
+//! when a message is delivered. All clients share one journal, so entries are in real-time order and survive client
+//! crashes.
 
 mod backup;
 mod exchange;
@@ -17,561 +17,564 @@ use parking_lot::Mutex;
 
 pub use self::backup::Backup;
 pub use self::exchange::Exchange;
-pub use self::sharing::{Change, To, Without};
+pub use self::sharing::{ClientChange, FanoutRejection, Recipients};
 use crate::context;
 use crate::scenario::Stage;
 pub use crate::send_key::SendKey;
 use crate::trace::Event;
 
-/// One life of a client.
+/// One process of a client, from start to exit or crash.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     /// The client's name.
     pub client: String,
-    /// Counted from 1.
-    pub life: u32,
+    /// Counts the client's starts, from 1.
+    pub generation: u32,
 }
 
 impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.client, self.life)
+        write!(f, "{}/{}", self.client, self.generation)
     }
 }
 
-/// Why a send was refused for good.
+/// Why a send was definitively rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Why {
+pub enum RejectReason {
     /// The recipient is not registered.
     NoSuchClient,
     /// The recipient's inbox is full.
     InboxFull,
-    /// The stream was closed under it, which is the sender's own deregistration.
-    StreamClosed,
-    /// It never left the client's process.
+    /// The producer was closed because the sender deregistered.
+    ProducerClosed,
+    /// The send never left the client's process.
     NotSent,
-    /// Something else, in its words.
+    /// Any other error, with its message.
     Other(String),
 }
 
-/// What a client saw. `session` counts the attachments of readers over the whole run, `question` what is asked for:
-/// parts of one process may ask for the same thing at once. What is asked again for lack of an answer is the same
-/// question.
+/// Something that a client did or saw.
+///
+/// `session` identifies a consumer attachment and `request` pairs a call with its result; both are unique in a run. One
+/// process can make the same call concurrently, and a retry keeps its `request`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
-    /// The client asks for a name: from now on it may be there.
+pub enum Observation {
+    /// A registration was requested, and may take effect from now on.
     Registering {
-        /// The name.
+        /// The client name.
         name: String,
-        /// Which question it is.
-        question: u64,
+        /// Identifies this request.
+        request: u64,
     },
-    /// A registration was receipted.
+    /// A registration succeeded.
     Registered {
-        /// The name.
+        /// The client name.
         name: String,
-        /// Which question that answers.
-        question: u64,
-        /// Its registration, as the cluster numbers them.
+        /// The request that this answers.
+        request: u64,
+        /// The registration id that the cluster assigned.
         registration: u64,
     },
-    /// The client asks for the end of a registration: from now on it may be gone.
+    /// A deregistration was requested, and may take effect from now on.
     Deregistering {
-        /// The name.
+        /// The client name.
         name: String,
-        /// Of that registration; `None` for whichever holds the name.
+        /// The registration to end; `None` means the current one.
         registration: Option<u64>,
     },
-    /// It is gone: the client was told so.
+    /// A deregistration succeeded.
     Deregistered {
-        /// The name.
+        /// The client name.
         name: String,
-        /// What was asked.
+        /// The registration named in the request.
         registration: Option<u64>,
     },
-    /// The operator is told to do something.
-    Ordered {
-        /// What.
+    /// The operator received an admin task.
+    AdminRequested {
+        /// Description of the task.
         what: String,
     },
-    /// The operator has done it, or given it up.
-    CarriedOut {
-        /// What.
+    /// The operator finished or abandoned an admin task.
+    AdminFinished {
+        /// Description of the task.
         what: String,
-        /// How it ended.
+        /// Description of the result.
         how: String,
     },
-    /// A send was handed to the library. From now on it may have happened.
+    /// A send was handed to the library, and may take effect from now on.
     Invoked {
-        /// Which.
+        /// Identifies the send.
         send: SendKey,
         /// The recipient.
         to: String,
-        /// The digest of its body.
+        /// Hash of the payload.
         digest: u64,
     },
-    /// The same number with the same content is asked again, at another server.
+    /// A send was repeated at another server, with the same sequence and payload.
     Resent {
-        /// Which.
+        /// Identifies the send.
         send: SendKey,
     },
-    /// A send got its receipt.
+    /// A send received its publish ack.
     Accepted {
-        /// Which.
+        /// Identifies the send.
         send: SendKey,
-        /// Its place in the recipient's inbox.
-        position: u64,
+        /// The message's offset in the recipient's inbox.
+        offset: u64,
     },
-    /// A send was refused for good.
-    Refused {
-        /// Which.
+    /// A send was definitively rejected.
+    Rejected {
+        /// Identifies the send.
         send: SendKey,
-        /// The reason given.
-        why: Why,
+        /// The reason for the rejection.
+        reason: RejectReason,
     },
-    /// Nobody knows, and this client will not ask again.
+    /// A send's outcome is unknown, and the client will not retry.
     Unknown {
-        /// Which.
+        /// Identifies the send.
         send: SendKey,
     },
-    /// The client asks to become the reader.
+    /// The client asked to attach as an inbox's consumer.
     Attaching {
-        /// Of these attachments.
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
-        /// So many deliveries will be unacknowledged at most.
-        window: u32,
+        /// Maximum number of unacked deliveries.
+        prefetch: u32,
     },
-    /// It is the reader.
+    /// The client is now the inbox's consumer.
     Attached {
-        /// Which attachment.
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
-        /// Of which registration.
+        /// The inbox's registration id.
         registration: u64,
     },
-    /// A message is in the client's hands.
+    /// A message was delivered to the consumer.
     Delivered {
-        /// In which attachment.
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
-        /// Its place.
-        position: u64,
-        /// Whether it was marked as one that may have been delivered before.
+        /// The message's offset in the inbox.
+        offset: u64,
+        /// Whether the delivery was marked as a possible redelivery.
         redelivered: bool,
-        /// The sender that the cluster names.
+        /// The sender, according to the cluster.
         from: String,
-        /// The number that the cluster names.
-        number: u64,
-        /// What the body says.
+        /// The producer sequence, according to the cluster.
+        sequence: u64,
+        /// The key decoded from the payload, if it has one.
         send: Option<SendKey>,
-        /// The digest of the body.
+        /// Hash of the payload.
         digest: u64,
-        /// The id that the cluster gave the message.
+        /// The message id that the cluster assigned.
         message: u64,
-        /// The channel that it came by.
-        channel: Option<String>,
-        /// If it is no message but a delivered receipt: how many acknowledged what it is about, and how many ended first.
-        notice: Option<(u32, u32)>,
-        /// When it was accepted, by the cluster's clock, in milliseconds.
+        /// The topic that the message was published to, if any.
+        topic: Option<String>,
+        /// For a delivery receipt: how many recipients acked the original, and how many copies were dropped.
+        receipt: Option<(u32, u32)>,
+        /// Cluster time at which the message was accepted, in milliseconds.
         time: u64,
     },
-    /// A channel is there.
-    Created {
-        /// Which.
-        channel: String,
+    /// A topic is known to exist.
+    TopicCreated {
+        /// The topic name.
+        topic: String,
     },
-    /// The client asks for a change of what it gets of channels.
-    Enlisting {
-        /// Which client.
+    /// The client requested a change to its subscriptions or inbox settings.
+    Updating {
+        /// The client name.
         name: String,
-        /// Which question it is.
-        question: u64,
-        /// The change.
-        change: Change,
+        /// Identifies this request.
+        request: u64,
+        /// The requested change.
+        change: ClientChange,
     },
-    /// The change is made.
-    Enlisted {
-        /// Which client.
+    /// A requested change was applied.
+    Updated {
+        /// The client name.
         name: String,
-        /// Which question that answers.
-        question: u64,
+        /// The request that this answers.
+        request: u64,
     },
-    /// A send to more than one was handed to the library. From now on it may have happened.
-    Posted {
-        /// Which.
+    /// A fan-out send was handed to the library, and may take effect from now on.
+    FanoutInvoked {
+        /// Identifies the send.
         send: SendKey,
-        /// To whom.
-        to: To,
-        /// The digest of its body.
+        /// The recipients.
+        to: Recipients,
+        /// Hash of the payload.
         digest: u64,
-        /// Whether its sender asked to be told what becomes of it.
+        /// Whether the sender requested a delivery receipt.
         receipt: bool,
-        /// After how many milliseconds it expires; 0 for never.
-        expires: u64,
-        /// Whether it is to be delivered later.
+        /// The TTL; 0 means none.
+        ttl_ms: u64,
+        /// Whether delivery is delayed.
         delayed: bool,
     },
-    /// It got its receipt, which says when it is to be delivered.
+    /// A delayed send received its publish ack.
     Scheduled {
-        /// Which.
+        /// Identifies the send.
         send: SendKey,
-        /// By the cluster's clock, in milliseconds.
+        /// Cluster time at which it will be delivered, in milliseconds.
         due: u64,
-        /// So many milliseconds after it was sent.
+        /// The requested delay, in milliseconds.
         after: u64,
     },
-    /// The client was shown what its inbox has kept of what it acknowledged.
-    Kept {
-        /// Whose inbox.
+    /// The client listed the acked messages that its inbox retains.
+    RetainedListed {
+        /// The inbox name.
         inbox: String,
-        /// Its registration.
+        /// The inbox's registration id.
         registration: u64,
-        /// Positions, with what the bodies say and their digests.
+        /// The offset, decoded key and payload hash of each message.
         messages: Vec<(u64, Option<SendKey>, u64)>,
     },
-    /// It got its receipt.
-    Reached {
-        /// Which.
+    /// A fan-out send received its publish ack.
+    FanoutAccepted {
+        /// Identifies the send.
         send: SendKey,
-        /// So many inboxes it is in.
+        /// Number of inboxes that stored the message.
         inboxes: u32,
-        /// So many were full.
+        /// Number of inboxes skipped because they were full.
         full: u32,
     },
-    /// It was refused for good.
-    NotReached {
-        /// Which.
+    /// A fan-out send was definitively rejected.
+    FanoutRejected {
+        /// Identifies the send.
         send: SendKey,
-        /// The reason given.
-        why: Without,
+        /// The reason for the rejection.
+        reason: FanoutRejection,
     },
-    /// Nobody knows, and this client will not ask again.
-    PostUnknown {
-        /// Which.
+    /// A fan-out send's outcome is unknown, and the client will not retry.
+    FanoutUnknown {
+        /// Identifies the send.
         send: SendKey,
     },
-    /// Its delivered receipt came.
-    Receipted {
-        /// Which.
+    /// The sender received a delivery receipt.
+    ReceiptReceived {
+        /// The send that the receipt is about.
         send: SendKey,
-        /// So many of its copies were acknowledged.
-        acknowledged: u32,
-        /// So many went with their recipient's registration, or expired.
+        /// Number of copies that were acked.
+        acked: u32,
+        /// Number of copies that expired or whose recipient deregistered.
         ended: u32,
     },
-    /// The client acknowledges these positions. From now on they may never come again.
-    Acknowledged {
-        /// In which attachment.
+    /// The consumer acked a range of offsets, which may never be delivered again from now on.
+    Acked {
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
-        /// The first; 1 for a cumulative one.
+        /// The first offset; 1 for a cumulative ack.
         from: u64,
-        /// The last.
+        /// The last offset, inclusive.
         to: u64,
     },
-    /// Everything that this attachment acknowledged so far is durable, one by one or all up to a position.
+    /// All earlier acks of this attachment, selective or cumulative, are durable.
     Confirmed {
-        /// In which attachment.
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
-        /// The last position that was acknowledged when the client asked.
+        /// The last offset acked when the confirmation was requested.
         to: u64,
     },
-    /// The attachment asks only for what comes behind a position.
-    Passed {
-        /// Which.
+    /// The consumer asked only for messages after an offset.
+    Skipped {
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
-        /// The position.
+        /// The last offset to skip.
         to: u64,
     },
-    /// The attachment has ended in good order: the cluster knows how far it got.
+    /// The consumer detached cleanly, so the cluster knows which messages it received.
     Detached {
-        /// Which.
+        /// Identifies the attachment.
         session: u64,
-        /// Whose inbox it read.
+        /// The inbox name.
         inbox: String,
     },
-    /// The attachment is over, as far as this client knows.
+    /// The client considers the attachment over.
     Ended {
-        /// Which.
+        /// Identifies the attachment.
         session: u64,
-        /// Whose.
+        /// The inbox name.
         inbox: String,
     },
-    /// The library is asked for something that has to end.
-    Waiting {
-        /// Which question it is.
-        question: u64,
-        /// For what.
+    /// The client started a library call that must eventually return.
+    CallStarted {
+        /// Identifies this call.
+        request: u64,
+        /// Description of the call.
         what: &'static str,
     },
-    /// It has ended, in whatever way.
-    Waited {
-        /// Which question that answers.
-        question: u64,
+    /// A library call returned, successfully or not.
+    CallFinished {
+        /// The call that returned.
+        request: u64,
     },
-    /// Somebody is asked, or replies.
+    /// A step of a request/reply exchange.
     Exchange(Exchange),
-    /// The client asks who is there.
-    Asking {
-        /// Counts the questions of the run.
-        question: u64,
+    /// The client requested the list of clients.
+    Listing {
+        /// Identifies this request.
+        request: u64,
     },
-    /// That was the answer.
+    /// The client received the list of clients.
     Listed {
-        /// To which question.
-        question: u64,
-        /// Everybody who was listed.
-        clients: Vec<Row>,
+        /// The request that this answers.
+        request: u64,
+        /// The listed clients.
+        clients: Vec<ListedClient>,
     },
-    /// The client was told who came or went.
-    Came {
-        /// Counts those who watch, over the whole run.
+    /// The client received a presence event.
+    Presence {
+        /// Identifies the presence subscription; unique in a run.
         watcher: u64,
-        /// Who it is about.
+        /// The client that the event is about.
         name: String,
-        /// Its registration.
+        /// That client's registration id.
         registration: u64,
         /// What changed.
-        how: Came,
+        how: PresenceChange,
     },
-    /// A server said how it stands.
-    Told {
+    /// A server reported its status.
+    ServerStatus {
         /// The server's name.
         server: String,
-        /// Raft's term, as far as it knows.
+        /// The server's Raft term.
         term: u64,
-        /// Whether it says that it leads.
-        leads: bool,
-        /// The last entry that it has applied.
+        /// Whether the server claims to be the leader.
+        is_leader: bool,
+        /// Index of the last applied log entry.
         applied: u64,
-        /// The digest of what came of it.
+        /// Digest of the state at `applied`.
         digest: u64,
     },
-    /// The client asks for a backup.
+    /// The client requested a backup.
     SavingBackup {
-        /// Which question it is.
-        question: u64,
+        /// Identifies this request.
+        request: u64,
     },
-    /// It has a backup.
+    /// The client received a complete backup.
     SavedBackup {
-        /// Which question that answers.
-        question: u64,
-        /// The file.
+        /// The request that this answers.
+        request: u64,
+        /// The backup file.
         backup: Backup,
     },
-    /// The client sends nothing more in this stage of the run.
-    Rested {
-        /// Which.
+    /// The client will send nothing more in this stage.
+    DoneSending {
+        /// The stage that it has finished.
         stage: Stage,
     },
-    /// The process is gone (the runner writes this one).
+    /// The process was killed. The runner writes this entry.
     Died,
 }
 
-/// What changed of who is there.
+/// The kind of a presence event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Came {
-    /// It was registered.
+pub enum PresenceChange {
+    /// The client registered.
     Registered,
-    /// A reader attached.
+    /// A consumer attached to its inbox.
     Online,
-    /// Its reader is gone.
+    /// Its consumer detached or was lost.
     Offline,
-    /// It has another home.
-    Moved,
-    /// Its registration has ended.
+    /// The client was assigned to another server.
+    Reassigned,
+    /// The client deregistered.
     Deregistered,
 }
 
-/// A client that was listed.
+/// One row of a client listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row {
-    /// Its name.
+pub struct ListedClient {
+    /// The client name.
     pub name: String,
-    /// Its registration.
+    /// The registration id.
     pub registration: u64,
-    /// So many messages wait for it.
-    pub waiting: u64,
+    /// Number of unacked messages in the inbox.
+    pub backlog: u64,
 }
 
-impl What {
+impl Observation {
     fn kind(&self) -> &'static str {
         match self {
             Self::Registering { .. } => "client.registering",
             Self::Deregistered { .. } => "client.deregistered",
             Self::Resent { .. } => "client.resent",
-            Self::Exchange(seen) => seen.kind(),
-            Self::Waiting { .. } => "client.waiting",
-            Self::Waited { .. } => "client.waited",
-            Self::Asking { .. } => "client.asking",
+            Self::Exchange(exchange) => exchange.kind(),
+            Self::CallStarted { .. } => "client.waiting",
+            Self::CallFinished { .. } => "client.waited",
+            Self::Listing { .. } => "client.asking",
             Self::Listed { .. } => "client.listed",
-            Self::Came { .. } => "client.came",
-            Self::Told { .. } => "client.told",
+            Self::Presence { .. } => "client.came",
+            Self::ServerStatus { .. } => "client.told",
             Self::SavingBackup { .. } => "client.saving",
             Self::SavedBackup { .. } => "client.saved",
             Self::Registered { .. } => "client.registered",
             Self::Deregistering { .. } => "client.deregistering",
-            Self::Ordered { .. } => "operator.ordered",
-            Self::CarriedOut { .. } => "operator.carried_out",
+            Self::AdminRequested { .. } => "operator.ordered",
+            Self::AdminFinished { .. } => "operator.carried_out",
             Self::Invoked { .. } => "client.invoked",
             Self::Accepted { .. } => "client.accepted",
-            Self::Refused { .. } => "client.refused",
+            Self::Rejected { .. } => "client.refused",
             Self::Unknown { .. } => "client.unknown",
             Self::Attaching { .. } => "client.attaching",
             Self::Attached { .. } => "client.attached",
             Self::Delivered { .. } => "client.delivered",
-            Self::Acknowledged { .. } => "client.acked",
+            Self::Acked { .. } => "client.acked",
             Self::Confirmed { .. } => "client.confirmed",
-            Self::Passed { .. } => "client.passed",
+            Self::Skipped { .. } => "client.passed",
             Self::Detached { .. } => "client.detached",
             Self::Ended { .. } => "client.ended",
-            Self::Created { .. } => "client.created",
-            Self::Enlisting { .. } => "client.enlisting",
-            Self::Enlisted { .. } => "client.enlisted",
-            Self::Posted { .. } => "client.posted",
-            Self::Reached { .. } => "client.reached",
+            Self::TopicCreated { .. } => "client.created",
+            Self::Updating { .. } => "client.enlisting",
+            Self::Updated { .. } => "client.enlisted",
+            Self::FanoutInvoked { .. } => "client.posted",
+            Self::FanoutAccepted { .. } => "client.reached",
             Self::Scheduled { .. } => "client.scheduled",
-            Self::Kept { .. } => "client.kept",
-            Self::NotReached { .. } => "client.not_reached",
-            Self::PostUnknown { .. } => "client.post_unknown",
-            Self::Receipted { .. } => "client.receipted",
-            Self::Rested { .. } => "client.rested",
+            Self::RetainedListed { .. } => "client.kept",
+            Self::FanoutRejected { .. } => "client.not_reached",
+            Self::FanoutUnknown { .. } => "client.post_unknown",
+            Self::ReceiptReceived { .. } => "client.receipted",
+            Self::DoneSending { .. } => "client.rested",
             Self::Died => "client.died",
         }
     }
 }
 
-/// One entry of the journals.
+/// One journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The simulated time.
     pub at: Duration,
-    /// Who saw it.
+    /// The process that wrote the entry.
     pub process: Process,
-    /// What.
-    pub what: What,
+    /// What the process did or saw.
+    pub observation: Observation,
 }
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>10.3} s {} {:?}", self.at.as_secs_f64(), self.process, self.what)
+        write!(f, "{:>10.3} s {} {:?}", self.at.as_secs_f64(), self.process, self.observation)
     }
 }
 
-/// All journals of a run, in the order in which things happened.
+/// The journal of a whole run, in real-time order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct History {
-    /// The entries.
+    /// The entries, oldest first.
     pub entries: Vec<Entry>,
-    /// Whether nothing more will be delivered: the run came to its end, or waited for as long as its plan allows.
+    /// Whether all deliveries should have happened: the run finished, or waited for as long as its plan allows.
     pub complete: bool,
-    /// When each stage of the run began; the first is there from the start.
+    /// The start time of each stage after the first.
     pub stages: Vec<(Duration, Stage)>,
 }
 
 impl History {
-    /// Names whose inboxes may drop what was accepted for them, since their owners have asked for it.
-    pub fn dropping(&self) -> BTreeSet<&str> {
-        let whats = self.entries.iter().map(|entry| &entry.what);
-        let drops = whats.filter_map(|what| match what {
-            What::Enlisting { name, change: Change::SetInbox { drops: true, .. }, .. } => Some(name.as_str()),
+    /// Inboxes whose owners requested drop-oldest, so that they may lose accepted messages.
+    pub fn lossy_inboxes(&self) -> BTreeSet<&str> {
+        let observations = self.entries.iter().map(|entry| &entry.observation);
+        let drops = observations.filter_map(|observation| match observation {
+            Observation::Updating { name, change: ClientChange::SetInbox { drop_oldest: true, .. }, .. } => {
+                Some(name.as_str())
+            }
             _ => None,
         });
         drops.collect()
     }
 
-    /// Sends that may leave an inbox before the run is over though nobody has acknowledged them.
-    pub fn expiring(&self) -> BTreeSet<&SendKey> {
-        let whats = self.entries.iter().map(|entry| &entry.what);
-        let expire = whats.filter_map(|what| match what {
-            What::Posted { send, expires: 1.., .. } => Some(send),
+    /// Sends with a TTL, which may leave an inbox without being acked.
+    pub fn sends_with_ttl(&self) -> BTreeSet<&SendKey> {
+        let observations = self.entries.iter().map(|entry| &entry.observation);
+        let expire = observations.filter_map(|observation| match observation {
+            Observation::FanoutInvoked { send, ttl_ms: 1.., .. } => Some(send),
             _ => None,
         });
         expire.collect()
     }
 }
 
-/// The pen: cheap to clone, one for the whole run.
+/// A shared handle for appending to the run's history. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
-pub struct Journal(Arc<Mutex<Pages>>);
+pub struct Journal(Arc<Mutex<JournalState>>);
 
 #[derive(Debug, Default)]
-struct Pages {
+struct JournalState {
     entries: Vec<Entry>,
     sessions: u64,
-    streams: u64,
-    questions: u64,
-    nonces: BTreeMap<String, u64>,
+    producers: u64,
+    requests: u64,
+    request_ids: BTreeMap<String, u64>,
     stages: Vec<(Duration, Stage)>,
 }
 
 impl Journal {
-    /// Writes an entry.
-    pub fn write(&self, process: &Process, what: What) {
+    /// Appends an entry to the history and to the trace.
+    pub fn write(&self, process: &Process, observation: Observation) {
         let at = context::with(|run| {
-            let text = format!("{what:?}");
+            let text = format!("{observation:?}");
             run.trace(&Event {
-                kind: what.kind(),
+                kind: observation.kind(),
                 subject: "",
-                fields: &[("life", u64::from(process.life))],
+                fields: &[("life", u64::from(process.generation))],
                 text: &text,
             });
             run.elapsed()
         });
-        self.0.lock().entries.push(Entry { at: at.unwrap_or_default(), process: process.clone(), what });
+        self.0.lock().entries.push(Entry { at: at.unwrap_or_default(), process: process.clone(), observation });
     }
 
-    /// A number for an attachment that is about to be asked for.
+    /// Allocates an id for a consumer attachment.
     pub fn next_session(&self) -> u64 {
-        let mut pages = self.0.lock();
-        pages.sessions += 1;
-        pages.sessions
+        let mut state = self.0.lock();
+        state.sessions += 1;
+        state.sessions
     }
 
-    /// A number for a send stream that is about to be opened.
-    pub fn next_stream(&self) -> u64 {
-        let mut pages = self.0.lock();
-        pages.streams += 1;
-        pages.streams
+    /// Allocates an id for a producer.
+    pub fn next_producer(&self) -> u64 {
+        let mut state = self.0.lock();
+        state.producers += 1;
+        state.producers
     }
 
-    /// The next of the numbers that a client gives to what it may have to ask again, over all its lives.
-    pub fn next_nonce(&self, client: &str) -> u64 {
-        let nonces = &mut self.0.lock().nonces;
-        let nonce = nonces.entry(client.to_owned()).or_default();
-        *nonce += 1;
-        *nonce
+    /// Allocates the next protocol request id for `client`. The counter survives the client's restarts.
+    pub fn next_request_id(&self, client: &str) -> u64 {
+        let request_ids = &mut self.0.lock().request_ids;
+        let request_id = request_ids.entry(client.to_owned()).or_default();
+        *request_id += 1;
+        *request_id
     }
 
-    /// A number for a question that is about to be asked.
-    pub fn next_question(&self) -> u64 {
-        let mut pages = self.0.lock();
-        pages.questions += 1;
-        pages.questions
+    /// Allocates an id that pairs a call's journal entries.
+    pub fn next_request(&self) -> u64 {
+        let mut state = self.0.lock();
+        state.requests += 1;
+        state.requests
     }
 
-    /// A stage of the run begins (the runner writes this).
-    pub(crate) fn stage(&self, at: Duration, stage: Stage) {
+    /// Records the start of a stage.
+    pub(crate) fn record_stage(&self, at: Duration, stage: Stage) {
         self.0.lock().stages.push((at, stage));
     }
 
-    /// Everything so far.
+    /// Returns a copy of the history so far.
     pub fn history(&self, complete: bool) -> History {
-        let pages = self.0.lock();
-        History { entries: pages.entries.clone(), complete, stages: pages.stages.clone() }
+        let state = self.0.lock();
+        History { entries: state.entries.clone(), complete, stages: state.stages.clone() }
     }
 
-    /// Looks at the entries so far, from `skip` on.
-    pub fn look<R>(&self, skip: usize, f: impl FnOnce(&[Entry]) -> R) -> R {
-        let pages = self.0.lock();
-        f(pages.entries.get(skip..).unwrap_or_default())
+    /// Calls `f` with all entries after the first `skip`.
+    pub fn read_from<R>(&self, skip: usize, f: impl FnOnce(&[Entry]) -> R) -> R {
+        let state = self.0.lock();
+        f(state.entries.get(skip..).unwrap_or_default())
     }
 }

@@ -1,31 +1,27 @@
-//! The same servers and clients in a simulated world.
+//! Deterministic simulation of Restante's servers and clients.
 //!
-//! A [`plan::Plan`] holds everything random about one run, as text. [`run::run`] builds the world from it: turmoil
-//! carries the network ([`network`]), every server has a disk that forgets what was not synced ([`disk`]), and
-//! [`world::SimWorld`] gives tasks, timers and random numbers. What runs on the hosts is a [`scenario::Scenario`].
-//! The clients keep journals ([`history`]), from which the [`oracle`] judges the promises. Whatever happens is hashed
-//! into the [`trace`], so that two runs of one plan can be compared.
+//! A [`plan::Plan`] describes one run as text: the cluster, the workload and the faults. [`run::run`] executes it on
+//! turmoil's [`network`], with a simulated [`disk`] per server and a simulated runtime for tasks, timers and random
+//! numbers. A [`scenario::Scenario`] supplies the software on the hosts. Clients record a [`history`], which the
+//! [`oracle`] checks against the guarantees. Every event is hashed into the [`trace`], so two runs of a plan can be
+//! compared.
 //!
 //! ```
-//! use restante_sim::{cluster::Cluster, plan::Plan, run::{Verdict, run}, trace::Lines};
+//! use restante_sim::{cluster::Cluster, plan::Plan, run::{Verdict, run}, trace::TraceOutput};
 //!
-//! // Three servers, of which one loses its power for a while; deleting any line leaves a plan.
+//! // Three servers by default; `a` loses power for one second.
 //! let plan: Plan = "seed 7\nmessages 20\nat 900ms for 1s crash a".parse().expect("a plan");
-//! let outcome = run(&plan, &Cluster, Lines::Discard);
+//! let outcome = run(&plan, &Cluster, TraceOutput::Discard);
 //! assert_eq!(outcome.verdict, Verdict::Passed);
-//! // What is printed is a plan again, with all that was left out.
+//! // A printed plan includes the defaults and parses back to the same plan.
 //! assert_eq!(plan.to_string().parse(), Ok(plan));
 //! ```
 //!
-//! A run that is recorded ([`record`]) can be told and shown: its [`story`] is who was there, what each saw, who led when
-//! and what the verdict points at; [`explain`] tells it as text, [`report`] draws it as one page.
-//!
-//! Reading order: `plan`, `run`, `scenario`, `cluster` (Restante itself on the hosts), `world`, `disk`, `oracle`; `toy`
-//! is the smallest server and client that use every seam, for testing the harness itself.
+//! For debugging, [`record`] captures a run in detail. [`explain`] prints the recording as text and [`report`] renders
+//! it as an HTML page.
 
-// What runs real servers takes minutes to compile, since all of them is made for another world once more. The unit tests of this
-// crate and the fuzz targets run none, so that they do without.
-#![cfg_attr(any(test, not(feature = "cluster")), allow(dead_code, reason = "it is for what is left out"))]
+// The cluster scenario is slow to compile, and neither the unit tests nor the fuzz targets need it.
+#![cfg_attr(any(test, not(feature = "cluster")), allow(dead_code, reason = "used only by the cluster scenario"))]
 
 #[cfg(all(feature = "cluster", not(test)))]
 mod aside;

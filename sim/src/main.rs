@@ -2,7 +2,7 @@
 
 mod command;
 
-/// A run makes and drops small things all the time: this allocator is faster at that than the system's.
+/// Simulations make many small allocations, for which mimalloc is faster than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,10 +1,10 @@
-//! [`Network`] over turmoil's TCP. Addresses are `name:port`, where the name is a host's.
+//! [`Network`] implemented on turmoil's TCP. Addresses have the form `host:port`.
 //!
-//! A connection is known by `client:port>server:port` at both ends, and every piece carries its offset in its
-//! direction, so that a trace's reader can tell which write became which read.
+//! Both ends label a connection `client:port>server:port`. Each read and write is traced with its byte offset, so reads
+//! can be matched to writes.
 //!
-//! What turmoil's TCP does not do: it never sends a lost segment again, so a connection that was cut by a partition may
-//! stay silent for good. Whoever waits on one needs a deadline, as on a real network, only more often.
+//! turmoil never retransmits a lost segment, so a connection that crossed a partition can stay silent forever. Every
+//! wait on a connection therefore needs a timeout.
 
 mod buffer;
 
@@ -29,22 +29,23 @@ use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use turmoil::net::{TcpListener, TcpStream};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::buffer::Buffers;
+pub(crate) use self::buffer::SocketBuffers;
 use crate::context;
-use crate::random::Stream;
+use crate::random::SeededRng;
 use crate::trace::Event;
 
-/// The network of the run that this thread is in.
+/// The network of this thread's simulation run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SimNetwork;
 
 impl Network for SimNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let (_, port) = split(address)?;
-            // A host listens on all its addresses: turmoil gives it only one.
-            let listener = TcpListener::bind(("0.0.0.0", port)).await.map_err(|e| named(e, "listen on", address))?;
-            let host = here();
+            let (_, port) = split_address(address)?;
+            // Each turmoil host has a single IP address, so bind the wildcard address.
+            let listener =
+                TcpListener::bind(("0.0.0.0", port)).await.map_err(|e| with_context(e, "listen on", address))?;
+            let host = current_host();
             let address = format!("{host}:{}", listener.local_addr()?.port());
             trace(&host, &Event::new("net.listen", &address, &[]));
             Ok(Box::new(SimListener { listener, address, host }) as Box<dyn Listener>)
@@ -53,8 +54,8 @@ impl Network for SimNetwork {
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
-            let (name, port) = split(address)?;
-            let host = here();
+            let (name, port) = split_address(address)?;
+            let host = current_host();
             trace(&host, &Event::new("net.connect", address, &[]));
             match TcpStream::connect((name, port)).await {
                 Ok(stream) => {
@@ -63,7 +64,7 @@ impl Network for SimNetwork {
                 }
                 Err(error) => {
                     trace(&host, &Event::new("net.refused", address, &[]));
-                    Err(named(error, "connect to", address))
+                    Err(with_context(error, "connect to", address))
                 }
             }
         })
@@ -76,15 +77,15 @@ struct SimListener {
     host: Arc<str>,
 }
 
-/// How likely that fails for a connection.
-const ACCEPT_FAILS: f64 = 0.005;
+/// Probability that `accept` fails for an incoming connection.
+const ACCEPT_ERROR_RATE: f64 = 0.005;
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
-            // The other end may be gone before it is accepted, and a system may have no file descriptor left.
-            if runtime::rng().random_bool(ACCEPT_FAILS) {
+            // A real `accept` can fail too: the peer may be gone already, or file descriptors may run out.
+            if runtime::rng().random_bool(ACCEPT_ERROR_RATE) {
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }
             let peer = name_of(peer);
@@ -98,77 +99,77 @@ impl Listener for SimListener {
     }
 }
 
-fn connection(stream: TcpStream, how: &str, label: String, host: Arc<str>, peer: String) -> Connection {
-    trace(&host, &Event::new(how, &label, &[]));
-    let of_client = [&*host, peer.as_str()].iter().any(|name| name.starts_with("client"));
-    let wire = Arc::new(Wire {
-        buffers: context::expect(|run| run.buffers(&label, of_client)),
+fn connection(stream: TcpStream, event_kind: &str, label: String, host: Arc<str>, peer: String) -> Connection {
+    trace(&host, &Event::new(event_kind, &label, &[]));
+    let is_client = [&*host, peer.as_str()].iter().any(|name| name.starts_with("client"));
+    let endpoint = Arc::new(Endpoint {
+        buffers: context::expect(|run| run.buffers(&label, is_client)),
         label: label.into(),
         host,
         peer: peer.rsplit_once(':').map_or_else(|| peer.clone(), |(name, _)| name.to_owned()),
-        accepted: how == "net.accept",
+        accepted: event_kind == "net.accept",
         state: Mutex::default(),
     });
-    context::with(|run| run.keep_connection(&wire));
+    context::with(|run| run.register_endpoint(&endpoint));
     let (reader, writer) = stream.into_split();
-    let rot = if how == "net.accept" { Rot::Hello(BytesMut::new()) } else { Rot::Never };
+    let corruption = if event_kind == "net.accept" { Corruption::Hello(BytesMut::new()) } else { Corruption::Never };
     Connection {
         reader: Box::new(Reader {
             half: reader,
-            rot,
-            coming: None,
-            end: End { wire: wire.clone(), offset: 0, close: "net.close_read" },
+            corruption,
+            throttle: None,
+            end: Half { endpoint: endpoint.clone(), offset: 0, close_event: "net.close_read" },
         }),
-        writer: Box::new(Writer { half: writer, end: End { wire, offset: 0, close: "net.close_write" } }),
+        writer: Box::new(Writer { half: writer, end: Half { endpoint, offset: 0, close_event: "net.close_write" } }),
         peer,
     }
 }
 
-/// One host's end of a connection, which can be reset from outside.
+/// One host's end of a connection. Faults use it to reset the connection.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct Endpoint {
     label: Arc<str>,
-    /// Whose end it is.
+    /// The host that owns this end.
     pub(crate) host: Arc<str>,
-    /// Who has the other one.
+    /// The host at the other end.
     pub(crate) peer: String,
-    /// Whether that one connected.
+    /// Whether this end accepted the connection.
     pub(crate) accepted: bool,
-    buffers: Arc<Buffers>,
-    state: Mutex<WireState>,
+    buffers: Arc<SocketBuffers>,
+    state: Mutex<EndpointState>,
 }
 
 #[derive(Debug, Default)]
-struct WireState {
+struct EndpointState {
     is_reset: bool,
-    /// Of whoever waits for reading and for writing.
-    waiting: [Option<Waker>; 2],
+    /// The wakers of the blocked reader and writer.
+    wakers: [Option<Waker>; 2],
 }
 
-impl Wire {
-    /// Both halves of this end fail from now on.
+impl Endpoint {
+    /// Makes all further reads and writes on this end fail with `ConnectionReset`.
     pub(crate) fn reset(&self) {
-        let waiting = {
+        let wakers = {
             let mut state = self.state.lock();
             state.is_reset = true;
-            std::mem::take(&mut state.waiting)
+            std::mem::take(&mut state.wakers)
         };
         trace(&self.host, &Event::new("net.cut", &self.label, &[]));
-        waiting.into_iter().flatten().for_each(Waker::wake);
+        wakers.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// The direction in which this end writes; it reads the other one.
+    /// Index of the direction in which this end writes.
     fn direction(&self) -> usize {
         usize::from(self.accepted)
     }
 
-    /// Fails if it was reset. Otherwise keeps the waker of a task that is about to wait on this half.
+    /// Fails if the connection was reset. Otherwise stores the task's waker, so that a reset wakes it.
     fn check(&self, half: usize, task: &TaskContext<'_>) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.is_reset {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        match &mut state.waiting[half] {
+        match &mut state.wakers[half] {
             Some(waker) if waker.will_wake(task.waker()) => {}
             waker => *waker = Some(task.waker().clone()),
         }
@@ -176,45 +177,45 @@ impl Wire {
     }
 }
 
-/// One direction of a connection at one of its ends.
-struct End {
-    wire: Arc<Wire>,
+/// The read or write half of an endpoint.
+struct Half {
+    endpoint: Arc<Endpoint>,
     offset: u64,
-    close: &'static str,
+    close_event: &'static str,
 }
 
-impl End {
-    fn moved(&mut self, kind: &str, bytes: &[u8]) {
+impl Half {
+    fn trace_transfer(&mut self, kind: &str, bytes: &[u8]) {
         let fields = [("offset", self.offset), ("bytes", bytes.len() as u64), ("digest", xxh3_64(bytes))];
-        trace(&self.wire.host, &Event::new(kind, &self.wire.label, &fields));
+        trace(&self.endpoint.host, &Event::new(kind, &self.endpoint.label, &fields));
         self.offset += bytes.len() as u64;
     }
 
     fn event(&self, kind: &str) {
-        trace(&self.wire.host, &Event::new(kind, &self.wire.label, &[("offset", self.offset)]));
+        trace(&self.endpoint.host, &Event::new(kind, &self.endpoint.label, &[("offset", self.offset)]));
     }
 }
 
-impl Drop for End {
+impl Drop for Half {
     fn drop(&mut self) {
-        self.event(self.close);
+        self.event(self.close_event);
     }
 }
 
-/// Whether a bit of what is read may change on the way: of a snapshot, while the plan has it so. TCP's own checksum is too
-/// weak to count on.
-enum Rot {
-    /// What came so far, until it says what the connection is for.
+/// Tracks whether a `flip-snapshot` fault may corrupt this connection. It models errors that TCP's weak checksum
+/// misses.
+enum Corruption {
+    /// Buffering the handshake, to learn the connection's purpose.
     Hello(BytesMut),
-    /// A snapshot comes.
+    /// The connection carries a snapshot.
     Snapshot,
-    /// It is something else, or its bit has changed.
+    /// Not a snapshot, or already corrupted once.
     Never,
 }
 
-impl Rot {
-    /// Changes a bit of a piece that was read, or not. Says which.
-    fn spoil(&mut self, piece: &mut [u8]) -> Option<(usize, u32)> {
+impl Corruption {
+    /// Possibly flips one bit of `piece`, and returns its byte and bit index.
+    fn corrupt(&mut self, piece: &mut [u8]) -> Option<(usize, u32)> {
         match self {
             Self::Never => None,
             Self::Hello(start) => {
@@ -231,9 +232,9 @@ impl Rot {
                 None
             }
             Self::Snapshot => {
-                let draw = |random: &mut Stream| {
-                    let place = (random.random_range(0..piece.len()), random.random_range(0..8));
-                    random.random_bool(0.5).then_some(place)
+                let draw = |rng: &mut SeededRng| {
+                    let target = (rng.random_range(0..piece.len()), rng.random_range(0..8));
+                    rng.random_bool(0.5).then_some(target)
                 };
                 let (at, bit) = context::with(|run| run.draw_flip(draw)).flatten().flatten()?;
                 piece[at] ^= 1 << bit;
@@ -246,36 +247,36 @@ impl Rot {
 
 struct Reader {
     half: OwnedReadHalf,
-    rot: Rot,
-    /// Until more has come over a slow connection.
-    coming: Option<Pin<Box<tokio::time::Sleep>>>,
-    end: End,
+    corruption: Corruption,
+    /// Timer for the next read on a bandwidth-limited connection.
+    throttle: Option<Pin<Box<tokio::time::Sleep>>>,
+    end: Half,
 }
 
 impl AsyncRead for Reader {
     fn poll_read(self: Pin<&mut Self>, task: &mut TaskContext<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if let Err(error) = this.end.wire.check(0, task) {
+        if let Err(error) = this.end.endpoint.check(0, task) {
             this.end.event("net.reset");
             return Poll::Ready(Err(error));
         }
         let before = buffer.filled().len();
-        let polled = if this.end.wire.buffers.is_slow() {
-            this.poll_slowly(task, buffer)
+        let polled = if this.end.endpoint.buffers.is_throttled() {
+            this.poll_throttled(task, buffer)
         } else {
             Pin::new(&mut this.half).poll_read(task, buffer)
         };
         match &polled {
             Poll::Pending => {}
             Poll::Ready(Ok(())) if buffer.filled().len() > before => {
-                let spoilt = this.rot.spoil(&mut buffer.filled_mut()[before..]);
-                if let Some((at, bit)) = spoilt {
+                let flipped = this.corruption.corrupt(&mut buffer.filled_mut()[before..]);
+                if let Some((at, bit)) = flipped {
                     let fields = [("offset", this.end.offset + at as u64), ("bit", u64::from(bit))];
-                    trace(&this.end.wire.host, &Event::new("net.flipped", &this.end.wire.label, &fields));
+                    trace(&this.end.endpoint.host, &Event::new("net.flipped", &this.end.endpoint.label, &fields));
                 }
-                this.end.moved("net.read", &buffer.filled()[before..]);
-                let wire = &this.end.wire;
-                wire.buffers.read(1 - wire.direction(), buffer.filled().len() - before);
+                this.end.trace_transfer("net.read", &buffer.filled()[before..]);
+                let endpoint = &this.end.endpoint;
+                endpoint.buffers.read(1 - endpoint.direction(), buffer.filled().len() - before);
             }
             Poll::Ready(Ok(())) => this.end.event("net.end"),
             Poll::Ready(Err(_)) => this.end.event("net.reset"),
@@ -285,20 +286,20 @@ impl AsyncRead for Reader {
 }
 
 impl Reader {
-    /// Reads what has got here by now.
-    fn poll_slowly(&mut self, task: &mut TaskContext<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let wire = &self.end.wire;
-        let most = loop {
-            match wire.buffers.arrived(1 - wire.direction(), elapsed()) {
+    /// Reads only as many bytes as the bandwidth limit has let through.
+    fn poll_throttled(&mut self, task: &mut TaskContext<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let endpoint = &self.end.endpoint;
+        let limit = loop {
+            match endpoint.buffers.arrived(1 - endpoint.direction(), elapsed()) {
                 Ok(bytes) => break bytes.min(buffer.remaining()),
                 Err(wait) => {
-                    let coming = self.coming.get_or_insert_with(|| Box::pin(runtime::sleep(wait)));
-                    std::task::ready!(coming.as_mut().poll(task));
-                    self.coming = None;
+                    let throttle = self.throttle.get_or_insert_with(|| Box::pin(runtime::sleep(wait)));
+                    std::task::ready!(throttle.as_mut().poll(task));
+                    self.throttle = None;
                 }
             }
         };
-        let mut piece = vec![0; most];
+        let mut piece = vec![0; limit];
         let mut part = ReadBuf::new(&mut piece);
         std::task::ready!(Pin::new(&mut self.half).poll_read(task, &mut part))?;
         buffer.put_slice(part.filled());
@@ -308,34 +309,36 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.end.wire.buffers.end(1 - self.end.wire.direction());
+        self.end.endpoint.buffers.close(1 - self.end.endpoint.direction());
     }
 }
 
 struct Writer {
     half: OwnedWriteHalf,
-    end: End,
+    end: Half,
 }
 
 impl AsyncWrite for Writer {
     fn poll_write(self: Pin<&mut Self>, task: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if let Err(error) = this.end.wire.check(1, task) {
+        if let Err(error) = this.end.endpoint.check(1, task) {
             this.end.event("net.broken");
             return Poll::Ready(Err(error));
         }
-        let wire = &this.end.wire;
-        let Poll::Ready(room) = wire.buffers.room(wire.direction(), task) else { return Poll::Pending };
-        let bytes = &bytes[..bytes.len().min(room)];
+        let endpoint = &this.end.endpoint;
+        let Poll::Ready(capacity) = endpoint.buffers.poll_capacity(endpoint.direction(), task) else {
+            return Poll::Pending;
+        };
+        let bytes = &bytes[..bytes.len().min(capacity)];
         let polled = Pin::new(&mut this.half).poll_write(task, bytes);
         match &polled {
             Poll::Pending => {}
             Poll::Ready(Ok(written)) => {
                 let bytes = &bytes[..*written];
-                let now = wire.buffers.is_slow().then(elapsed);
-                wire.buffers.wrote(wire.direction(), *written, now);
-                context::with(|run| run.wrote(&this.end.wire.host, &this.end.wire.label, bytes));
-                this.end.moved("net.write", bytes);
+                let now = endpoint.buffers.is_throttled().then(elapsed);
+                endpoint.buffers.wrote(endpoint.direction(), *written, now);
+                context::with(|run| run.record_write(&this.end.endpoint.host, &this.end.endpoint.label, bytes));
+                this.end.trace_transfer("net.write", bytes);
             }
             Poll::Ready(Err(_)) => this.end.event("net.broken"),
         }
@@ -363,7 +366,7 @@ fn elapsed() -> Duration {
     context::expect(context::Context::elapsed)
 }
 
-fn here() -> Arc<str> {
+fn current_host() -> Arc<str> {
     Arc::from(&*context::expect(context::Context::current_name))
 }
 
@@ -376,11 +379,13 @@ fn name_of(peer: SocketAddr) -> String {
     format!("{name}:{}", peer.port())
 }
 
-fn split(address: &str) -> io::Result<(&str, u16)> {
+fn split_address(address: &str) -> io::Result<(&str, u16)> {
     let parts = address.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
-    parts.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{address:?} is no host:port")))
+    parts.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidInput, format!("invalid address {address:?}: expected host:port"))
+    })
 }
 
-fn named(error: io::Error, verb: &str, address: &str) -> io::Error {
+fn with_context(error: io::Error, verb: &str, address: &str) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {verb} {address}: {error}"))
 }

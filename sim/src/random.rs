@@ -1,18 +1,18 @@
-//! Random streams: one per concern, all grown from the plan's seed.
+//! Independent RNGs derived from the plan's seed and a label.
 //!
-//! A concern that draws more, or a new concern, does not move the numbers that another one sees. Hence also: every
-//! fault interval has a stream of its own, named by its text, so that deleting one leaves the others as they were.
+//! Extra draws from one RNG do not affect any other. Each fault's RNG is labelled with the fault's text, so deleting
+//! one fault from a plan leaves the others unchanged.
 
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The generator of all streams: small, fast, and the same on every platform.
-pub type Stream = Xoshiro256PlusPlus;
+/// The simulator's RNG: small, fast and identical on every platform.
+pub type SeededRng = Xoshiro256PlusPlus;
 
-/// The stream named `concern` of the run with this seed.
-pub fn stream(seed: u64, concern: &str) -> Stream {
-    Stream::seed_from_u64(xxh3_64_with_seed(concern.as_bytes(), seed))
+/// Returns the RNG for `label` in the run with `seed`. Changing a label changes how seeds and saved plans replay.
+pub fn seeded_rng(seed: u64, label: &str) -> SeededRng {
+    SeededRng::seed_from_u64(xxh3_64_with_seed(label.as_bytes(), seed))
 }
 
 #[cfg(test)]
@@ -22,8 +22,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_differ_by_seed_and_by_concern_and_repeat() {
-        let first = |seed, concern| stream(seed, concern).next_u64();
+    fn rng_depends_only_on_seed_and_label() {
+        let first = |seed, label| seeded_rng(seed, label).next_u64();
         assert_eq!(first(1, "disk a"), first(1, "disk a"));
         assert_ne!(first(1, "disk a"), first(2, "disk a"));
         assert_ne!(first(1, "disk a"), first(1, "disk b"));

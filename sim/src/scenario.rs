@@ -1,4 +1,4 @@
-//! What runs on the hosts: the runner knows only this.
+//! The interface between the generic runner and the software under test.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -10,248 +10,248 @@ use restante_runtime::{BoxFuture, Disk, Host};
 
 use crate::history::{Journal, Process};
 use crate::plan::Plan;
-use crate::random::Stream;
-use crate::record::{Interpreter, Sizes};
+use crate::random::SeededRng;
+use crate::record::{FrameDecoder, SizeDecoder};
 
-/// What runs on the hosts of a run.
+/// The servers and clients to simulate, with hooks for checking them.
 pub trait Scenario {
-    /// The plan that a seed grows into, as far as this scenario can bear it.
-    fn plan_of(&self, seed: u64) -> Plan {
+    /// Generates the plan for `seed`, limited to what this scenario tolerates.
+    fn plan_for_seed(&self, seed: u64) -> Plan {
         Plan::from_seed(seed)
     }
 
-    /// One life of a server. It goes on until the runner ends it. Ending by itself fails the run, unless its disk gave it
-    /// an error and it ends for that: then it is started again, as a supervisor would.
-    fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>>;
+    /// Runs one server process until the runner stops it. An unrequested exit fails the run, unless an injected disk
+    /// error caused it; the runner then restarts the server.
+    fn server(&self, context: ServerContext) -> BoxFuture<'static, Result<(), ExitError>>;
 
-    /// One life of a client. It sends what the plan says, reads what comes, tells when it has nothing more to send in a
-    /// stage ([`crate::history::What::Rested`]), and ends at [`Stage::Stop`].
-    fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>>;
+    /// Runs one client process. It sends and consumes as the plan says, records
+    /// [`crate::history::Observation::DoneSending`] for each stage, and exits at [`Stage::Stop`].
+    fn client(&self, context: ClientContext) -> BoxFuture<'static, Result<(), String>>;
 
-    /// The operator: carries out what the plan orders, and ends at [`Stage::Stop`]. There is one if a plan changes the
-    /// membership.
-    fn operator(&self, seat: OperatorSeat) -> BoxFuture<'static, Result<(), String>> {
+    /// Runs the operator, which executes admin tasks and exits at [`Stage::Stop`]. It is started only if the plan has
+    /// admin operations.
+    fn operator(&self, context: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
-            seat.stages.reached(Stage::Stop).await;
+            context.stages.reached(Stage::Stop).await;
             Ok(())
         })
     }
 
-    /// Whether the servers agree through Raft, so that a majority of them serves whatever the others do: only then is
-    /// there a core, a bound on how long clients may wait, and something to judge by Raft's rules.
-    fn serves_with_a_majority(&self) -> bool {
+    /// Whether the servers replicate with Raft. The core stages, the availability bound and the Raft checkers apply
+    /// only if they do.
+    fn is_replicated(&self) -> bool {
         true
     }
 
-    /// Whether a majority can serve without the others by now, as far as the servers told. It may take all of them to begin.
-    fn is_founded(&self, view: &View) -> bool {
+    /// Whether bootstrap has finished, so that a majority can serve alone. Bootstrap itself may need all servers.
+    fn is_bootstrapped(&self, view: &ClusterView) -> bool {
         let _ = view;
         true
     }
 
-    /// What a server would find that starts on a disk as `disk` is now. It does not start: nobody hears of it. Of its log it
-    /// applies what `is_committed`, by index and term. `None`: nothing is known of how these servers begin.
+    /// Runs a server's recovery on `disk`, outside the simulation. Log entries are applied while `is_committed(index,
+    /// term)` holds. Returns `None` if the scenario does not support this.
     ///
     /// # Errors
-    /// Why it would not start.
+    /// Why recovery failed.
     fn restart(
         &self,
         disk: Arc<dyn Disk>,
         server: &str,
         plan: &Plan,
         is_committed: &dyn Fn(u64, u64) -> bool,
-    ) -> Option<Result<Restart, String>> {
+    ) -> Option<Result<Recovery, String>> {
         let _ = (disk, server, plan, is_committed);
         None
     }
 
-    /// What a cluster would know that begins with a backup, if that is as it should be. `seed` is what it draws from. `None`: nothing
-    /// is known of backups.
+    /// Restores `backup` outside the simulation, with an RNG seeded by `seed`. Returns `None` if the scenario has no
+    /// backups.
     ///
     /// # Errors
-    /// What is not as it should be.
-    fn begin_with(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
+    /// Why the backup or the restored state is invalid.
+    fn restore_backup(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
         let _ = (backup, seed, plan);
         None
     }
 
-    /// Who knows what the frames between these servers and clients say: for showing a run.
-    fn interpreter(&self) -> Box<dyn Interpreter> {
-        Box::new(Sizes)
+    /// Returns a decoder that describes this scenario's frames in reports.
+    fn decoder(&self) -> Box<dyn FrameDecoder> {
+        Box::new(SizeDecoder)
     }
 
-    /// Which server leads, as far as the servers told. Faults may ask for it by that name.
-    fn leader(&self, view: &View) -> Option<String> {
+    /// The current leader according to server events. Faults on `leader` resolve to it.
+    fn leader(&self, view: &ClusterView) -> Option<String> {
         let _ = view;
         None
     }
 
-    /// Whether a server is to belong to the cluster, as whoever knows most about it says.
-    fn lists(&self, view: &View, server: &str) -> bool {
+    /// Whether `server` is a member, according to the most up-to-date server.
+    fn is_member(&self, view: &ClusterView, server: &str) -> bool {
         let _ = (view, server);
         false
     }
 
-    /// Whether the servers are where they should be when nothing happens any more (equal digests, one leader).
+    /// Checks that the servers have converged to equal digests and one leader.
     ///
     /// # Errors
-    /// What is still missing.
-    fn settled(&self, view: &View) -> Result<(), String> {
+    /// What has not converged yet.
+    fn check_converged(&self, view: &ClusterView) -> Result<(), String> {
         let _ = view;
         Ok(())
     }
 
-    /// Whether the servers hold nothing any more for clients that have all left.
+    /// Checks that the servers have released all client resources after the clients left.
     ///
     /// # Errors
-    /// What is still held, and for nobody.
-    fn deserted(&self, view: &View) -> Result<(), String> {
+    /// What is still held.
+    fn check_released(&self, view: &ClusterView) -> Result<(), String> {
         let _ = view;
         Ok(())
     }
 }
 
-/// What a server finds when it starts.
+/// The result of running recovery on a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Restart {
+pub enum Recovery {
     /// Its disk belongs to no cluster.
-    Stranger,
-    /// It sets its data aside, for this reason.
-    SetAside(String),
-    /// It goes on.
+    Unjoined,
+    /// Recovery quarantined the data, for this reason.
+    Quarantined(String),
+    /// The server recovered as a cluster member.
     Member {
-        /// As which incarnation.
-        incarnation: u64,
-        /// What it tells of its log, as the event `log.opened`.
+        /// The replica id on the disk.
+        replica_id: u64,
+        /// The detail of the `log.opened` event.
         log: String,
-        /// Its state as its checkpoint has it, and after the last committed entry of its log.
-        states: Vec<State>,
-        /// The messages that wait in its checkpoint.
-        contents: Vec<Stored>,
+        /// The state at the checkpoint, and after the last committed log entry.
+        states: Vec<StateDigest>,
+        /// The unacked messages in the checkpoint.
+        contents: Vec<StoredMessage>,
     },
 }
 
-/// What is in a backup, and in a cluster that begins with it.
+/// The state restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// Of which cluster it is.
+    /// The id of the cluster that was backed up.
     pub cluster: String,
-    /// The last entry in it.
+    /// Index of the last log entry in the backup.
     pub applied: u64,
-    /// Of the whole state behind that.
+    /// Digest of the state at `applied`.
     pub digest: u64,
-    /// The messages that wait.
-    pub contents: Vec<Stored>,
+    /// The unacked messages.
+    pub contents: Vec<StoredMessage>,
 }
 
-/// A message that waits.
+/// An unacked message found in a checkpoint or backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stored {
-    /// Whose inbox, by its registration.
+pub struct StoredMessage {
+    /// The inbox's registration id.
     pub registration: u64,
-    /// Its place there.
-    pub position: u64,
-    /// XXH3 of its content.
+    /// The message's offset in the inbox.
+    pub offset: u64,
+    /// XXH3 hash of the headers and payload.
     pub digest: u64,
 }
 
-/// What an entry left.
+/// The state digest after applying a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct State {
+pub struct StateDigest {
     /// The entry's index.
     pub index: u64,
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
-    /// Of the whole state behind it.
+    /// Digest of the whole state.
     pub digest: u64,
 }
 
-/// Why a server ended by itself.
+/// Why a server exited without being asked to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
-    /// Its disk failed it.
+pub enum ExitError {
+    /// A disk error.
     Disk(String),
-    /// Something else.
+    /// Any other error.
     Other(String),
 }
 
-impl From<String> for Ending {
+impl From<String> for ExitError {
     fn from(text: String) -> Self {
         Self::Other(text)
     }
 }
 
-impl std::fmt::Display for Ending {
+impl std::fmt::Display for ExitError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (Self::Disk(text) | Self::Other(text)) = self;
         f.write_str(text)
     }
 }
 
-/// What a server is given for one life.
+/// The environment of one server process.
 #[derive(Debug)]
-pub struct ServerSeat {
-    /// Its name, which is its host's name, too.
+pub struct ServerContext {
+    /// The server's name, which is also its host name.
     pub name: String,
-    /// Which of its lives, counted from 1.
-    pub life: u32,
-    /// Network and disk.
+    /// Counts the server's starts, from 1.
+    pub generation: u32,
+    /// The host's network and disk.
     pub host: Host,
-    /// Raised when the server is to stop in good order.
+    /// Raised to request a graceful shutdown.
     pub shutdown: Signal,
-    /// The servers that it is told of, itself among them.
+    /// The servers in its configuration, including itself.
     pub cluster: Vec<String>,
-    /// Raised when its process is to start. A spare waits for that.
-    pub begin: Signal,
-    /// To be raised when the cluster goes on without this server's disk, so that its process has ended.
+    /// Raised when the process should start. Spares wait for it.
+    pub start: Signal,
+    /// The scenario raises this when the server exits because its replica was removed.
     pub retired: Signal,
     /// The run's plan.
     pub plan: Arc<Plan>,
 }
 
-/// What the operator is given.
+/// The environment of the operator process.
 #[derive(Debug, Clone)]
-pub struct OperatorSeat {
-    /// Under which name it writes.
+pub struct OperatorContext {
+    /// Its identity in the journal.
     pub process: Process,
-    /// The network.
+    /// The host's network.
     pub host: Host,
     /// The run's plan.
     pub plan: Arc<Plan>,
-    /// What it is told to do.
-    pub orders: Orders,
-    /// Where it writes what it sees.
+    /// The tasks to execute.
+    pub admin_tasks: AdminQueue,
+    /// The shared journal.
     pub journal: Journal,
-    /// Where the run stands.
+    /// The progress of the run.
     pub stages: Stages,
 }
 
-/// Something that the operator is to bring about.
+/// An admin operation for the operator to retry until it succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
-    /// What.
-    pub wish: Wish,
-    /// When to give up, from the beginning of the run.
-    pub until: std::time::Duration,
+pub struct AdminTask {
+    /// The operation.
+    pub action: AdminAction,
+    /// When to give up, measured from the start of the run.
+    pub deadline: std::time::Duration,
 }
 
-/// What an operator may want.
+/// An admin operation on a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wish {
-    /// That the server belongs to the cluster.
+pub enum AdminAction {
+    /// Add the server to the cluster.
     Add(String),
-    /// That it does not.
+    /// Remove the server from the cluster.
     Remove(String),
-    /// That it leads.
+    /// Transfer leadership to the server.
     Transfer(String),
-    /// That it serves nobody and does not lead.
+    /// Move clients and leadership off the server.
     Drain(String),
-    /// That it serves again.
+    /// Let a drained server serve again.
     Undrain(String),
 }
 
-impl Wish {
-    /// Which server it is about.
+impl AdminAction {
+    /// The server that the operation targets.
     pub fn server(&self) -> &str {
         match self {
             Self::Add(server)
@@ -263,7 +263,7 @@ impl Wish {
     }
 }
 
-impl std::fmt::Display for Wish {
+impl std::fmt::Display for AdminAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let word = match self {
             Self::Add(_) => "add",
@@ -276,28 +276,28 @@ impl std::fmt::Display for Wish {
     }
 }
 
-/// Orders on their way to the operator.
+/// The queue of tasks from the runner to the operator.
 #[derive(Debug, Clone, Default)]
-pub struct Orders(Arc<Mutex<(VecDeque<Order>, Option<Waker>)>>);
+pub struct AdminQueue(Arc<Mutex<(VecDeque<AdminTask>, Option<Waker>)>>);
 
-impl Orders {
-    pub(crate) fn give(&self, order: Order) {
+impl AdminQueue {
+    pub(crate) fn push(&self, admin_task: AdminTask) {
         let waker = {
-            let mut orders = self.0.lock();
-            orders.0.push_back(order);
-            orders.1.take()
+            let mut queue = self.0.lock();
+            queue.0.push_back(admin_task);
+            queue.1.take()
         };
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// The next one.
-    pub async fn next(&self) -> Order {
+    /// Waits for the next task.
+    pub async fn next(&self) -> AdminTask {
         poll_fn(|task| {
-            let mut orders = self.0.lock();
-            match orders.0.pop_front() {
-                Some(order) => Poll::Ready(order),
+            let mut queue = self.0.lock();
+            match queue.0.pop_front() {
+                Some(admin_task) => Poll::Ready(admin_task),
                 None => {
-                    orders.1 = Some(task.waker().clone());
+                    queue.1 = Some(task.waker().clone());
                     Poll::Pending
                 }
             }
@@ -306,83 +306,83 @@ impl Orders {
     }
 }
 
-/// What a client is given for one life.
+/// The environment of one client process.
 #[derive(Debug)]
-pub struct ClientSeat {
-    /// Its name and which of its lives.
+pub struct ClientContext {
+    /// Its identity in the journal.
     pub process: Process,
-    /// The network.
+    /// The host's network.
     pub host: Host,
     /// The run's plan.
     pub plan: Arc<Plan>,
-    /// Where it writes what it sees.
+    /// The shared journal.
     pub journal: Journal,
-    /// What its workload draws from: recipients, sizes, waits.
-    pub random: Stream,
-    /// Where the run stands.
+    /// The RNG for workload choices: recipients, sizes and delays.
+    pub rng: SeededRng,
+    /// The progress of the run.
     pub stages: Stages,
 }
 
-/// What can be seen of the servers from outside.
+/// The servers' state as seen through their events.
 #[derive(Debug)]
-pub struct View {
-    /// The latest event that each host's code told of ([`restante_runtime::runtime::observe`]), by host and kind.
+pub struct ClusterView {
+    /// The detail of the latest observed event, by host and kind.
     pub observed: BTreeMap<(String, &'static str), String>,
     /// The run's plan.
     pub plan: Arc<Plan>,
-    /// The servers that are to be where they should be.
+    /// The servers that are expected to be healthy.
     pub healthy: Vec<String>,
 }
 
-/// Where a run stands. A run whose plan has no core goes from the faults to healing at once.
+/// A stage of a run. Plans without a core skip `Core` and `CoreService`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Stage {
-    /// Faults may happen.
+    /// The safety phase, in which faults are injected.
     #[default]
     Faults,
-    /// Those of the plan's core have ended, the others last on. Nobody sends: what was accepted must arrive, and the
-    /// core's servers must become equal.
+    /// The core has healed while other servers stay faulty. Without new sends, accepted messages must be delivered and
+    /// the core must converge.
     Core,
-    /// The same, and fresh sends must be accepted and arrive.
+    /// Like `Core`, and new sends must be accepted and delivered.
     CoreService,
-    /// All faults have ended. Nobody sends: what was accepted must arrive, and all servers must become equal.
+    /// All faults have ended. Without new sends, accepted messages must be delivered and all servers must converge.
     Heal,
-    /// The same, and fresh sends must be accepted and arrive.
-    Calm,
-    /// Everything has arrived: clients close what they have open and end.
+    /// Like `Heal`, and new sends must be accepted and delivered.
+    Service,
+    /// Everything was delivered. Clients close and exit.
     Stop,
 }
 
 impl Stage {
-    /// All of them, in order.
-    pub const ALL: [Self; 6] = [Self::Faults, Self::Core, Self::CoreService, Self::Heal, Self::Calm, Self::Stop];
+    /// All stages, in order.
+    pub const ALL: [Self; 6] = [Self::Faults, Self::Core, Self::CoreService, Self::Heal, Self::Service, Self::Stop];
 
-    /// Whether fresh sends are due in it.
+    /// Whether clients make new sends in this stage to prove that the cluster serves.
     pub fn is_service(self) -> bool {
-        matches!(self, Self::CoreService | Self::Calm)
+        matches!(self, Self::CoreService | Self::Service)
     }
 }
 
-/// Something that happens once.
+/// A one-shot flag that tasks can wait for.
 #[derive(Debug, Clone, Default)]
 pub struct Signal(Arc<Mutex<(bool, Vec<Waker>)>>);
 
 impl Signal {
     pub(crate) fn raise(&self) {
-        let waiting = {
+        let wakers = {
             let mut state = self.0.lock();
             state.0 = true;
             std::mem::take(&mut state.1)
         };
-        waiting.into_iter().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether it has been raised.
+    /// Whether the signal has been raised.
     pub fn is_raised(&self) -> bool {
         self.0.lock().0
     }
 
-    /// Waits until it is raised.
+    /// Waits until the signal is raised.
     pub async fn raised(&self) {
         poll_fn(|task| {
             let mut state = self.0.lock();
@@ -398,7 +398,7 @@ impl Signal {
     }
 }
 
-/// Tells clients where the run stands.
+/// Lets clients observe and wait for the stages of the run.
 #[derive(Debug, Clone, Default)]
 pub struct Stages([Signal; Stage::ALL.len()]);
 
@@ -411,18 +411,18 @@ impl Stages {
         }
     }
 
-    /// Where the run stands.
+    /// The current stage.
     pub fn current(&self) -> Stage {
-        let come = |stage: &Stage| self.have_reached(*stage);
-        Stage::ALL.into_iter().rev().find(come).unwrap_or_default()
+        let is_reached = |stage: &Stage| self.have_reached(*stage);
+        Stage::ALL.into_iter().rev().find(is_reached).unwrap_or_default()
     }
 
-    /// Whether the run has come to `stage`.
+    /// Whether the run has reached or passed `stage`.
     pub fn have_reached(&self, stage: Stage) -> bool {
         stage == Stage::Faults || self.0[stage as usize].is_raised()
     }
 
-    /// Waits until the run has come to `stage`.
+    /// Waits until the run reaches `stage`.
     pub async fn reached(&self, stage: Stage) {
         if stage != Stage::Faults {
             self.0[stage as usize].raised().await;

@@ -1,8 +1,7 @@
-//! Many plans on several threads, told in their order.
+//! Runs many plans in parallel and reports their results in order.
 //!
-//! A run hangs on its thread alone (see `context`), so runs do not see each other, and what a search finds does not
-//! depend on how many threads it has: results are handed on in the order of the plans, and nothing behind the one that
-//! ends the search counts.
+//! Each run is confined to one thread, so runs are independent. Results are reported in input order, and those after
+//! the one that stops the search are discarded. The outcome is therefore the same for any number of threads.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,197 +14,198 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::reach::Reach;
+use crate::reach::Coverage;
 use crate::run::{Outcome, Verdict};
-use crate::symptom::Symptom;
+use crate::symptom::FailureKind;
 
-/// The name of a thread that simulates.
-pub const THREAD: &str = "simulation";
-/// What a thread that simulates has for its stack: as much as a main thread.
+/// The name of simulation worker threads.
+pub const THREAD_NAME: &str = "simulation";
+/// Stack size of a worker thread; the same as a typical main thread.
 const STACK_BYTES: usize = 8 << 20;
-/// How often whoever watches is asked whether to go on, while nothing ends.
-const TICK: Duration = Duration::from_millis(100);
+/// Maximum time between calls to [`Observer::on_tick`].
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The machine's cores.
+/// The number of available CPU cores.
 pub fn all_cores() -> usize {
     thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-/// What happens to a search's results.
-pub trait Watch<I, T> {
-    /// The next result, in the order of the items. After a break there is no other.
-    fn ended(&mut self, item: I, result: T) -> ControlFlow<()>;
+/// Receives the results of [`run_ordered`].
+pub trait Observer<I, T> {
+    /// Handles the next result in input order. After `Break`, no more results are reported.
+    fn on_result(&mut self, item: I, result: T) -> ControlFlow<()>;
 
-    /// Asked now and then: on a break no item is begun any more, and those that run are waited for.
-    fn go_on(&mut self) -> ControlFlow<()> {
+    /// Called periodically. After `Break`, no new items start, but running ones finish and are reported.
+    fn on_tick(&mut self) -> ControlFlow<()> {
         ControlFlow::Continue(())
     }
 }
 
-/// Does `work` for every item on `jobs` threads. `watch` hears of the results in the items' order, whatever the number
-/// of threads.
+/// Runs `work` for each item on `jobs` threads, and passes the results to `observer` in input order.
 ///
 /// # Panics
-/// If `work` does, or if there are no threads to be had.
-pub fn in_order<I, T>(
+/// If `work` panics or a thread cannot be spawned.
+pub fn run_ordered<I, T>(
     items: impl Iterator<Item = I> + Send,
     jobs: usize,
     work: impl Fn(&I) -> T + Sync,
-    watch: &mut impl Watch<I, T>,
+    observer: &mut impl Observer<I, T>,
 ) where
     I: Send,
     T: Send,
 {
     let items = Mutex::new(items.enumerate());
-    let enough = AtomicBool::new(false);
-    let (results, ended) = mpsc::channel();
+    let stop = AtomicBool::new(false);
+    let (results, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (items, enough, work, results) = (&items, &enough, &work, results.clone());
+            let (items, stop, work, results) = (&items, &stop, &work, results.clone());
             let thread = move || {
-                while !enough.load(Ordering::Relaxed) {
-                    let Some((at, item)) = items.lock().next() else { break };
+                while !stop.load(Ordering::Relaxed) {
+                    let Some((index, item)) = items.lock().next() else { break };
                     let result = work(&item);
-                    if results.send((at, item, result)).is_err() {
+                    if results.send((index, item, result)).is_err() {
                         break;
                     }
                 }
             };
-            let builder = thread::Builder::new().name(THREAD.to_owned()).stack_size(STACK_BYTES);
-            builder.spawn_scoped(scope, thread).unwrap_or_else(|error| panic!("no thread to simulate on: {error}"));
+            let builder = thread::Builder::new().name(THREAD_NAME.to_owned()).stack_size(STACK_BYTES);
+            builder
+                .spawn_scoped(scope, thread)
+                .unwrap_or_else(|error| panic!("cannot spawn a simulation thread: {error}"));
         }
         drop(results);
-        let mut early = BTreeMap::new();
+        let mut out_of_order = BTreeMap::new();
         let mut next = 0;
         loop {
-            match ended.recv_timeout(TICK) {
-                Ok((at, item, result)) => drop(early.insert(at, (item, result))),
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok((index, item, result)) => drop(out_of_order.insert(index, (item, result))),
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
             }
-            while let Some((item, result)) = early.remove(&next) {
+            while let Some((item, result)) = out_of_order.remove(&next) {
                 next += 1;
-                if watch.ended(item, result).is_break() {
-                    // Threads that still run find out when they are done.
-                    enough.store(true, Ordering::Relaxed);
+                if observer.on_result(item, result).is_break() {
+                    // Workers see the flag after their current item.
+                    stop.store(true, Ordering::Relaxed);
                     return;
                 }
             }
-            if watch.go_on().is_break() {
-                enough.store(true, Ordering::Relaxed);
+            if observer.on_tick().is_break() {
+                stop.store(true, Ordering::Relaxed);
             }
         }
     });
 }
 
-/// What `work` makes of every item, on `jobs` threads, in the items' order.
+/// Runs `work` for each item on `jobs` threads, and returns the results in input order.
 ///
 /// # Panics
-/// As [`in_order`].
-pub fn all<I, T>(items: impl Iterator<Item = I> + Send, jobs: usize, work: impl Fn(&I) -> T + Sync) -> Vec<T>
+/// Like [`run_ordered`].
+pub fn map_ordered<I, T>(items: impl Iterator<Item = I> + Send, jobs: usize, work: impl Fn(&I) -> T + Sync) -> Vec<T>
 where
     I: Send,
     T: Send,
 {
-    struct Kept<T>(Vec<T>);
-    impl<I, T> Watch<I, T> for Kept<T> {
-        fn ended(&mut self, _: I, result: T) -> ControlFlow<()> {
+    struct Collector<T>(Vec<T>);
+    impl<I, T> Observer<I, T> for Collector<T> {
+        fn on_result(&mut self, _: I, result: T) -> ControlFlow<()> {
             self.0.push(result);
             ControlFlow::Continue(())
         }
     }
-    let mut kept = Kept(Vec::new());
-    in_order(items, jobs, work, &mut kept);
-    kept.0
+    let mut collector = Collector(Vec::new());
+    run_ordered(items, jobs, work, &mut collector);
+    collector.0
 }
 
-/// What a run was, as far as a search counts it: an [`Outcome`] without its history.
+/// An [`Outcome`] without its history, plus the CPU time used.
 #[derive(Debug, Clone)]
-pub struct Ran {
-    /// How it ended.
+pub struct RunSummary {
+    /// Whether the run passed, or how it failed.
     pub verdict: Verdict,
-    /// The hash over every event.
+    /// Hash of all events.
     pub hash: u64,
-    /// How many events there were.
+    /// Number of trace events.
     pub events: u64,
-    /// How much time passed in it.
+    /// Simulated duration of the run.
     pub simulated: Duration,
-    /// How much time of a core it took.
+    /// CPU time used.
     pub cpu: Duration,
-    /// How many faults of each kind began.
+    /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u32>,
-    /// The places that were reached.
-    pub reach: Reach,
+    /// Coverage probe hits.
+    pub coverage: Coverage,
 }
 
-impl Ran {
-    /// Runs, and takes the time of the thread that it does so on.
-    pub fn by(run: impl FnOnce() -> Outcome) -> Self {
+impl RunSummary {
+    /// Calls `run` and measures its CPU time on this thread.
+    pub fn measure(run: impl FnOnce() -> Outcome) -> Self {
         let before = cpu_time();
-        let Outcome { verdict, hash, events, simulated, faults, reach, .. } = run();
+        let Outcome { verdict, hash, events, simulated, faults, coverage, .. } = run();
         let cpu = cpu_time().saturating_sub(before);
-        Self { verdict, hash, events, simulated, cpu, faults, reach }
+        Self { verdict, hash, events, simulated, cpu, faults, coverage }
     }
 }
 
-/// The time of a core that this thread has used: a run stays on one.
+/// The CPU time used by this thread, which includes all the work of its runs.
 pub fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }
 
-/// What many runs were, together.
+/// Totals over many runs.
 #[derive(Debug, Clone, Default)]
-pub struct Tally {
-    /// How many.
+pub struct SearchStats {
+    /// Number of runs.
     pub runs: u64,
-    /// Their events.
+    /// Total number of trace events.
     pub events: u64,
-    /// The time that passed in them.
+    /// Total simulated time.
     pub simulated: Duration,
-    /// The time of cores that they took.
+    /// Total CPU time.
     pub cpu: Duration,
-    /// How many faults of each kind began.
+    /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// The places that were reached.
-    pub reach: Reach,
-    /// The seeds that failed, by what failed.
-    pub failed: BTreeMap<Symptom, Vec<u64>>,
+    /// Coverage probe hits.
+    pub coverage: Coverage,
+    /// The failing seeds, by failure kind.
+    pub failed: BTreeMap<FailureKind, Vec<u64>>,
 }
 
-impl Tally {
-    /// Counts the run of a seed.
-    pub fn add(&mut self, seed: u64, ran: &Ran) {
+impl SearchStats {
+    /// Adds the run of `seed` to the totals.
+    pub fn add(&mut self, seed: u64, summary: &RunSummary) {
         self.runs += 1;
-        self.events += ran.events;
-        self.simulated += ran.simulated;
-        self.cpu += ran.cpu;
-        for (kind, count) in &ran.faults {
+        self.events += summary.events;
+        self.simulated += summary.simulated;
+        self.cpu += summary.cpu;
+        for (kind, count) in &summary.faults {
             *self.faults.entry(kind).or_default() += u64::from(*count);
         }
-        self.reach.add(&ran.reach);
-        if let Some(symptom) = Symptom::of(&ran.verdict) {
+        self.coverage.merge(&summary.coverage);
+        if let Some(symptom) = FailureKind::of(&summary.verdict) {
             self.failed.entry(symptom).or_default().push(seed);
         }
     }
 
-    /// Simulated seconds per second of a core.
+    /// Simulated seconds per CPU second.
     pub fn speed(&self) -> f64 {
         self.simulated.as_secs_f64() / self.cpu.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for SearchStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         writeln!(f, "simulated {:.0} s ({hours:.2} hours)", self.simulated.as_secs_f64())?;
-        writeln!(f, "cpu {:.1} s: {:.0} simulated seconds a second", self.cpu.as_secs_f64(), self.speed())?;
+        writeln!(f, "cpu {:.1} s: {:.0} simulated seconds per second", self.cpu.as_secs_f64(), self.speed())?;
         writeln!(f, "events {}", self.events)?;
         writeln!(f, "faults {}", self.faults.values().sum::<u64>())?;
         for (kind, count) in &self.faults {
             writeln!(f, "  {kind:<16} {count:>8}")?;
         }
-        write!(f, "{}", self.reach)?;
+        write!(f, "{}", self.coverage)?;
         if !self.failed.is_empty() {
             writeln!(f, "failed")?;
         }
@@ -222,32 +222,32 @@ impl fmt::Display for Tally {
 mod tests {
     use super::*;
 
-    /// Keeps what it is told until it has `most`.
-    struct Kept {
-        most: usize,
+    /// Collects up to `limit` results.
+    struct Collector {
+        limit: usize,
         results: Vec<(u64, u64)>,
     }
 
-    impl Watch<u64, u64> for Kept {
-        fn ended(&mut self, item: u64, result: u64) -> ControlFlow<()> {
+    impl Observer<u64, u64> for Collector {
+        fn on_result(&mut self, item: u64, result: u64) -> ControlFlow<()> {
             self.results.push((item, result));
-            if self.results.len() == self.most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if self.results.len() == self.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         }
     }
 
-    fn squares(jobs: usize, most: usize) -> Vec<(u64, u64)> {
-        let mut kept = Kept { most, results: Vec::new() };
-        // The first ones take longest, so that with several threads later ones end before them.
+    fn squares(jobs: usize, limit: usize) -> Vec<(u64, u64)> {
+        let mut collector = Collector { limit, results: Vec::new() };
+        // Early items take longest, so that parallel runs finish out of order.
         let work = |item: &u64| {
             (0..(50 - item.min(&50)) * 20_000).fold(0u64, |sum, n| std::hint::black_box(sum.wrapping_add(n)));
             item * item
         };
-        in_order(0..60, jobs, work, &mut kept);
-        kept.results
+        run_ordered(0..60, jobs, work, &mut collector);
+        collector.results
     }
 
     #[test]
-    fn results_come_in_order_whatever_the_number_of_threads() {
+    fn results_are_ordered_for_any_thread_count() {
         let expected: Vec<_> = (0..60).map(|n| (n, n * n)).collect();
         for jobs in [0, 1, 2, 7, 100] {
             assert_eq!(squares(jobs, usize::MAX), expected);
@@ -255,25 +255,25 @@ mod tests {
         }
     }
 
-    struct Impatient(Kept);
+    struct StopEarly(Collector);
 
-    impl Watch<u64, u64> for Impatient {
-        fn ended(&mut self, item: u64, result: u64) -> ControlFlow<()> {
-            self.0.ended(item, result)
+    impl Observer<u64, u64> for StopEarly {
+        fn on_result(&mut self, item: u64, result: u64) -> ControlFlow<()> {
+            self.0.on_result(item, result)
         }
 
-        fn go_on(&mut self) -> ControlFlow<()> {
+        fn on_tick(&mut self) -> ControlFlow<()> {
             if self.0.results.len() >= 5 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         }
     }
 
     #[test]
-    fn a_search_without_an_end_is_ended_and_has_no_gaps() {
-        let mut watch = Impatient(Kept { most: usize::MAX, results: Vec::new() });
-        in_order(0.., 3, |item| item + 1, &mut watch);
-        assert!(watch.0.results.len() >= 5);
-        for (at, (item, result)) in watch.0.results.into_iter().enumerate() {
-            assert_eq!((item, result), (at as u64, item + 1));
+    fn stopped_search_has_no_gaps() {
+        let mut observer = StopEarly(Collector { limit: usize::MAX, results: Vec::new() });
+        run_ordered(0.., 3, |item| item + 1, &mut observer);
+        assert!(observer.0.results.len() >= 5);
+        for (index, (item, result)) in observer.0.results.into_iter().enumerate() {
+            assert_eq!((item, result), (index as u64, item + 1));
         }
     }
 }

@@ -1,68 +1,68 @@
-//! What names a send in the journals and in its body.
+//! The identity of a send, used in the journal and embedded in its payload.
 
 use std::fmt;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A send as its sender counts it: it is written into the body, so that whoever receives it knows it.
+/// Identifies a send. It is encoded in the payload, so that consumers can tell which send they received.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SendKey {
-    /// Who sent it.
+    /// The sending client.
     pub sender: String,
-    /// Which of the sender's send streams, over all its lives.
-    pub stream: u64,
-    /// The number in the stream, counted from 1.
-    pub number: u64,
+    /// The journal's id for the producer, unique across the sender's restarts.
+    pub producer: u64,
+    /// The sequence within the producer, from 1.
+    pub sequence: u64,
 }
 
 impl fmt::Display for SendKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.sender, self.stream, self.number)
+        write!(f, "{}.{}.{}", self.sender, self.producer, self.sequence)
     }
 }
 
 impl SendKey {
-    /// From here on count streams of a single send that has no number of its sender's: whoever sends it without a stream
-    /// does not know under which number it goes.
-    pub const UNNUMBERED: u64 = 1_000_000_000;
+    /// Producer ids from this value stand for single sends made without a producer, whose real sequence the sender does
+    /// not know.
+    pub const UNSEQUENCED_BASE: u64 = 1_000_000_000;
 
-    /// From here on count streams of sends to more than one client: see [`crate::history::What::Posted`].
-    pub const SHARED: u64 = 2_000_000_000;
+    /// Producer ids from this value are for fan-out sends; see [`crate::history::Observation::FanoutInvoked`].
+    pub const FANOUT_BASE: u64 = 2_000_000_000;
 
-    /// Whether its sender gave it its number.
-    pub fn is_numbered(&self) -> bool {
-        self.stream < Self::UNNUMBERED || self.is_shared()
+    /// Whether the sender chose the sequence.
+    pub fn is_sequenced(&self) -> bool {
+        self.producer < Self::UNSEQUENCED_BASE || self.is_fanout()
     }
 
-    /// Whether it goes to more than one client.
-    pub fn is_shared(&self) -> bool {
-        self.stream >= Self::SHARED
+    /// Whether this is a fan-out send.
+    pub fn is_fanout(&self) -> bool {
+        self.producer >= Self::FANOUT_BASE
     }
 
-    /// A body that tells this send, about `bytes` long, and its digest.
-    pub fn body(&self, bytes: usize) -> (Bytes, u64) {
-        let mut body = format!("{} {} {} ", self.sender, self.stream, self.number).into_bytes();
-        let mut filler = xxh3_64(&body);
-        while body.len() < bytes {
-            body.push(filler as u8);
+    /// Builds a payload of at least `bytes` bytes that encodes this key. Returns it with its hash.
+    pub fn payload(&self, bytes: usize) -> (Bytes, u64) {
+        let mut payload = format!("{} {} {} ", self.sender, self.producer, self.sequence).into_bytes();
+        let mut filler = xxh3_64(&payload);
+        while payload.len() < bytes {
+            payload.push(filler as u8);
             filler = filler.rotate_left(13).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         }
-        let digest = xxh3_64(&body);
-        (body.into(), digest)
+        let digest = xxh3_64(&payload);
+        (payload.into(), digest)
     }
 
-    /// Which send a body tells, and its digest. `None` if no client of ours made such a body.
-    pub fn of_body(body: &[u8]) -> (Option<Self>, u64) {
-        let mut words = body.splitn(4, |byte| *byte == b' ').map(|word| std::str::from_utf8(word).ok());
+    /// Decodes the key from a payload, and hashes the payload. The key is `None` if the payload has another format.
+    pub fn from_payload(payload: &[u8]) -> (Option<Self>, u64) {
+        let mut words = payload.splitn(4, |byte| *byte == b' ').map(|word| std::str::from_utf8(word).ok());
         let key = || {
             let sender = words.next()??.to_owned();
-            let stream = words.next()??.parse().ok()?;
-            let number = words.next()??.parse().ok()?;
-            Some(Self { sender, stream, number })
+            let producer = words.next()??.parse().ok()?;
+            let sequence = words.next()??.parse().ok()?;
+            Some(Self { sender, producer, sequence })
         };
         let mut key = key;
-        (key(), xxh3_64(body))
+        (key(), xxh3_64(payload))
     }
 }
 
@@ -71,15 +71,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_tells_its_send_at_any_size() {
-        let key = SendKey { sender: "client1".into(), stream: 3, number: 70 };
+    fn payload_encodes_key_at_any_size() {
+        let key = SendKey { sender: "client1".into(), producer: 3, sequence: 70 };
         for bytes in [0, 13, 14, 15, 300] {
-            let (body, digest) = key.body(bytes);
-            assert_eq!(SendKey::of_body(&body), (Some(key.clone()), digest));
-            assert!(body.len() >= bytes);
+            let (payload, digest) = key.payload(bytes);
+            assert_eq!(SendKey::from_payload(&payload), (Some(key.clone()), digest));
+            assert!(payload.len() >= bytes);
         }
-        assert_eq!(SendKey::of_body(b"client1 3").0, None);
-        assert_eq!(SendKey::of_body(b"").0, None);
-        assert_eq!(SendKey::of_body(&[0xff, b' ', b'1', b' ', b'1', b' ']).0, None);
+        assert_eq!(SendKey::from_payload(b"client1 3").0, None);
+        assert_eq!(SendKey::from_payload(b"").0, None);
+        assert_eq!(SendKey::from_payload(&[0xff, b' ', b'1', b' ', b'1', b' ']).0, None);
     }
 }

@@ -1,58 +1,59 @@
-//! What failed, as far as two failures of it are the same one.
+//! Classifies failures, ignoring details such as the message, index or server involved.
 //!
-//! A shrunk plan must fail as the whole one did, and a search counts its failures by what failed: details (which
-//! message, which index, which server) differ from plan to plan and do not count.
+//! Shrinking must preserve the failure kind, and a search groups its failures by kind.
 
 use std::fmt;
 
-use crate::oracle::Promise;
+use crate::oracle::Guarantee;
 use crate::run::Verdict;
 
-/// What failed.
+/// The class of a failure.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Symptom {
-    /// A promise was broken.
-    Broken(Promise),
-    /// Servers contradict each other about this.
+pub enum FailureKind {
+    /// This guarantee was violated.
+    Violation(Guarantee),
+    /// Servers disagree about this subject.
     Disagreement(String),
-    /// Something did not come to be in time.
+    /// A liveness bound expired.
     Liveness,
-    /// A task panicked, or a server or client ended by itself: what it said.
+    /// A panic or unexpected exit, with its normalized message.
     Crash(String),
-    /// The simulator is at fault: what it said.
+    /// A simulator error, with its normalized message.
     Harness(String),
 }
 
-impl Symptom {
-    /// What a verdict shows first; nothing if it passed.
+impl FailureKind {
+    /// The first failure kind in `verdict`, or `None` if it passed.
     pub fn of(verdict: &Verdict) -> Option<Self> {
         Self::all(verdict).into_iter().next()
     }
 
-    /// Everything that a verdict shows.
+    /// All failure kinds in `verdict`.
     fn all(verdict: &Verdict) -> Vec<Self> {
         match verdict {
             Verdict::Passed => Vec::new(),
-            Verdict::Safety(violations) => violations.iter().map(|violation| Self::Broken(violation.promise)).collect(),
-            // "ABOUT is THIS for one and THAT for another".
+            Verdict::Safety(violations) => {
+                violations.iter().map(|violation| Self::Violation(violation.guarantee)).collect()
+            }
+            // Disagreements have the form "SUBJECT is X for HOST and Y for OTHER".
             Verdict::Disagreement(text) => {
-                vec![Self::Disagreement(without_numbers(text.split(" is ").next().unwrap_or_default()))]
+                vec![Self::Disagreement(mask_numbers(text.split(" is ").next().unwrap_or_default()))]
             }
             Verdict::Liveness(_) => vec![Self::Liveness],
-            Verdict::Crash(text) => vec![Self::Crash(without_numbers(what_it_said(text)))],
-            Verdict::Harness(text) => vec![Self::Harness(without_numbers(text))],
+            Verdict::Crash(text) => vec![Self::Crash(mask_numbers(strip_host_prefix(text)))],
+            Verdict::Harness(text) => vec![Self::Harness(mask_numbers(text))],
         }
     }
 
-    /// Whether a verdict shows this, too.
-    pub fn is_shown_by(&self, verdict: &Verdict) -> bool {
+    /// Whether `verdict` includes this kind of failure.
+    pub fn matches(&self, verdict: &Verdict) -> bool {
         Self::all(verdict).contains(self)
     }
 
-    /// A word for file names.
-    pub fn word(&self) -> String {
+    /// A short name for use in file names.
+    pub fn slug(&self) -> String {
         match self {
-            Self::Broken(promise) => promise.to_string().replace(' ', "-"),
+            Self::Violation(guarantee) => guarantee.to_string().replace(' ', "-"),
             Self::Disagreement(_) => "disagreement".to_owned(),
             Self::Liveness => "liveness".to_owned(),
             Self::Crash(_) => "crash".to_owned(),
@@ -61,26 +62,26 @@ impl Symptom {
     }
 }
 
-impl fmt::Display for Symptom {
+impl fmt::Display for FailureKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Broken(promise) => write!(f, "safety: the promise \"{promise}\" is broken"),
+            Self::Violation(guarantee) => write!(f, "safety: the guarantee \"{guarantee}\" was violated"),
             Self::Disagreement(about) => write!(f, "safety: servers disagree about {about}"),
-            Self::Liveness => f.write_str("liveness: something did not come to be in time"),
+            Self::Liveness => f.write_str("liveness: a time limit expired"),
             Self::Crash(message) => write!(f, "crash: {message}"),
             Self::Harness(message) => write!(f, "harness: {message}"),
         }
     }
 }
 
-/// The runner puts before a message whose it was: "a task of HOST panicked: ", "HOST ended: ".
-fn what_it_said(text: &str) -> &str {
+/// Strips the runner's "a task of HOST panicked: " or "HOST ended: " prefix.
+fn strip_host_prefix(text: &str) -> &str {
     let parts = ["panicked: ", "ended: "].into_iter().filter_map(|word| text.split_once(word));
-    parts.min_by_key(|(before, _)| before.len()).map_or(text, |(_, said)| said)
+    parts.min_by_key(|(before, _)| before.len()).map_or(text, |(_, message)| message)
 }
 
-/// The first line of a text, with `#` for every number.
-fn without_numbers(text: &str) -> String {
+/// Returns the first line of `text` with each number replaced by `#`.
+fn mask_numbers(text: &str) -> String {
     let mut out = String::new();
     for c in text.lines().next().unwrap_or_default().chars() {
         if !c.is_ascii_digit() {
@@ -97,34 +98,34 @@ mod tests {
     use super::*;
     use crate::oracle::Violation;
 
-    fn safety(promises: &[Promise]) -> Verdict {
-        let violation = |promise: &Promise| Violation { promise: *promise, text: String::new() };
-        Verdict::Safety(promises.iter().map(violation).collect())
+    fn safety(guarantees: &[Guarantee]) -> Verdict {
+        let violation = |guarantee: &Guarantee| Violation { guarantee: *guarantee, text: String::new() };
+        Verdict::Safety(guarantees.iter().map(violation).collect())
     }
 
     #[test]
-    fn the_same_promise_among_others_is_the_same() {
-        let once = Symptom::of(&safety(&[Promise::Once])).unwrap();
-        assert!(once.is_shown_by(&safety(&[Promise::Durable, Promise::Once])));
-        assert!(!once.is_shown_by(&safety(&[Promise::Durable])));
-        assert!(!once.is_shown_by(&Verdict::Passed));
-        assert_eq!(Symptom::of(&Verdict::Passed), None);
+    fn matches_guarantee_among_other_violations() {
+        let once = FailureKind::of(&safety(&[Guarantee::Deduplicated])).unwrap();
+        assert!(once.matches(&safety(&[Guarantee::Durable, Guarantee::Deduplicated])));
+        assert!(!once.matches(&safety(&[Guarantee::Durable])));
+        assert!(!once.matches(&Verdict::Passed));
+        assert_eq!(FailureKind::of(&Verdict::Passed), None);
     }
 
     #[test]
-    fn a_crash_is_known_by_what_it_says_and_not_by_whose_it_is() {
-        let of = |text: &str| Symptom::of(&Verdict::Crash(text.to_owned())).unwrap();
+    fn crash_kind_ignores_host_and_numbers() {
+        let of = |text: &str| FailureKind::of(&Verdict::Crash(text.to_owned())).unwrap();
         let one = of("a task of a panicked: index 12 is out of bounds for 3");
         assert_eq!(one, of("a task of client17 panicked: index 4 is out of bounds for 201\nand more"));
         assert_ne!(one, of("a task of a panicked: overflow"));
         assert_eq!(of("b ended: the log is damaged"), of("c ended: the log is damaged"));
-        assert_eq!(of("c ended: a task panicked: no"), Symptom::Crash("a task panicked: no".to_owned()));
-        assert_ne!(of("b ended: no disk"), Symptom::of(&Verdict::Harness("no disk".to_owned())).unwrap());
+        assert_eq!(of("c ended: a task panicked: no"), FailureKind::Crash("a task panicked: no".to_owned()));
+        assert_ne!(of("b ended: no disk"), FailureKind::of(&Verdict::Harness("no disk".to_owned())).unwrap());
     }
 
     #[test]
-    fn a_disagreement_is_known_by_what_it_is_about() {
-        let of = |text: &str| Symptom::of(&Verdict::Disagreement(text.to_owned())).unwrap();
+    fn disagreement_kind_depends_on_subject() {
+        let of = |text: &str| FailureKind::of(&Verdict::Disagreement(text.to_owned())).unwrap();
         assert_eq!(
             of("the state at index=7 is x for a and y for b"),
             of("the state at index=90 is q for c and y for a")

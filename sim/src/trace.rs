@@ -1,7 +1,7 @@
-//! What happened, in order: a hash over every event, and the events as lines for whoever asks.
+//! The event trace of a run: a running hash, and optionally text lines.
 //!
-//! The hash and the count are always kept, since comparing two runs is what shows that a run is a pure function of its
-//! plan. Formatting costs more than simulating, so lines are made only if they go somewhere.
+//! The hash and count are always computed, since comparing them is how determinism is tested. Formatting costs more
+//! than simulating, so lines are produced only on request.
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
@@ -10,54 +10,54 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::reach::Reach;
+use crate::reach::Coverage;
 use crate::record::Recorder;
 
-/// One event, as the places that see it describe it.
+/// One trace event.
 #[derive(Debug, Clone, Copy)]
 pub struct Event<'a> {
-    /// What kind, e.g. `disk.sync`. The part before the dot says who saw it.
+    /// The event kind, such as `disk.sync`. The prefix names the subsystem.
     pub kind: &'a str,
-    /// Whom or what it happened to: a connection, a path, a name.
+    /// The connection, path or name that the event is about.
     pub subject: &'a str,
-    /// Its numbers, named in an order that is fixed for the kind.
+    /// Named numeric values, in a fixed order for each kind.
     pub fields: &'a [(&'a str, u64)],
-    /// Anything else.
+    /// Free-form detail.
     pub text: &'a str,
 }
 
 impl<'a> Event<'a> {
-    /// An event that has only a subject and numbers.
+    /// Creates an event without text.
     pub fn new(kind: &'a str, subject: &'a str, fields: &'a [(&'a str, u64)]) -> Self {
         Self { kind, subject, fields, text: "" }
     }
 }
 
-/// Where lines go.
-pub enum Lines {
-    /// Nowhere: only the hash and the count are kept.
+/// The destination of trace events.
+pub enum TraceOutput {
+    /// Keep only the hash and the count.
     Discard,
-    /// The last so many stay in memory.
+    /// Keep the most recent lines in memory.
     Ring {
-        /// How many.
+        /// Maximum number of lines.
         keep: usize,
         /// The lines, oldest first.
         lines: VecDeque<String>,
     },
-    /// All of them, as they come.
+    /// Write every line as it is produced.
     Writer(Box<dyn Write>),
-    /// No lines: the events themselves.
+    /// Pass structured events to a recorder.
     Record(Recorder),
 }
 
-impl Lines {
-    /// The last `keep` lines in memory.
+impl TraceOutput {
+    /// Keeps the last `keep` lines in memory.
     pub fn ring(keep: usize) -> Self {
         Self::Ring { keep, lines: VecDeque::new() }
     }
 }
 
-impl fmt::Debug for Lines {
+impl fmt::Debug for TraceOutput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Discard => "Discard",
@@ -72,10 +72,10 @@ impl fmt::Debug for Lines {
 pub struct Trace {
     hash: Xxh3,
     count: u64,
-    reach: Reach,
-    lines: Lines,
+    coverage: Coverage,
+    output: TraceOutput,
     line: String,
-    /// What is hashed of an event; empty between events, kept for its allocation.
+    /// Scratch buffer for the bytes to hash, reused to avoid allocations.
     bytes: Vec<u8>,
     error: Option<std::io::Error>,
 }
@@ -87,13 +87,13 @@ impl fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// An empty trace whose lines go to `lines`.
-    pub fn new(lines: Lines) -> Self {
+    /// Creates an empty trace that writes to `lines`.
+    pub fn new(lines: TraceOutput) -> Self {
         Self {
             hash: Xxh3::new(),
             count: 0,
-            reach: Reach::default(),
-            lines,
+            coverage: Coverage::default(),
+            output: lines,
             line: String::new(),
             bytes: Vec::new(),
             error: None,
@@ -103,7 +103,7 @@ impl Trace {
     /// Adds an event that `host` saw at the simulated time `at`.
     pub fn add(&mut self, at: Duration, host: &str, event: &Event<'_>) {
         self.count += 1;
-        // Every text is hashed with its length in front, so that moving a byte from one to the next changes the hash.
+        // Strings are length-prefixed, so that moving a byte between adjacent ones changes the hash.
         self.number(at.as_nanos() as u64);
         self.text(host);
         self.text(event.kind);
@@ -114,11 +114,11 @@ impl Trace {
             self.number(*value);
         }
         self.text(event.text);
-        // One long piece costs far less than many short ones, and gives the same hash.
+        // One large update is much faster than many small ones, and gives the same hash.
         self.hash.update(&self.bytes);
         self.bytes.clear();
-        self.reach.see(event);
-        if !matches!(self.lines, Lines::Discard) {
+        self.coverage.record(event);
+        if !matches!(self.output, TraceOutput::Discard) {
             self.write_line(at, host, event);
         }
     }
@@ -132,30 +132,30 @@ impl Trace {
         self.bytes.extend_from_slice(text.as_bytes());
     }
 
-    /// Where the run is recorded, if it is.
+    /// The recorder, if the run is being recorded.
     pub(crate) fn recorder(&self) -> Option<&Recorder> {
-        match &self.lines {
-            Lines::Record(recorder) => Some(recorder),
+        match &self.output {
+            TraceOutput::Record(recorder) => Some(recorder),
             _ => None,
         }
     }
 
     fn write_line(&mut self, at: Duration, host: &str, event: &Event<'_>) {
-        if let Lines::Record(recorder) = &self.lines {
+        if let TraceOutput::Record(recorder) = &self.output {
             return recorder.add(at, host, event);
         }
         let line = &mut self.line;
         line.clear();
         write_line(line, self.count, at, host, event);
-        match &mut self.lines {
-            Lines::Discard | Lines::Record(_) => {}
-            Lines::Ring { keep, lines } => {
+        match &mut self.output {
+            TraceOutput::Discard | TraceOutput::Record(_) => {}
+            TraceOutput::Ring { keep, lines } => {
                 if lines.len() >= *keep {
                     lines.pop_front();
                 }
                 lines.push_back(line.clone());
             }
-            Lines::Writer(writer) => {
+            TraceOutput::Writer(writer) => {
                 line.push('\n');
                 if let (None, Err(error)) = (&self.error, writer.write_all(line.as_bytes())) {
                     self.error = Some(error);
@@ -164,12 +164,12 @@ impl Trace {
         }
     }
 
-    /// The places that were reached so far.
-    pub fn reach(&self) -> &Reach {
-        &self.reach
+    /// Coverage probe hits so far.
+    pub fn coverage(&self) -> &Coverage {
+        &self.coverage
     }
 
-    /// Events so far.
+    /// The number of events so far.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -179,23 +179,23 @@ impl Trace {
         self.hash.digest()
     }
 
-    /// Ends the trace: the lines that a [`Lines::Ring`] holds.
+    /// Flushes the output, and returns the lines of a [`TraceOutput::Ring`].
     ///
     /// # Errors
-    /// The first error in writing lines to a [`Lines::Writer`].
+    /// The first write error of a [`TraceOutput::Writer`].
     pub fn finish(mut self) -> std::io::Result<Vec<String>> {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
-        match self.lines {
-            Lines::Discard | Lines::Record(_) => Ok(Vec::new()),
-            Lines::Ring { lines, .. } => Ok(lines.into()),
-            Lines::Writer(mut writer) => writer.flush().map(|()| Vec::new()),
+        match self.output {
+            TraceOutput::Discard | TraceOutput::Record(_) => Ok(Vec::new()),
+            TraceOutput::Ring { lines, .. } => Ok(lines.into()),
+            TraceOutput::Writer(mut writer) => writer.flush().map(|()| Vec::new()),
         }
     }
 }
 
-/// Appends an event's line, without an end.
+/// Appends the event's trace line to `line`, without a newline.
 pub(crate) fn write_line(line: &mut String, ordinal: u64, at: Duration, host: &str, event: &Event<'_>) {
     // Writing to a `String` cannot fail.
     let _ = write!(line, "{:>8} {:>11.6} {:<8} {:<14}", ordinal, at.as_secs_f64(), host, event.kind);
@@ -203,7 +203,7 @@ pub(crate) fn write_line(line: &mut String, ordinal: u64, at: Duration, host: &s
         let _ = write!(line, " {}", event.subject);
     }
     for (name, value) in event.fields {
-        // Digests are told by their hexadecimal form; other numbers are for reading.
+        // Print digests in hexadecimal and other numbers in decimal.
         let _ = if *name == "digest" { write!(line, " {name}={value:016x}") } else { write!(line, " {name}={value}") };
     }
     if !event.text.is_empty() {
@@ -218,7 +218,7 @@ mod tests {
     type Row<'a> = (u64, &'a str, &'a str, &'a str, &'a [(&'a str, u64)], &'a str);
 
     fn hash_of(events: &[Row<'_>]) -> u64 {
-        let mut trace = Trace::new(Lines::Discard);
+        let mut trace = Trace::new(TraceOutput::Discard);
         for (at, host, kind, subject, fields, text) in events {
             trace.add(Duration::from_millis(*at), host, &Event { kind, subject, fields, text });
         }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_an_event_and_their_order_change_the_hash() {
+    fn hash_covers_all_fields_and_order() {
         let base = hash_of(&[(1, "a", "disk.write", "log", &[("bytes", 3)], "x")]);
         assert_eq!(base, hash_of(&[(1, "a", "disk.write", "log", &[("bytes", 3)], "x")]));
         for other in [
@@ -247,9 +247,9 @@ mod tests {
     }
 
     #[test]
-    fn lines_do_not_change_the_hash_and_the_ring_keeps_the_last() {
-        let mut plain = Trace::new(Lines::Discard);
-        let mut ring = Trace::new(Lines::ring(2));
+    fn ring_keeps_last_lines_without_changing_hash() {
+        let mut plain = Trace::new(TraceOutput::Discard);
+        let mut ring = Trace::new(TraceOutput::ring(2));
         for n in 0..5 {
             let fields = [("offset", n), ("digest", 0xabc)];
             let event = Event::new("disk.write", "log/1", &fields);

@@ -1,7 +1,7 @@
-//! The simulated [`World`]: tasks, timers, randomness and blocking work of the hosts of one run.
+//! The simulated runtime: tasks, timers, randomness and blocking work.
 //!
-//! Every task carries the host that it belongs to, inherited from the task that started it, so that a draw or an
-//! observed event is known as that host's; and it passes the host's gate, so that a host can stand still.
+//! Each task inherits its host from the task that spawned it. This attributes random draws and events to the right
+//! host, and lets the runner pause all tasks of a host.
 
 use std::any::Any;
 use std::future::Future;
@@ -17,10 +17,10 @@ use restante_runtime::{Event as Observed, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::context::Panicked;
-use crate::context::{self, Context, Cost, HostIndex};
+use crate::context::{self, Context, DiskCost, HostIndex};
 use crate::trace::Event;
 
-/// The world of the run that this thread is in.
+/// The runtime of this thread's simulation run.
 #[derive(Debug)]
 pub struct SimRuntime;
 
@@ -32,14 +32,14 @@ impl runtime::Runtime for SimRuntime {
 
     fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, AnyOutput> {
         Box::pin(async move {
-            wait(context::expect(|run| run.draw_work_delay())).await;
+            wait(context::expect(|run| run.draw_blocking_delay())).await;
             let (value, cost) = context::expect(|run| run.run_blocking(work));
             if context::expect(|run| run.is_dead(run.current())) {
-                // The machine stopped in the middle of this work: nobody learns how it went.
+                // The machine lost power during this work, so the caller must never see the result.
                 std::future::pending::<()>().await;
             }
-            if !cost.all.is_zero() {
-                context::expect(|run| run.note_disk_wait(cost.all));
+            if !cost.total.is_zero() {
+                context::expect(|run| run.note_disk_wait(cost.total));
                 wait_for_disk(cost).await;
             }
             value
@@ -67,7 +67,8 @@ impl runtime::Runtime for SimRuntime {
         if ahead == 0.0 {
             return now;
         }
-        // A run is far shorter than the time since the machine's clock began, and a drift at most half of it.
+        // This cannot underflow in practice: drift is at most half the run's length, far less than the machine's
+        // uptime.
         let shifted = if ahead < 0.0 {
             now.checked_sub(Duration::from_secs_f64(-ahead))
         } else {
@@ -77,7 +78,7 @@ impl runtime::Runtime for SimRuntime {
     }
 
     fn timer_duration(&self, duration: Duration) -> Duration {
-        passes_in(duration)
+        to_simulated_time(duration)
     }
 
     fn sleep_until(&self, deadline: Instant) -> tokio::time::Sleep {
@@ -98,37 +99,37 @@ impl runtime::Runtime for SimRuntime {
             if kind == "disk" {
                 detail.push_str(if run.is_disk_slow() { " slow=true" } else { " slow=false" });
             }
-            // Whole entries and all that came of them: they are judged, and not worth a line of the trace each.
+            // These events are large or frequent, so they go to the checkers but not into the trace.
             if matches!(kind, "entry" | "founded" | "sizes" | "visits" | "own-streams") {
-                return run.tell_runner(kind, detail.into());
+                return run.notify_runner(kind, detail.into());
             }
             if kind == "connections" {
-                return run.tell_runner(kind, format!("{detail} open={}", run.accepted_connections()).into());
+                return run.notify_runner(kind, format!("{detail} open={}", run.accepted_connections()).into());
             }
-            // Only what is so at the end matters.
+            // Only the final value is checked.
             if kind == "under-way" {
-                return run.keep_observed(kind, detail);
+                return run.store_observed(kind, detail);
             }
             if kind == "stamped" {
                 let (ahead, _) = run.clock_drift();
                 let own = run.elapsed().as_secs_f64() + ahead;
-                return run.tell_runner(kind, format!("{detail} own={:.0}", own * 1000.0).into());
+                return run.notify_runner(kind, format!("{detail} own={:.0}", own * 1000.0).into());
             }
             run.trace(&Event { kind, subject: who.as_deref().unwrap_or(""), fields: &[], text: &detail });
-            run.keep_observed(kind, detail);
+            run.store_observed(kind, detail);
         });
     }
 }
 
-/// How long a duration on the current host's clock is on the simulation's.
-fn passes_in(duration: Duration) -> Duration {
+/// Converts a duration on the current host's clock to simulated time.
+fn to_simulated_time(duration: Duration) -> Duration {
     let (_, rate) = context::expect(Context::clock_drift);
-    // Most clocks are right, and dividing by one would round for nothing.
+    // Skip the division for accurate clocks, where it would only add rounding error.
     if rate == 1.0 { duration } else { Duration::try_from_secs_f64(duration.as_secs_f64() / rate).unwrap_or(duration) }
 }
 
-/// tokio's timers count whole milliseconds, so no time at all is a turn of the other tasks.
-#[expect(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
+/// Sleeps for `duration`. tokio's timers have millisecond resolution, so a zero duration yields instead.
+#[expect(clippy::disallowed_methods, reason = "this is the runtime implementation")]
 async fn wait(duration: Duration) {
     if duration.is_zero() {
         tokio::task::yield_now().await;
@@ -137,32 +138,32 @@ async fn wait(duration: Duration) {
     }
 }
 
-/// Waits for what disk operations took. They were drawn before they took their time: if the disk is slow no more when that
-/// is not over, it is not for those that are left.
-async fn wait_for_disk(cost: Cost) {
-    if cost.slowed.is_zero() || cost.stood_still {
-        return wait(cost.all).await;
+/// Waits for the simulated duration of disk operations. If a `slow-sync` fault ends meanwhile, its share of the
+/// remaining time is skipped.
+async fn wait_for_disk(cost: DiskCost) {
+    if cost.slowed.is_zero() || cost.stalled {
+        return wait(cost.total).await;
     }
-    let (begun, faster) = context::expect(|run| (run.elapsed(), run.disk_is_faster()));
-    let (over, faster) = (Box::pin(wait(cost.all)), Box::pin(faster.raised()));
-    if let Either::Right(_) = select(over, faster).await {
-        let left = (begun + cost.all).saturating_sub(context::expect(Context::elapsed));
-        wait(left.mul_f64(1.0 - cost.slowed.div_duration_f64(cost.all))).await;
+    let (started, speedup) = context::expect(|run| (run.elapsed(), run.disk_speedup()));
+    let (finished, speedup) = (Box::pin(wait(cost.total)), Box::pin(speedup.raised()));
+    if let Either::Right(_) = select(finished, speedup).await {
+        let left = (started + cost.total).saturating_sub(context::expect(Context::elapsed));
+        wait(left.mul_f64(1.0 - cost.slowed.div_duration_f64(cost.total))).await;
     }
 }
 
-/// A future that runs as a host: see the module.
+/// A future that runs as a given host and is suspended while that host is paused.
 pub(crate) struct Scoped<F> {
     host: HostIndex,
-    /// The closing of the gate at which this task left its waker.
-    left: u64,
-    /// `None` only while it is dropped.
+    /// The gate closing at which this task last registered its waker.
+    registered_at: u64,
+    /// `None` only during drop.
     future: Option<Pin<Box<F>>>,
 }
 
 impl<F> Scoped<F> {
     pub(crate) fn new(host: HostIndex, future: F) -> Self {
-        Self { host, left: 0, future: Some(Box::pin(future)) }
+        Self { host, registered_at: 0, future: Some(Box::pin(future)) }
     }
 
     fn here(future: F) -> Self {
@@ -176,12 +177,12 @@ impl<F: Future> Future for Scoped<F> {
     fn poll(mut self: Pin<&mut Self>, task: &mut TaskContext<'_>) -> Poll<F::Output> {
         let this = &mut *self;
         context::expect(|run| {
-            if run.must_wait(this.host, &mut this.left, task.waker()) {
+            if run.must_wait(this.host, &mut this.registered_at, task.waker()) {
                 return Poll::Pending;
             }
             let _entered = run.enter(this.host);
-            let Some(future) = &mut this.future else { unreachable!("polled after its destructor") };
-            // A panic stays with whoever joins the task, and mostly nobody does: it is kept for the runner.
+            let Some(future) = &mut this.future else { unreachable!("polled after drop") };
+            // Record the panic for the runner, since most tasks are never joined.
             catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(task))).unwrap_or_else(|panic| {
                 run.record_panic(this.host, message_of(&*panic));
                 resume_unwind(panic)
@@ -203,5 +204,6 @@ impl<F> Drop for Scoped<F> {
 
 fn message_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic without a text".to_owned())
+    text.or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "panic with a non-string payload".to_owned())
 }

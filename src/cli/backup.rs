@@ -14,73 +14,73 @@ use serde::Serialize;
 use super::failure::{Exit, Failure, with_causes};
 use super::files;
 use super::interrupt::Interrupt;
-use super::output::{Output, grouped, moment, size};
-use super::reach::Reach;
+use super::output::{Output, grouped, human_size, timestamp};
+use super::reach::ConnectArgs;
 use super::rescue;
 
-const MAJORITY_LOST: &str = "\
-If a majority of the servers is lost for good: --from DATA_DIR makes a backup out of what is left of one.";
+const MAJORITY_LOST_HINT: &str = "If a majority of the servers is permanently lost, use --from DATA_DIR to back up a surviving \
+     server's data.";
 
-/// Write everything that the cluster holds into a file, while it goes on serving.
+/// Back up a running cluster to a file.
 ///
-/// Everything that was accepted before the command began is in the file, with whatever else the cluster knows as of one
-/// moment: registrations, waiting messages, streams and the answers to their sends. It is read from a server that does
-/// not lead, if one answers. The file is written under FILE.part, synced, and only then gets its name; one that exists is
-/// never overwritten. `restante restore` makes a new cluster of it.
+/// The backup is a consistent snapshot of registrations, pending messages, producers and their deduplication state. It
+/// includes every message accepted before the command started, and is read from a follower if one is reachable. Data is
+/// written to FILE.part, synced, and then renamed. An existing file is never overwritten. Use `restante restore` to
+/// create a new cluster from the backup.
 ///
-/// When a majority of the servers is lost for good, no cluster can be asked. Then --from makes the backup out of the
-/// data directory of a server that is left and does not run; that stays as it is. docs/backup.md says what may lack.
+/// If a majority of the servers is permanently lost, use --from to read the data directory of a stopped server instead.
+/// The directory is not modified. See the backup guide for what such a backup may be missing.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante backup monday.restante
-  restante backup --verify monday.restante             reads all of it, and says what is in it
-  restante backup rescued.restante --from ./data       asks no cluster: reads what a server had")]
+ restante backup monday.restante
+ restante backup --verify monday.restante          check a backup and summarize it
+ restante backup rescued.restante --from ./data    back up a stopped server's data directory")]
 pub struct Backup {
-    /// The file
+    /// Path of the backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Write nothing: read a backup to its end and say what is in it
+    /// Verify an existing backup and summarize it, instead of creating one
     #[arg(long)]
     verify: bool,
-    /// Ask no cluster: read the data directory of a server that does not run; of several, the one that is furthest
+    /// Back up a stopped server's data directory instead of a running cluster. If repeated, the directory with the
+    /// newest log is used
     #[arg(long, value_name = "DATA_DIR", conflicts_with = "verify")]
     from: Vec<PathBuf>,
-    /// Where the log of a directory is damaged, do without what cannot be read of it, and all that came after it
+    /// If a directory's WAL is damaged, use the entries before the damage and skip the rest
     #[arg(long, requires = "from")]
-    damaged: bool,
+    allow_damaged: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// A backup, as JSON has it.
+/// A backup's metadata, as printed by `--json`.
 #[derive(Debug, Serialize)]
-pub struct Row {
+pub struct BackupInfo {
     file: String,
     cluster: String,
     server: String,
     applied_index: u64,
     time_ms: u64,
-    made_unix_ms: u64,
+    created_unix_ms: u64,
     bytes: u64,
     records: u64,
     digest: String,
     software: String,
     #[serde(flatten)]
-    contents: Option<State>,
+    contents: Option<StateSummary>,
 }
 
 #[derive(Debug, Serialize)]
-struct State {
+struct StateSummary {
     clients: u64,
-    streams: u64,
-    waiting: u64,
-    waiting_bytes: u64,
+    producers: u64,
+    backlog: u64,
+    backlog_bytes: u64,
     state_digest: String,
 }
 
-impl Row {
-    /// A backup that was written, or carried over.
+impl BackupInfo {
     pub fn new(file: &std::path::Path, summary: &Summary) -> Self {
         let header = &summary.header;
         Self {
@@ -89,7 +89,7 @@ impl Row {
             server: header.server.to_string(),
             applied_index: header.applied,
             time_ms: header.time.0,
-            made_unix_ms: header.made_unix_ms,
+            created_unix_ms: header.created_unix_ms,
             bytes: summary.file_bytes,
             records: summary.records,
             digest: format!("{:032x}", summary.digest),
@@ -98,38 +98,38 @@ impl Row {
         }
     }
 
-    /// One that was read to its end.
+    /// Describes a backup that was read in full, including the totals of its state.
     pub fn verified(file: &std::path::Path, contents: &Contents) -> Self {
         let Contents { summary, totals, state_digest } = contents;
-        let state = State {
+        let state = StateSummary {
             clients: totals.clients,
-            streams: totals.streams,
-            waiting: totals.waiting,
-            waiting_bytes: totals.waiting_bytes,
+            producers: totals.producers,
+            backlog: totals.backlog,
+            backlog_bytes: totals.backlog_bytes,
             state_digest: format!("{state_digest:016x}"),
         };
         Self { contents: Some(state), ..Self::new(file, summary) }
     }
 
-    /// For people.
     pub fn text(&self) -> String {
-        let made = moment(self.made_unix_ms).unwrap_or_else(|| "?".to_owned());
+        let created = timestamp(self.created_unix_ms).unwrap_or_else(|| "?".to_owned());
         let mut text = format!(
-            "{}: {}, of cluster {} as of log index {}, made by {} at {made}\ndigest {}\n",
+            "{}: {}, cluster {} at log index {}, created by {} at {created}\ndigest {}\n",
             self.file,
-            size(self.bytes),
+            human_size(self.bytes),
             self.cluster,
             grouped(self.applied_index),
             self.server,
             self.digest
         );
-        if let Some(State { clients, streams, waiting, waiting_bytes, state_digest }) = &self.contents {
+        if let Some(StateSummary { clients, producers, backlog, backlog_bytes, state_digest }) = &self.contents {
             text.push_str(&format!(
-                "whole: {} clients, {} streams, {} messages wait ({}); state digest {state_digest}\n",
+                "verified: {} clients, {} producers, {} pending messages ({}); state digest \
+                     {state_digest}\n",
                 grouped(*clients),
-                grouped(*streams),
-                grouped(*waiting),
-                size(*waiting_bytes)
+                grouped(*producers),
+                grouped(*backlog),
+                human_size(*backlog_bytes)
             ));
         }
         text
@@ -137,26 +137,23 @@ impl Row {
 }
 
 impl Backup {
-    /// Writes a backup, or reads one.
-    ///
-    /// # Errors
-    /// The cluster did not give it, the file exists or cannot be written, or is no good backup.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    /// Creates or verifies a backup. Never overwrites an existing file.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         if self.verify {
             let file = files::open_to_read(&self.file)?;
             let contents = runtime::blocking(move || check(&file)).await;
             let contents = contents.map_err(|error| {
                 Failure::new(Exit::BadData, format!("{}: {}", self.file.display(), with_causes(&error)))
             })?;
-            return self.output.print(&Row::verified(&self.file, &contents), Row::text);
+            return self.output.print(&BackupInfo::verified(&self.file, &contents), BackupInfo::text);
         }
         if !self.from.is_empty() {
-            return rescue::run(&self.file, &self.from, self.damaged, self.output).await;
+            return rescue::run(&self.file, &self.from, self.allow_damaged, self.output).await;
         }
         let (disk, name) = files::directory_of(&self.file)?;
         let mut interrupt = Interrupt::new()?;
-        let client = interrupt.or(away_from_the_leader(reach)).await.map_err(or_from_a_disk)?;
-        let bar = progress();
+        let client = interrupt.race(connect_to_follower(connection)).await.map_err(with_offline_hint)?;
+        let bar = progress_bar();
         let saved = {
             let saving = client.save_backup(disk, &name, |bytes| bar.set_position(bytes));
             futures::pin_mut!(saving);
@@ -168,76 +165,76 @@ impl Backup {
         };
         bar.finish_and_clear();
         let Some(saved) = saved else { return Err(Failure::interrupted()) };
-        // What there is to tell is known by now: nobody has to wait for a farewell.
+        // The outcome is already known, so Ctrl-C may skip the graceful disconnect.
         tokio::select! {
             biased;
             _ = interrupt.next() => {}
             () = client.close() => {}
         }
         let summary = saved.map_err(Failure::from)?;
-        self.output.print(&Row::new(&self.file, &summary), |row| format!("saved {}", row.text()))
+        self.output.print(&BackupInfo::new(&self.file, &summary), |row| format!("saved {}", row.text()))
     }
 }
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
         match error {
-            BackupError::Client(error) => or_from_a_disk(Self::from(error).while_doing("no backup was made")),
-            BackupError::File(error) => unwritten(&error),
+            BackupError::Client(error) => with_offline_hint(Self::from(error).context("backup failed")),
+            BackupError::File(error) => file_failure(&error),
             error @ BackupError::Damaged(_) => {
-                Self::new(Exit::Failed, format!("no backup was made: {}", with_causes(&error)))
+                Self::new(Exit::Failed, format!("backup failed: {}", with_causes(&error)))
             }
         }
     }
 }
 
-/// Why a backup's file is not there.
-pub fn unwritten(error: &FileError) -> Failure {
+/// Converts an error from creating the backup file into a `Failure`.
+pub fn file_failure(error: &FileError) -> Failure {
     match error {
-        FileError::Exists { .. } | FileError::Unfinished { .. } => Failure::new(Exit::Usage, error.to_string()),
-        FileError::Disk(_) => Failure::new(Exit::Failed, format!("no backup was made: {}", with_causes(error))),
+        FileError::Exists { .. } | FileError::PartialFile { .. } => Failure::new(Exit::Usage, error.to_string()),
+        FileError::Disk(_) => Failure::new(Exit::Failed, format!("backup failed: {}", with_causes(error))),
     }
 }
 
-/// Whoever finds no cluster may have lost it.
-fn or_from_a_disk(failure: Failure) -> Failure {
+/// Adds a hint about `--from` when the cluster is unavailable, since it may have lost its quorum permanently.
+fn with_offline_hint(failure: Failure) -> Failure {
     if failure.exit != Exit::Unavailable {
         return failure;
     }
     let hint = match &failure.hint {
-        Some(hint) => format!("{hint}\n{MAJORITY_LOST}"),
-        None => MAJORITY_LOST.to_owned(),
+        Some(hint) => format!("{hint}\n{MAJORITY_LOST_HINT}"),
+        None => MAJORITY_LOST_HINT.to_owned(),
     };
     failure.hint(hint)
 }
 
-/// A client of a server that does not lead: the leader has enough to do. If none is there, any will do.
-async fn away_from_the_leader(reach: &Reach) -> Result<Client, Failure> {
-    let client = reach.connect(None).await?;
+/// Connects to the least-lagging follower, to keep the backup's load off the leader. Falls back to the leader.
+async fn connect_to_follower(connection: &ConnectArgs) -> Result<Client, Failure> {
+    let client = connection.connect(None).await?;
     let status = client.status().await?;
     if status.leader.as_ref() != Some(&status.server) {
         return Ok(client);
     }
     let other = status.servers.iter().filter(|row| row.voter && row.reachable && row.server.name != status.server);
     let Some(other) = other.min_by_key(|row| row.lag).map(|row| row.server.clone()) else { return Ok(client) };
-    let mut near = reach.clone();
-    near.servers.0.insert(0, other.address);
-    match near.connect(Some(other.name)).await {
-        Ok(better) => {
+    let mut preferred = connection.clone();
+    preferred.servers.0.insert(0, other.address);
+    match preferred.connect(Some(other.name)).await {
+        Ok(follower_client) => {
             client.close().await;
-            Ok(better)
+            Ok(follower_client)
         }
         Err(_) => Ok(client),
     }
 }
 
-/// Says how much of a backup is written, until it is dropped.
-pub fn progress() -> ProgressBar {
+/// Shows the bytes written on stderr until dropped. Hidden if stderr is not a terminal.
+pub fn progress_bar() -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {bytes} written, {bytes_per_sec}, for {elapsed}") {
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {bytes} written, {bytes_per_sec}, {elapsed} elapsed") {
         bar.set_style(style);
     }
     bar.enable_steady_tick(Duration::from_millis(200));

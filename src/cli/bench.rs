@@ -1,4 +1,4 @@
-//! `restante bench`: how fast a cluster is, and whether it keeps everything while it is.
+//! `restante bench`: measures a cluster's performance and verifies every message.
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
@@ -16,192 +16,192 @@ use tokio::sync::Notify;
 use super::failure::{Exit, Failure};
 use super::interrupt::Interrupt;
 use super::local::Servers;
-use super::output::{self, Output, grouped, span};
-use super::reach::Reach;
-use super::table::{self, Side};
+use super::output::{self, Output, grouped, human_duration};
+use super::reach::ConnectArgs;
+use super::table::{self, Align};
 use super::values::{self, Ports, Size};
 use super::{children, files};
 use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
 
-/// Measure a cluster: throughput, latency, backlog, failover, power cut.
+/// Benchmark a cluster: throughput, latency, backlog, failover and crash recovery.
 ///
-/// Every workload counts what was lost, doubled, out of order or altered, apart from the time it took; it exits with 8
-/// if any of it is not 0. It measures the cluster at --servers, or with --local one of its own: servers that are child
-/// processes, with their data in a temporary directory.
+/// Every workload also counts lost, duplicated, reordered and corrupted messages, and the command
+/// exits with 8 if it finds any. It runs against --servers, or with --local against a temporary
+/// cluster of child processes.
 ///
-///   w1  throughput: 64 senders to 64 recipients, 64 sends without a receipt each
+///   w1  throughput: 64 senders to 64 recipients, each sender with 64 messages in flight
 ///   w2  latency: one sender, one recipient, one message at a time
-///   w3  latency under load: 16 senders and a steady load; after w1, again at half of what that reached
-///   w4  backlog: messages wait for a recipient that is away, and then comes
+///   w3  latency under load: 16 senders at a fixed rate; after w1, also at half of w1's rate
+///   w4  backlog: messages accumulate for an offline recipient, which then consumes them
 ///   w5  failover: the leader is killed under the load of w3 (--local only)
-///   w6  power cut: all servers are killed under load, and started again (--local only)
+///   w6  crash recovery: all servers are killed under load and restarted (--local only)
 ///
-/// and, if it is asked for,
+/// Run only when named:
 ///
-///   names  very many names: registering them, the memory for each, a start with all of them (--local only)
+///   names  many clients: registration rate, memory per client, restart time (--local only)
 #[derive(Debug, Args)]
 #[command(
     verbatim_doc_comment,
     after_long_help = "\
 Examples:
-  restante bench --local 3                           everything, on three servers of its own
-  restante bench --local 3 w1 w2 --runs 5            medians of five runs
-  restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --body 4KiB
-  restante bench --local 3 w4 --backlog 5000000 --serve-arg=--body-memory=64MiB
-  restante bench --local 3 names --names 1000000     a million names
-  restante bench --local 3 --json | jq .             an object for each workload
+ restante bench --local 3                           all workloads on a temporary cluster
+ restante bench --local 3 w1 w2 --runs 5            medians of five runs
+ restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --payload 4KiB
+ restante bench --local 3 w4 --backlog 5000000 --serve-arg=--payload-cache=64MiB
+ restante bench --local 3 names --names 1000000     register a million clients
+ restante bench --local 3 --json | jq .             one JSON object per workload
 
-Names that begin with bench- are registered for it, and taken away again."
+The benchmark registers clients whose names start with bench-, and deregisters them afterwards."
 )]
 pub struct Bench {
-    /// Which workloads to run: w1 to w6 and names, or several with commas [default: those of w1 to w6 that are possible]
+    /// Workloads to run: w1 to w6, or names [default: all of w1 to w6 that the cluster allows]
     #[arg(value_name = "WORKLOADS", value_delimiter = ',')]
     workloads: Vec<Workload>,
-    /// Run so many servers for it, as processes of their own
+    /// Start a temporary cluster with this many servers
     #[arg(long, value_name = "SERVERS", value_parser = clap::value_parser!(u16).range(1..=9))]
     local: Option<u16>,
-    /// The ports of --local's servers on 127.0.0.1 [default: some that are free]
+    /// Ports on 127.0.0.1 for the --local servers [default: free ports]
     #[arg(long, value_name = "PORTS", requires = "local")]
     ports: Option<Ports>,
-    /// Where --local's servers keep their data; must be empty, and is kept [default: a temporary directory, removed at
-    /// the end]
+    /// Data directory for the --local servers; must be empty, and is kept afterwards [default: a temporary directory]
     #[arg(long, value_name = "DIR", requires = "local")]
     data: Option<PathBuf>,
-    /// One more argument for each of --local's servers, as `restante serve` takes it; may be given several times
+    /// Extra `restante serve` argument for the --local servers; can be repeated
     #[arg(long, value_name = "ARGUMENT", requires = "local", allow_hyphen_values = true)]
     serve_arg: Vec<String>,
-    /// How often everything is run
+    /// Number of times to run each workload
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
 
-    /// How long w1, w3 and w5 go on, in seconds
+    /// Duration of w1, w3 and w5, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400),
           help_heading = "Load")]
     seconds: u64,
-    /// Size of a message's body; at least 16 bytes
+    /// Payload size of each message; at least 16 bytes
     #[arg(long, value_name = "SIZE", default_value_t = Size(256), help_heading = "Load")]
-    body: Size,
-    /// Senders of w1, w4 and w6
+    payload: Size,
+    /// Number of senders in w1, w4 and w6
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..),
           help_heading = "Load")]
     senders: u16,
-    /// Recipients of w1
+    /// Number of recipients in w1
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000),
           help_heading = "Load")]
     recipients: u32,
-    /// Sends without a receipt that each sender of w1, w4 and w6 has on the way
+    /// Maximum messages awaiting a publish ack, per sender, in w1, w4 and w6
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096),
           help_heading = "Load")]
-    window: u32,
-    /// Sends after which w1 ends, even if there is time left
+    max_in_flight: u32,
+    /// Stop w1 after this many messages, even if time remains
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     messages: Option<u64>,
-    /// Messages of w2
+    /// Number of messages in w2
     #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..),
           help_heading = "Load")]
     singles: u64,
-    /// Messages a second of w3 and w5
+    /// Messages per second in w3 and w5
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000),
           help_heading = "Load")]
     rate: u64,
-    /// Messages of w4
+    /// Number of messages in w4
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..),
           help_heading = "Load")]
     backlog: u64,
-    /// Names that the workload of that name registers
+    /// Number of clients that the names workload registers
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000),
           help_heading = "Load")]
     names: u32,
-    /// Deliveries that each recipient of w1, w2, w3 and w5 may hold unacknowledged
-    #[arg(long, value_name = "N", default_value_t = limits::READER_WINDOW_DEFAULT,
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::READER_WINDOW_MAX)), help_heading = "Load")]
-    reader_window: u32,
-    /// How long a client bears a silent server before it moves. It asks three times within that, which is a load of
-    /// its own where there are thousands
+    /// Maximum unacked deliveries per recipient in w1, w2, w3 and w5
+    #[arg(long, value_name = "N", default_value_t = limits::PREFETCH_DEFAULT,
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PREFETCH_MAX)), help_heading = "Load")]
+    prefetch: u32,
+    /// How long a client waits for an unresponsive server before failing over. Each client pings three times per
+    /// timeout, which adds load with thousands of clients
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = values::duration, help_heading = "Load")]
-    silence: Duration,
+    silence_timeout: Duration,
 
     #[command(flatten)]
     output: Output,
 }
 
-/// Bytes that a message takes in an inbox beside its body, at most, for the quotas of --local's servers.
-const OVERHEAD: u64 = 64;
+/// Upper bound on a message's size in an inbox beyond its payload. Used to size the quotas of `--local` servers.
+const MESSAGE_OVERHEAD_BYTES: u64 = 64;
 
 impl Bench {
-    /// Runs the workloads.
-    ///
-    /// # Errors
-    /// Arguments that do not fit, the servers' troubles, Ctrl-C, or counts that are off.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    /// Runs the workloads and prints the results. Fails if any message was lost, duplicated, reordered or corrupted.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let workloads = self.workloads()?;
-        if self.body.0 > limits::BODY_BYTES_MAX as u64 {
-            let most = Size(limits::BODY_BYTES_MAX as u64);
-            return Err(Failure::new(Exit::Usage, format!("--body {}: a body has at most {most}", self.body)));
+        if self.payload.0 > limits::PAYLOAD_BYTES_MAX as u64 {
+            let max = Size(limits::PAYLOAD_BYTES_MAX as u64);
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("--payload {} exceeds the maximum payload size of {max}", self.payload),
+            ));
         }
-        let mut cluster = interrupt.or(self.cluster(reach)).await?;
-        let measured = self.measure_unless(&mut interrupt, &mut cluster, &workloads).await;
-        if let Measured::Own(own) = &mut cluster {
+        let mut cluster = interrupt.race(self.cluster(connection)).await?;
+        let measured = self.measure_until_interrupted(&mut interrupt, &mut cluster, &workloads).await;
+        if let Target::Local(local) = &mut cluster {
             tokio::select! {
                 biased;
-                // Dropping the servers kills them.
+                // Ctrl-C skips the graceful stop; dropping the servers kills them.
                 _ = interrupt.next() => {}
-                _ = own.servers.stop() => {}
+                _ = local.servers.stop() => {}
             }
         }
         let results = measured?;
         if !self.output.json {
-            output::print(&text(&results))?;
+            output::print(&results_table(&results))?;
         }
         let faults = report::faults(&results);
-        if faults.is_empty() { Ok(()) } else { Err(Failure::new(Exit::CountsOff, faults.join("; "))) }
+        if faults.is_empty() { Ok(()) } else { Err(Failure::new(Exit::VerificationFailed, faults.join("; "))) }
     }
 
     fn workloads(&self) -> Result<Vec<Workload>, Failure> {
         if self.workloads.is_empty() {
             let possible = |workload: &Workload| match workload {
-                // Somebody has to follow the leader.
+                // Failover needs a quorum to survive the leader.
                 Workload::W5 => self.local.is_some_and(|servers| servers >= 3),
                 other => self.local.is_some() || !other.kills(),
             };
-            return Ok(Workload::SIX.into_iter().filter(possible).collect());
+            return Ok(Workload::DEFAULT.into_iter().filter(possible).collect());
         }
         match self.workloads.iter().find(|workload| workload.kills() && self.local.is_none()) {
             Some(workload) => {
-                Err(Failure::new(Exit::Usage, format!("{workload} kills servers: it needs some of its own"))
-                    .hint("Give --local 3, or leave w5 and w6 out."))
+                Err(Failure::new(Exit::Usage, format!("{workload} kills servers, so it requires --local"))
+                    .hint("Pass --local 3, or omit w5 and w6."))
             }
-            None if self.workloads.contains(&Workload::W5) && self.local.is_some_and(|servers| servers < 3) => Err(
-                Failure::new(Exit::Usage, "w5 kills the leader: with fewer than three servers nobody can follow it")
-                    .hint("Give --local 3."),
-            ),
+            None if self.workloads.contains(&Workload::W5) && self.local.is_some_and(|servers| servers < 3) => {
+                Err(Failure::new(Exit::Usage, "w5 kills the leader, so it requires at least three servers")
+                    .hint("Pass --local 3."))
+            }
             None => Ok(self.workloads.clone()),
         }
     }
 
-    async fn cluster(&self, reach: &Reach) -> Result<Measured, Failure> {
+    async fn cluster(&self, connection: &ConnectArgs) -> Result<Target, Failure> {
         if let Some(count) = self.local {
-            return Ok(Measured::Own(Box::new(self.own_servers(count).await?)));
+            return Ok(Target::Local(Box::new(self.local_cluster(count).await?)));
         }
-        // Whether there is a cluster is known soon, and not only after all the patience of a benchmark.
-        reach.connect(None).await?.close().await;
-        Ok(Measured::Given(reach.servers.0.clone()))
+        // Connect once with `--timeout`, so an unreachable cluster fails fast and not after the benchmark's longer
+        // timeout.
+        connection.connect(None).await?.close().await;
+        Ok(Target::External(connection.servers.0.clone()))
     }
 
-    async fn own_servers(&self, count: u16) -> Result<Own, Failure> {
+    async fn local_cluster(&self, count: u16) -> Result<LocalCluster, Failure> {
         let ports = match &self.ports {
             Some(ports) if ports.0.len() == usize::from(count) => ports.clone(),
             Some(ports) => {
                 let named = ports.0.len();
-                return Err(Failure::new(Exit::Usage, format!("--ports names {named} ports for --local {count}")));
+                return Err(Failure::new(Exit::Usage, format!("--ports lists {named} ports, but --local is {count}")));
             }
             None => children::free_ports(usize::from(count)).await?,
         };
         children::check_ports(&ports, "bench --local 3").await?;
-        let (data, temporary) = files::directory_for_data(self.data.as_deref(), "restante-bench-")?;
+        let (data, temporary) = files::data_directory(self.data.as_deref(), "restante-bench-")?;
         let mut servers = Servers::new(&ports, &data)?;
-        let bytes = self.backlog.saturating_mul(self.body.0 + OVERHEAD);
+        let bytes = self.backlog.saturating_mul(self.payload.0 + MESSAGE_OVERHEAD_BYTES);
         let mut arguments = vec![
             format!("--inbox-messages={}", limits::INBOX_MESSAGES_DEFAULT.max(self.backlog + 1)),
             format!("--inbox-bytes={}", limits::INBOX_BYTES_DEFAULT.max(bytes)),
@@ -209,24 +209,25 @@ impl Bench {
         ];
         arguments.extend(self.serve_arg.iter().cloned());
         servers.set_arguments(arguments);
-        Ok(Own { servers, _temporary: temporary })
+        Ok(LocalCluster { servers, _temporary: temporary })
     }
 
-    /// Measures until Ctrl-C. A cluster that goes on without us gets rid of our names then, unless Ctrl-C comes again.
-    async fn measure_unless(
+    /// Runs the workloads until Ctrl-C. On an external cluster, the first Ctrl-C deregisters the benchmark's clients
+    /// and the second exits immediately.
+    async fn measure_until_interrupted(
         &self,
         interrupt: &mut Interrupt,
-        cluster: &mut Measured,
+        cluster: &mut Target,
         workloads: &[Workload],
     ) -> Result<Vec<Value>, Failure> {
-        let mut goes_on = matches!(cluster, Measured::Given(_));
-        let enough = Notify::new();
-        let mut measuring = std::pin::pin!(self.measure(cluster, workloads, &enough));
+        let mut is_external = matches!(cluster, Target::External(_));
+        let cancel = Notify::new();
+        let mut measuring = std::pin::pin!(self.measure(cluster, workloads, &cancel));
         loop {
             tokio::select! {
                 biased;
-                _ = interrupt.next() => match std::mem::take(&mut goes_on) {
-                    true => enough.notify_one(),
+                _ = interrupt.next() => match std::mem::take(&mut is_external) {
+                    true => cancel.notify_one(),
                     false => return Err(Failure::interrupted()),
                 },
                 measured = &mut measuring => return measured,
@@ -236,27 +237,27 @@ impl Bench {
 
     async fn measure(
         &self,
-        cluster: &mut Measured,
+        cluster: &mut Target,
         workloads: &[Workload],
-        enough: &Notify,
+        cancel: &Notify,
     ) -> Result<Vec<Value>, Failure> {
-        let began = runtime::now();
-        if let Measured::Own(own) = cluster {
-            own.servers.start_all()?;
-            own.servers.leader().await?;
+        let started_at = runtime::now();
+        if let Target::Local(local) = cluster {
+            local.servers.start_all()?;
+            local.servers.wait_for_leader().await?;
         }
-        let start_s = began.elapsed().as_secs_f64();
+        let start_s = started_at.elapsed().as_secs_f64();
         let plan = self.plan();
         let mut results = Vec::new();
         for run in 0..self.runs {
             let progress = Arc::new(Progress::default());
             let mut bench = bench::Bench::new(cluster, plan.clone(), Arc::clone(&progress));
-            self.tell(&mut results, run, self.start(&plan, start_s))?;
+            self.record(&mut results, run, self.start_record(&plan, start_s))?;
             for workload in workloads {
-                let watched = watch(&progress, run, self.runs, bench.run(*workload, enough)).await;
-                let measured = watched.map_err(|failure| failure.while_doing(workload))?;
+                let watched = with_progress(&progress, run, self.runs, bench.run(*workload, cancel)).await;
+                let measured = watched.map_err(|failure| failure.context(workload))?;
                 for result in measured.ok_or_else(Failure::interrupted)? {
-                    self.tell(&mut results, run, result)?;
+                    self.record(&mut results, run, result)?;
                 }
             }
         }
@@ -265,34 +266,34 @@ impl Bench {
 
     fn plan(&self) -> Plan {
         Plan {
-            body_bytes: self.body.0 as usize,
+            payload_bytes: self.payload.0 as usize,
             senders: usize::from(self.senders),
             recipients: self.recipients as usize,
-            window: self.window as usize,
+            max_in_flight: self.max_in_flight as usize,
             seconds: self.seconds,
             messages: self.messages,
             singles: self.singles,
             rate: self.rate,
             backlog: self.backlog,
-            reader_window: self.reader_window,
+            prefetch: self.prefetch,
             names: self.names as usize,
-            silence: self.silence,
+            heartbeat_timeout: self.silence_timeout,
         }
     }
 
-    fn start(&self, plan: &Plan, start_s: f64) -> Value {
+    fn start_record(&self, plan: &Plan, start_s: f64) -> Value {
         json!({
             "w": "start", "start_s": start_s, "unix": runtime::unix_millis() / 1000,
             "config": {
                 "version": env!("CARGO_PKG_VERSION"), "servers": self.local, "serve": self.serve_arg,
-                "receipt": "synced on a majority", "body_bytes": plan.body_bytes, "senders": plan.senders,
-                "recipients": plan.recipients, "window": plan.window, "seconds": plan.seconds,
+                "receipt": "synced on a majority", "body_bytes": plan.payload_bytes, "senders": plan.senders,
+                "recipients": plan.recipients, "window": plan.max_in_flight, "seconds": plan.seconds,
             },
         })
     }
 
-    /// Keeps a result, and with `--json` prints it at once.
-    fn tell(&self, results: &mut Vec<Value>, run: u32, mut result: Value) -> Result<(), Failure> {
+    /// Stores a result, and prints it immediately with `--json`.
+    fn record(&self, results: &mut Vec<Value>, run: u32, mut result: Value) -> Result<(), Failure> {
         result["target"] = "restante".into();
         result["run"] = run.into();
         if self.output.json {
@@ -303,9 +304,9 @@ impl Bench {
     }
 }
 
-/// Shows how far it is while `work` goes on: on a terminal a line that changes, elsewhere a line for each stage.
-async fn watch<T>(progress: &Progress, run: u32, runs: u32, work: impl Future<Output = T>) -> T {
-    const LOOK: Duration = Duration::from_millis(100);
+/// Awaits `work` while reporting progress on stderr: a spinner on a terminal, otherwise one line per stage.
+async fn with_progress<T>(progress: &Progress, run: u32, runs: u32, work: impl Future<Output = T>) -> T {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
     let bar = io::stderr().is_terminal().then(|| {
         let style =
             ProgressStyle::with_template("{spinner} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -314,8 +315,8 @@ async fn watch<T>(progress: &Progress, run: u32, runs: u32, work: impl Future<Ou
     let (mut stage, mut since): (String, Instant) = (String::new(), runtime::now());
     let mut work = std::pin::pin!(work);
     loop {
-        let look = runtime::timeout(LOOK, &mut work).await;
-        let (now, receipts, deliveries) = progress.now();
+        let polled = runtime::timeout(POLL_INTERVAL, &mut work).await;
+        let (now, publish_acks, deliveries) = progress.now();
         let changed = now != stage;
         if changed {
             (stage, since) = (now, runtime::now());
@@ -323,26 +324,26 @@ async fn watch<T>(progress: &Progress, run: u32, runs: u32, work: impl Future<Ou
         let which = if runs > 1 { format!("run {} of {runs}: ", run + 1) } else { String::new() };
         match &bar {
             Some(bar) => bar.set_message(format!(
-                "{which}{stage}: {} receipts, {} deliveries, {}",
-                grouped(receipts),
+                "{which}{stage}: {} publish acks, {} deliveries, {}",
+                grouped(publish_acks),
                 grouped(deliveries),
-                span(since.elapsed())
+                human_duration(since.elapsed())
             )),
-            None if changed => output::aside(&format!("{which}{stage}")),
+            None if changed => output::print_stderr(&format!("{which}{stage}")),
             None => {}
         }
         if let Some(bar) = &bar {
             bar.tick();
         }
-        if let Ok(done) = look {
+        if let Ok(done) = polled {
             bar.iter().for_each(ProgressBar::finish_and_clear);
             return done;
         }
     }
 }
 
-/// The table of all runs.
-fn text(results: &[Value]) -> String {
+/// Formats the median and range of each measurement across all runs.
+fn results_table(results: &[Value]) -> String {
     let lines = report::lines(results);
     let number = |value: f64, unit: report::Unit| {
         let digits = if value.fract().abs() > 1e-9 {
@@ -352,73 +353,72 @@ fn text(results: &[Value]) -> String {
         };
         format!("{}{digits} {}", grouped(value.abs() as u64), unit.suffix()).trim_end().to_owned()
     };
-    let mut before = "";
+    let mut previous = "";
     let mut rows = Vec::new();
     for line in &lines {
-        let workload = if line.workload == before { "" } else { &line.workload };
-        before = &line.workload;
-        let [median, least, most] = line.values;
-        let spread = if least < most {
-            format!("{} to {}", number(least, line.unit), number(most, line.unit))
-        } else {
-            String::new()
-        };
+        let workload = if line.workload == previous { "" } else { &line.workload };
+        previous = &line.workload;
+        let [median, min, max] = line.values;
+        let spread =
+            if min < max { format!("{} to {}", number(min, line.unit), number(max, line.unit)) } else { String::new() };
         rows.push([workload.to_owned(), line.what.to_owned(), number(median, line.unit), spread]);
     }
-    let heads = [("", Side::Left), ("MEASURED", Side::Left), ("MEDIAN", Side::Right), ("SPREAD", Side::Left)];
-    table::render(heads, &rows)
+    let columns = [("", Align::Left), ("METRIC", Align::Left), ("MEDIAN", Align::Right), ("RANGE", Align::Left)];
+    table::render(columns, &rows)
 }
 
-/// The servers of this benchmark: its own, or given ones.
-enum Measured {
-    Own(Box<Own>),
-    Given(Vec<String>),
+/// The cluster being benchmarked.
+enum Target {
+    Local(Box<LocalCluster>),
+    External(Vec<String>),
 }
 
-struct Own {
+struct LocalCluster {
     servers: Servers,
     _temporary: Option<tempfile::TempDir>,
 }
 
-impl Measured {
-    fn own(&mut self) -> Result<&mut Servers, Failure> {
+impl Target {
+    fn local_servers(&mut self) -> Result<&mut Servers, Failure> {
         match self {
-            Self::Own(own) => Ok(&mut own.servers),
-            Self::Given(_) => Err(Failure::new(Exit::Usage, "only servers of its own are killed: give --local 3")),
+            Self::Local(local) => Ok(&mut local.servers),
+            Self::External(_) => {
+                Err(Failure::new(Exit::Usage, "cannot kill the servers of an external cluster; pass --local 3"))
+            }
         }
     }
 }
 
-impl Cluster for Measured {
+impl Cluster for Target {
     type Error = Failure;
 
     fn addresses(&self) -> Vec<String> {
         match self {
-            Self::Own(own) => own.servers.all().iter().map(children::Server::address).collect(),
-            Self::Given(servers) => servers.clone(),
+            Self::Local(local) => local.servers.all().iter().map(children::Server::address).collect(),
+            Self::External(servers) => servers.clone(),
         }
     }
 
     fn pids(&self) -> Vec<u32> {
         match self {
-            Self::Own(own) => own.servers.pids(),
-            Self::Given(_) => Vec::new(),
+            Self::Local(local) => local.servers.pids(),
+            Self::External(_) => Vec::new(),
         }
     }
 
     async fn kill_leader(&mut self) -> Result<String, Failure> {
-        let servers = self.own()?;
-        let (leader, _) = servers.leader().await?;
+        let servers = self.local_servers()?;
+        let (leader, _) = servers.wait_for_leader().await?;
         servers.kill(leader).await?;
         Ok(format!("server {}", servers.all()[leader].name))
     }
 
     async fn kill_all(&mut self) -> Result<(), Failure> {
-        self.own()?.kill_all().await
+        self.local_servers()?.kill_all().await
     }
 
-    fn start_again(&mut self) -> Result<(), Failure> {
-        self.own()?.start_all()
+    fn restart_killed(&mut self) -> Result<(), Failure> {
+        self.local_servers()?.start_all()
     }
 }
 
@@ -430,14 +430,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_leader_is_killed_whom_nobody_could_follow() {
+    fn default_workloads_skip_failover_below_three_servers() {
         let workloads = |given: &[&str]| {
             let arguments = Arguments::try_parse_from([&["restante", "bench"][..], given].concat()).unwrap();
-            let Command::Bench(bench) = arguments.command else { unreachable!("it is a benchmark") };
+            let Command::Bench(bench) = arguments.command else { unreachable!("parsed a bench command") };
             bench.workloads().unwrap()
         };
-        let [w1, w2, w3, w4, _, w6] = Workload::SIX;
-        assert_eq!(workloads(&["--local", "3"]), Workload::SIX);
+        let [w1, w2, w3, w4, _, w6] = Workload::DEFAULT;
+        assert_eq!(workloads(&["--local", "3"]), Workload::DEFAULT);
         assert_eq!(workloads(&["--local", "2"]), [w1, w2, w3, w4, w6]);
         assert_eq!(workloads(&[]), [w1, w2, w3, w4]);
     }

@@ -1,244 +1,257 @@
-//! `restante channel`: channels, who is in them, and patterns of their names.
+//! `restante topic`: manages topics and subscriptions.
 
 use clap::{Args, Subcommand};
 use restante_client::Client;
 use restante_proto::Name;
-use restante_proto::sharing::{is_channel, is_pattern};
+use restante_proto::sharing::{is_filter, is_topic};
 use serde::Serialize;
 
-use super::failure::{Failure, WhileDoing as _};
+use super::failure::{Context as _, Failure};
 use super::output::{Output, grouped};
-use super::reach::Reach;
-use super::table::{Side, render};
+use super::reach::ConnectArgs;
+use super::table::{Align, render};
 
-/// Create, join and leave channels; see who is in them; subscribe to patterns of their names.
+/// Manage topics and subscriptions.
 ///
-/// What is sent to a channel comes into the inbox of everybody who has joined it, once, and in the same order to all of them,
-/// also to those who are offline. Joining and leaving take effect between two messages, the same two for everybody.
+/// A message published to a topic is delivered once to the inbox of every subscriber, including offline ones. All
+/// subscribers see the same order. A subscription starts and ends at a definite point in that order.
 ///
-/// A channel's name may have parts with . between them. A pattern is like such a name, with * for any one part, and > at its
-/// end for one or more. Who has joined and subscribed gets a message once.
+/// A topic name consists of levels separated by dots. A filter may use * to match one level, and a trailing > to match
+/// one or more. A client with several matching subscriptions receives each message once.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante channel create orders.new.eu
-  restante channel join alice orders.new.eu
-  restante channel subscribe bob 'orders.*.eu'
-  restante channel subscribe carol 'orders.>'
-  restante send --from dave --channel orders.new.eu '3 chairs'
-  restante channel list
-  restante channel members orders.new.eu --json | jq -r '.members[].name'")]
-pub struct Channel {
+ restante topic create orders.new.eu
+ restante topic subscribe alice orders.new.eu
+ restante topic subscribe-filter bob 'orders.*.eu'
+ restante topic subscribe-filter carol 'orders.>'
+ restante send --from dave --topic orders.new.eu '3 chairs'
+ restante topic list
+ restante topic subscribers orders.new.eu --json | jq -r '.subscribers[].name'")]
+pub struct Topic {
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a channel
+    /// Create a topic
     Create {
-        /// Its name
-        #[arg(value_parser = channel)]
-        channel: Name,
+        /// Topic name
+        #[arg(value_parser = topic)]
+        topic: Name,
         #[command(flatten)]
         output: Output,
     },
-    /// End a channel; what was sent to it stays where it is
+    /// Delete a topic. Messages already in inboxes are not affected
     Delete {
-        /// Its name
-        #[arg(value_parser = channel)]
-        channel: Name,
+        /// Topic name
+        #[arg(value_parser = topic)]
+        topic: Name,
         #[command(flatten)]
         output: Output,
     },
-    /// Let a client join a channel
-    Join {
-        /// The client's name
-        name: Name,
-        /// The channel's name
-        #[arg(value_parser = channel)]
-        channel: Name,
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Let a client leave a channel
-    Leave {
-        /// The client's name
-        name: Name,
-        /// The channel's name
-        #[arg(value_parser = channel)]
-        channel: Name,
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Let a client get what is sent to any channel whose name fits a pattern
+    /// Subscribe a client to a topic
     Subscribe {
-        /// The client's name
+        /// Client name
         name: Name,
-        /// The pattern, e.g. 'orders.*.eu' or 'orders.>'
-        #[arg(value_parser = pattern)]
-        pattern: String,
+        /// Topic name
+        #[arg(value_parser = topic)]
+        topic: Name,
         #[command(flatten)]
         output: Output,
     },
-    /// End what subscribe began
+    /// Unsubscribe a client from a topic
     Unsubscribe {
-        /// The client's name
+        /// Client name
         name: Name,
-        /// The pattern, as it was given
-        #[arg(value_parser = pattern)]
-        pattern: String,
+        /// Topic name
+        #[arg(value_parser = topic)]
+        topic: Name,
         #[command(flatten)]
         output: Output,
     },
-    /// List the channels and how many have joined each
+    /// Subscribe a client to all topics that match a filter
+    SubscribeFilter {
+        /// Client name
+        name: Name,
+        /// Topic filter, e.g. 'orders.*.eu' or 'orders.>'
+        #[arg(value_parser = filter)]
+        filter: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Remove a client's filter subscription
+    UnsubscribeFilter {
+        /// Client name
+        name: Name,
+        /// Topic filter, exactly as passed to subscribe-filter
+        #[arg(value_parser = filter)]
+        filter: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List topics and their subscriber counts
     List {
         #[command(flatten)]
         output: Output,
     },
-    /// List who has joined a channel
-    Members {
-        /// The channel's name
-        #[arg(value_parser = channel)]
-        channel: Name,
+    /// List a topic's subscribers
+    Subscribers {
+        /// Topic name
+        #[arg(value_parser = topic)]
+        topic: Name,
         #[command(flatten)]
         output: Output,
     },
 }
 
-/// What was done, as JSON has it.
+/// A completed change, as printed by `--json`.
 #[derive(Serialize)]
-struct Done<'a> {
-    done: &'static str,
+struct Change<'a> {
+    action: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    channel: Option<&'a str>,
+    topic: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pattern: Option<&'a str>,
+    filter: Option<&'a str>,
 }
 
 #[derive(Serialize)]
-struct Channels {
-    channels: Vec<Row>,
+struct TopicList {
+    topics: Vec<TopicRow>,
 }
 
 #[derive(Serialize)]
-struct Row {
+struct TopicRow {
     name: String,
-    members: u64,
+    subscribers: u64,
 }
 
 #[derive(Serialize)]
-struct Members {
-    members: Vec<Member>,
+struct SubscriberList {
+    subscribers: Vec<SubscriberRow>,
 }
 
 #[derive(Serialize)]
-struct Member {
+struct SubscriberRow {
     name: String,
-    /// Too large for a number of JavaScript.
+    /// A string, because ids exceed JavaScript's safe integer range.
     registration: String,
 }
 
-impl Channel {
-    /// Does it.
-    ///
-    /// # Errors
-    /// The cluster refused it, or did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let client = reach.connect(None).await?;
-        let done = self.command.carry_out(&client).await;
+impl Topic {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
+        let done = self.command.execute(&client).await;
         client.close().await;
         done
     }
 }
 
 impl Command {
-    async fn carry_out(&self, client: &Client) -> Result<(), Failure> {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let (done, output, text) = match self {
-            Self::Create { channel, output } => {
-                client.create_channel(channel).await.while_doing(format_args!("cannot create channel {channel}"))?;
-                (Done::new("created", None, Some(channel), None), output, format!("created channel {channel}"))
+            Self::Create { topic, output } => {
+                client.create_topic(topic).await.context(format_args!("cannot create topic {topic}"))?;
+                (Change::new("created", None, Some(topic), None), output, format!("created topic {topic}"))
             }
-            Self::Delete { channel, output } => {
-                client.delete_channel(channel).await.while_doing(format_args!("cannot delete channel {channel}"))?;
-                (Done::new("deleted", None, Some(channel), None), output, format!("deleted channel {channel}"))
+            Self::Delete { topic, output } => {
+                client.delete_topic(topic).await.context(format_args!("cannot delete topic {topic}"))?;
+                (Change::new("deleted", None, Some(topic), None), output, format!("deleted topic {topic}"))
             }
-            Self::Join { name, channel, output } => {
-                client.join(name, channel).await.while_doing(format_args!("{name} cannot join {channel}"))?;
-                (Done::new("joined", Some(name), Some(channel), None), output, format!("{name} is in {channel}"))
+            Self::Subscribe { name, topic, output } => {
+                client.subscribe(name, topic).await.context(format_args!("cannot subscribe {name} to {topic}"))?;
+                (
+                    Change::new("subscribed", Some(name), Some(topic), None),
+                    output,
+                    format!("subscribed {name} to {topic}"),
+                )
             }
-            Self::Leave { name, channel, output } => {
-                client.leave(name, channel).await.while_doing(format_args!("{name} cannot leave {channel}"))?;
-                (Done::new("left", Some(name), Some(channel), None), output, format!("{name} is not in {channel}"))
+            Self::Unsubscribe { name, topic, output } => {
+                client
+                    .unsubscribe(name, topic)
+                    .await
+                    .context(format_args!("cannot unsubscribe {name} from {topic}"))?;
+                (
+                    Change::new("unsubscribed", Some(name), Some(topic), None),
+                    output,
+                    format!("unsubscribed {name} from {topic}"),
+                )
             }
-            Self::Subscribe { name, pattern, output } => {
-                let asked = client.subscribe(name, pattern).await;
-                asked.while_doing(format_args!("{name} cannot subscribe to {pattern}"))?;
-                (Done::new("subscribed", Some(name), None, Some(pattern)), output, format!("{name} gets {pattern}"))
+            Self::SubscribeFilter { name, filter, output } => {
+                let result = client.subscribe_filter(name, filter).await;
+                result.context(format_args!("cannot subscribe {name} to {filter}"))?;
+                (
+                    Change::new("subscribed", Some(name), None, Some(filter)),
+                    output,
+                    format!("subscribed {name} to {filter}"),
+                )
             }
-            Self::Unsubscribe { name, pattern, output } => {
-                let asked = client.unsubscribe(name, pattern).await;
-                asked.while_doing(format_args!("{name} cannot unsubscribe from {pattern}"))?;
-                let text = format!("{name} does not get {pattern}");
-                (Done::new("unsubscribed", Some(name), None, Some(pattern)), output, text)
+            Self::UnsubscribeFilter { name, filter, output } => {
+                let result = client.unsubscribe_filter(name, filter).await;
+                result.context(format_args!("cannot unsubscribe {name} from {filter}"))?;
+                let text = format!("unsubscribed {name} from {filter}");
+                (Change::new("unsubscribed", Some(name), None, Some(filter)), output, text)
             }
             Self::List { output } => {
-                let rows = client.channels().await?;
-                let rows = rows.into_iter().map(|row| Row { name: row.name.to_string(), members: row.members });
-                return output.print(&Channels { channels: rows.collect() }, channels);
+                let rows = client.topics().await?;
+                let rows =
+                    rows.into_iter().map(|row| TopicRow { name: row.name.to_string(), subscribers: row.subscribers });
+                return output.print(&TopicList { topics: rows.collect() }, topics);
             }
-            Self::Members { channel, output } => {
-                let rows = client.members(channel).await;
-                let rows = rows.while_doing(format_args!("cannot list the members of {channel}"))?;
-                let row = |row: restante_client::Member| Member {
+            Self::Subscribers { topic, output } => {
+                let rows = client.subscribers(topic).await;
+                let rows = rows.context(format_args!("cannot list the subscribers of {topic}"))?;
+                let row = |row: restante_client::Subscriber| SubscriberRow {
                     name: row.name.to_string(),
                     registration: row.registration.to_string(),
                 };
-                let members = Members { members: rows.into_iter().map(row).collect() };
-                return output.print(&members, |members| text_of(members, channel));
+                let subscribers = SubscriberList { subscribers: rows.into_iter().map(row).collect() };
+                return output.print(&subscribers, |subscribers| subscribers_text(subscribers, topic));
             }
         };
         output.print(&done, |_| text)
     }
 }
 
-impl<'a> Done<'a> {
-    fn new(done: &'static str, name: Option<&'a str>, channel: Option<&'a str>, pattern: Option<&'a str>) -> Self {
-        Self { done, name, channel, pattern }
+impl<'a> Change<'a> {
+    fn new(done: &'static str, name: Option<&'a str>, topic: Option<&'a str>, filter: Option<&'a str>) -> Self {
+        Self { action: done, name, topic, filter }
     }
 }
 
-fn channels(channels: &Channels) -> String {
-    if channels.channels.is_empty() {
-        return "there is no channel; `restante channel create NAME` makes one\n".to_owned();
+fn topics(topics: &TopicList) -> String {
+    if topics.topics.is_empty() {
+        return "no topics; create one with `restante topic create NAME`\n".to_owned();
     }
-    let rows: Vec<_> = channels.channels.iter().map(|row| [row.name.clone(), grouped(row.members)]).collect();
-    render([("CHANNEL", Side::Left), ("MEMBERS", Side::Right)], &rows)
+    let rows: Vec<_> = topics.topics.iter().map(|row| [row.name.clone(), grouped(row.subscribers)]).collect();
+    render([("TOPIC", Align::Left), ("SUBSCRIBERS", Align::Right)], &rows)
 }
 
-fn text_of(members: &Members, channel: &Name) -> String {
-    if members.members.is_empty() {
-        return format!("nobody has joined {channel}\n");
+fn subscribers_text(subscribers: &SubscriberList, topic: &Name) -> String {
+    if subscribers.subscribers.is_empty() {
+        return format!("{topic} has no subscribers\n");
     }
-    members.members.iter().map(|member| format!("{}\n", member.name)).collect()
+    subscribers.subscribers.iter().map(|subscriber| format!("{}\n", subscriber.name)).collect()
 }
 
-/// The name of a channel.
-///
-/// # Errors
-/// What is wrong with it.
-pub fn channel(text: &str) -> Result<Name, String> {
-    let good = is_channel(text).then(|| Name::new(text).ok()).flatten();
-    good.ok_or_else(|| "use 1 to 64 of A-Z a-z 0-9 _ - with . between up to 12 parts, e.g. orders.new.eu".to_owned())
+/// Parses a topic name argument.
+pub fn topic(text: &str) -> Result<Name, String> {
+    let valid = is_topic(text).then(|| Name::new(text).ok()).flatten();
+    valid.ok_or_else(|| {
+        "expected 1 to 64 characters from A-Z a-z 0-9 _ -, in up to 12 dot-separated levels, e.g. orders.new.eu"
+            .to_owned()
+    })
 }
 
-fn pattern(text: &str) -> Result<String, String> {
-    if is_pattern(text) {
+fn filter(text: &str) -> Result<String, String> {
+    if is_filter(text) {
         Ok(text.to_owned())
     } else {
-        Err("use parts with . between them, * for any one part, > at the end for the rest, e.g. 'orders.*.eu'"
+        Err("expected dot-separated levels, with * for one level or a trailing > for the rest, e.g. \
+             'orders.*.eu'"
             .to_owned())
     }
 }
@@ -248,17 +261,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_patterns_are_told_apart() {
-        assert!(channel("orders.new").is_ok() && channel("orders.*").is_err() && channel("orders.").is_err());
-        assert!(pattern("orders.*").is_ok() && pattern("orders.>").is_ok() && pattern("or>").is_err());
+    fn topic_names_and_filters_are_validated() {
+        assert!(topic("orders.new").is_ok() && topic("orders.*").is_err() && topic("orders.").is_err());
+        assert!(filter("orders.*").is_ok() && filter("orders.>").is_ok() && filter("or>").is_err());
     }
 
     #[test]
-    fn what_is_listed_reads_well_and_so_does_nothing() {
-        let rows = vec![Row { name: "orders.new".into(), members: 10_000 }];
-        assert_eq!(channels(&Channels { channels: rows }), "CHANNEL     MEMBERS\norders.new   10,000\n");
-        assert!(channels(&Channels { channels: vec![] }).contains("there is no channel"));
+    fn formats_empty_and_non_empty_lists() {
+        let rows = vec![TopicRow { name: "orders.new".into(), subscribers: 10_000 }];
+        assert_eq!(topics(&TopicList { topics: rows }), "TOPIC       SUBSCRIBERS\norders.new       10,000\n");
+        assert!(topics(&TopicList { topics: vec![] }).contains("no topics"));
         let orders = Name::new("orders").expect("a name");
-        assert_eq!(text_of(&Members { members: vec![] }, &orders), "nobody has joined orders\n");
+        assert_eq!(subscribers_text(&SubscriberList { subscribers: vec![] }, &orders), "orders has no subscribers\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Servers as child processes of this one: for `cluster`, `demo` and `bench`.
+//! Runs servers as child processes, for `cluster`, `demo` and `bench`.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,17 +14,16 @@ use super::failure::{Exit, Failure};
 use super::files;
 use super::values::Ports;
 
-/// How long a server may take to stop in good order before it is killed.
-pub const GRACE: Duration = Duration::from_secs(5);
+/// How long a server has to exit after SIGTERM before it is killed.
+pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// A server that is, was or will be a child process.
+/// The name, port and data directory of a child server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
     /// `a`, `b`, `c`, …
     pub name: Name,
-    /// Its port on the loopback.
+    /// Port on 127.0.0.1.
     pub port: u16,
-    /// Its data directory.
     pub data: PathBuf,
 }
 
@@ -35,14 +34,12 @@ impl Server {
     }
 }
 
-/// Servers `a`, `b`, `c`, … at `ports`, with their data below `data`.
-///
-/// # Errors
-/// There are more ports than letters.
+/// Defines one server per port, named `a`, `b`, `c`, …, with data directories under `data`. Fails for more than 26
+/// ports.
 pub fn servers(ports: &Ports, data: &Path) -> Result<Vec<Server>, Failure> {
     let letters = "abcdefghijklmnopqrstuvwxyz";
     if ports.0.len() > letters.len() {
-        return Err(Failure::new(Exit::Usage, format!("at most {} servers can be run so", letters.len())));
+        return Err(Failure::new(Exit::Usage, format!("cannot run more than {} local servers", letters.len())));
     }
     let named = letters.char_indices().zip(&ports.0).map(|((at, letter), port)| {
         let letter = &letters[at..at + letter.len_utf8()];
@@ -52,10 +49,7 @@ pub fn servers(ports: &Ports, data: &Path) -> Result<Vec<Server>, Failure> {
     Ok(named.collect())
 }
 
-/// Makes sure that the ports are free, before anything is started.
-///
-/// # Errors
-/// Names the first port that is taken, and what to do.
+/// Checks that all ports are free. `command` is the subcommand to suggest in the error's hint.
 pub async fn check_ports(ports: &Ports, command: &str) -> Result<(), Failure> {
     for port in &ports.0 {
         let Err(error) = RealNetwork.listen(&format!("127.0.0.1:{port}")).await else { continue };
@@ -64,24 +58,23 @@ pub async fn check_ports(ports: &Ports, command: &str) -> Result<(), Failure> {
         if error.kind() != std::io::ErrorKind::AddrInUse {
             return Err(Failure::new(Exit::Failed, error.to_string()));
         }
-        return Err(Failure::new(Exit::AddressInUse, format!("port {port} is in use"))
-            .hint(format!("Stop what listens there, or use others: restante {command} --ports {}", others.join(","))));
+        return Err(Failure::new(Exit::AddressInUse, format!("port {port} is in use")).hint(format!(
+            "Stop the process using it, or choose other ports: restante {command} --ports {}",
+            others.join(",")
+        )));
     }
     Ok(())
 }
 
-/// So many ports that are free, from below those that the system gives to outgoing connections: a server that is down
-/// for a while is to find its port free when it comes back.
-///
-/// # Errors
-/// There are not so many.
+/// Finds `count` free ports below the ephemeral range, so that an outgoing connection cannot take a port while its
+/// server is down.
 pub async fn free_ports(count: usize) -> Result<Ports, Failure> {
-    const FIRST: u32 = 22_000;
-    const COUNT: u32 = 8_000;
+    const FIRST_PORT: u32 = 22_000;
+    const PORT_COUNT: u32 = 8_000;
     let mut ports = Vec::new();
-    for step in 0..COUNT {
-        // Processes that run side by side begin at different places.
-        let port = (FIRST + (std::process::id().wrapping_mul(97) + step) % COUNT) as u16;
+    for step in 0..PORT_COUNT {
+        // Start at a pid-dependent port, so concurrent processes rarely collide.
+        let port = (FIRST_PORT + (std::process::id().wrapping_mul(97) + step) % PORT_COUNT) as u16;
         if RealNetwork.listen(&format!("127.0.0.1:{port}")).await.is_ok() {
             ports.push(port);
             if ports.len() == count {
@@ -89,40 +82,37 @@ pub async fn free_ports(count: usize) -> Result<Ports, Failure> {
             }
         }
     }
-    Err(Failure::new(Exit::Failed, format!("there are no {count} free ports on 127.0.0.1"))
-        .hint("Name some with --ports."))
+    Err(Failure::new(Exit::Failed, format!("cannot find {count} free ports on 127.0.0.1"))
+        .hint("Choose ports with --ports."))
 }
 
-/// The command that runs `server` as one of `all`, with no output set up yet. It dies with this process, and is killed
-/// when it is dropped.
-///
-/// # Errors
-/// This program cannot be found.
+/// Builds the `serve` command for `server` in the cluster `all`. The caller sets up its output. The child is killed
+/// when it is dropped or when this process dies.
 pub fn command(server: &Server, all: &[Server]) -> Result<Command, Failure> {
     let cluster: Vec<String> = all.iter().map(|server| format!("{}={}", server.name, server.address())).collect();
-    let mut command = Command::new(files::this_program()?);
+    let mut command = Command::new(files::current_executable()?);
     command.arg("serve");
     command.args(["--name", &server.name, "--listen", &server.address(), "--cluster", &cluster.join(",")]);
     command.arg("--data").arg(&server.data);
     command.args(["--die-with-parent", &std::process::id().to_string()]);
-    // The loopback needs no leave to be listened on.
+    // Loopback addresses do not need `--insecure`.
     command.env_remove("RESTANTE_INSECURE");
     command.stdin(Stdio::null());
-    // Ctrl-C in a terminal goes to the whole process group; the servers are to be stopped by us, in order.
+    // Use a separate process group, so a terminal's Ctrl-C reaches only the parent, which stops the servers itself.
     command.process_group(0).kill_on_drop(true);
     Ok(command)
 }
 
-/// Sends a signal to a child that has not been waited for, so that its id still is its own.
+/// Signals a child. The child must not have been reaped yet, or its pid could have been reused.
 pub fn signal(pid: u32, signal: Signal) {
     let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
     if let Err(error) = kill_process(pid, signal) {
-        tracing::debug!(%error, ?pid, "the signal was not delivered");
+        tracing::debug!(%error, ?pid, "could not signal the child process");
     }
 }
 
-/// How a process ended, in words.
-pub fn how_it_ended(status: std::process::ExitStatus) -> String {
+/// Describes an exit status, e.g. "was killed by signal 9".
+pub fn describe_exit(status: std::process::ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt as _;
     match (status.code(), status.signal()) {
         (Some(0), _) => "stopped".to_owned(),
@@ -132,19 +122,19 @@ pub fn how_it_ended(status: std::process::ExitStatus) -> String {
     }
 }
 
-/// Stops `children` in good order: SIGTERM to all, and SIGKILL to those that have not ended after [`GRACE`].
-/// Returns how many had to be killed.
+/// Sends SIGTERM to all `children`, then SIGKILL to those still running after [`SHUTDOWN_GRACE_PERIOD`]. Returns how
+/// many were killed.
 pub async fn stop(children: &mut [&mut tokio::process::Child]) -> usize {
     for pid in children.iter().filter_map(|child| child.id()) {
         signal(pid, Signal::TERM);
     }
     let all = async {
         for child in children.iter_mut() {
-            // An error means that it is not there to be waited for.
+            // `wait` fails only if the child is already gone.
             drop(child.wait().await);
         }
     };
-    if runtime::timeout(GRACE, all).await.is_ok() {
+    if runtime::timeout(SHUTDOWN_GRACE_PERIOD, all).await.is_ok() {
         return 0;
     }
     let mut killed = 0;

@@ -4,19 +4,19 @@ use clap::Args;
 use restante_proto::Name;
 use serde::Serialize;
 
-use super::failure::{Failure, WhileDoing as _};
+use super::failure::{Context as _, Failure};
 use super::output::Output;
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 
-/// End a registration: the client's inbox is dropped with what waits in it.
+/// Deregister a client and delete its inbox, including pending messages.
 ///
-/// The name is free from then on. Whoever registers it next starts with an empty inbox.
+/// The name can then be registered again, starting with an empty inbox.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Example:
   restante deregister alice")]
 pub struct Deregister {
-    /// The client's name
+    /// Client name
     name: Name,
     #[command(flatten)]
     output: Output,
@@ -29,13 +29,9 @@ struct Deregistered<'a> {
 }
 
 impl Deregister {
-    /// Deregisters.
-    ///
-    /// # Errors
-    /// No such client, or the cluster did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let client = reach.connect(None).await?;
-        client.deregister(&self.name).await.while_doing(format_args!("cannot deregister {}", self.name))?;
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
+        client.deregister(&self.name).await.context(format_args!("cannot deregister {}", self.name))?;
         client.close().await;
         let done = Deregistered { name: &self.name, deregistered: true };
         self.output.print(&done, |d| format!("deregistered {}", d.name))

@@ -1,4 +1,4 @@
-//! How a command fails: a text for the person, an exit code for the script.
+//! Command failures: an error message, an optional hint and an exit code.
 
 use std::fmt;
 use std::io;
@@ -10,79 +10,76 @@ use restante_client as client;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Whoever reads our output has read enough: no failure, and nothing to say.
-    Unread = 0,
-    /// Anything that has no code of its own.
+    /// The reader of stdout closed the pipe, as `head` does. Exits silently with success.
+    BrokenPipe = 0,
+    /// Any failure without a more specific code.
     Failed = 1,
-    /// The arguments make no sense together.
+    /// The arguments or configuration are invalid.
     Usage = 2,
-    /// The cluster refused.
-    Refused = 3,
-    /// No server answered, or none could.
+    /// The cluster rejected the request.
+    Rejected = 3,
+    /// No server was reachable, or the request timed out.
     Unavailable = 4,
-    /// The address to listen on is taken.
+    /// The listen address is already in use.
     AddressInUse = 5,
-    /// The data directory is taken, or not empty where it must be.
+    /// The data directory is locked, or is not empty when it must be.
     DirectoryInUse = 6,
-    /// The data directory is of another version or cluster, or damaged.
+    /// The data is damaged, or belongs to another version or cluster.
     BadData = 7,
-    /// The demo or a benchmark counted something that must not be.
-    CountsOff = 8,
-    /// The disk of a server failed.
+    /// The demo or a benchmark found a violated guarantee.
+    VerificationFailed = 8,
+    /// The server's disk failed.
     DiskFailed = 9,
     /// Ctrl-C.
     Interrupted = 130,
 }
 
 impl Exit {
-    /// The code that the process ends with.
     pub fn code(self) -> ExitCode {
         ExitCode::from(self as u8)
     }
 }
 
-/// Why a command failed.
+/// The error type of all commands.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// The exit code.
     pub exit: Exit,
-    /// What happened.
+    /// What failed.
     pub text: String,
-    /// What to do about it.
+    /// What the user can do about it.
     pub hint: Option<String>,
 }
 
 impl Failure {
-    /// A failure that speaks for itself.
     pub fn new(exit: Exit, text: impl Into<String>) -> Self {
         Self { exit, text: text.into(), hint: None }
     }
 
-    /// The same, with advice.
+    /// Sets the hint that is printed below the message.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The same, with what was being done in front.
+    /// Prefixes the message with the operation that failed.
     #[must_use]
-    pub fn while_doing(mut self, what: impl fmt::Display) -> Self {
+    pub fn context(mut self, what: impl fmt::Display) -> Self {
         self.text = format!("{what}: {}", self.text);
         self
     }
 
-    /// Ctrl-C, or a request to terminate.
+    /// The failure for SIGINT or SIGTERM.
     pub fn interrupted() -> Self {
         Self::new(Exit::Interrupted, "interrupted")
     }
 
-    /// Writes it to the standard error.
+    /// Prints the message and hint to stderr.
     pub fn print(&self) {
-        if self.exit == Exit::Unread {
+        if self.exit == Exit::BrokenPipe {
             return;
         }
-        // Nobody is left to be told if this fails.
+        // Write errors are ignored, since there is nowhere else to report them.
         use io::Write as _;
         let mut stderr = io::stderr().lock();
         let label = console::style("restante:").for_stderr().red().bold();
@@ -95,27 +92,24 @@ impl Failure {
     }
 }
 
-/// [`Failure::while_doing`], of what may have failed.
-pub trait WhileDoing<T> {
-    /// Puts what was being done in front if it did.
-    ///
-    /// # Errors
-    /// It did.
-    fn while_doing(self, what: impl fmt::Display) -> Result<T, Failure>;
+/// Provides [`Failure::context`] on results.
+pub trait Context<T> {
+    /// Converts the error to a [`Failure`] and prefixes it with the operation that failed.
+    fn context(self, what: impl fmt::Display) -> Result<T, Failure>;
 }
 
-impl<T, E: Into<Failure>> WhileDoing<T> for Result<T, E> {
-    fn while_doing(self, what: impl fmt::Display) -> Result<T, Failure> {
-        self.map_err(|error| error.into().while_doing(what))
+impl<T, E: Into<Failure>> Context<T> for Result<T, E> {
+    fn context(self, what: impl fmt::Display) -> Result<T, Failure> {
+        self.map_err(|error| error.into().context(what))
     }
 }
 
-/// A failure to write to the standard output.
-pub fn unwritten(error: &io::Error) -> Failure {
+/// Converts an error from writing to stdout. A broken pipe counts as success.
+pub fn stdout_failure(error: &io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
-        Failure::new(Exit::Unread, "")
+        Failure::new(Exit::BrokenPipe, "")
     } else {
-        Failure::new(Exit::Failed, format!("cannot write to the standard output: {error}"))
+        Failure::new(Exit::Failed, format!("cannot write to stdout: {error}"))
     }
 }
 
@@ -124,22 +118,22 @@ impl From<client::Error> for Failure {
         use client::Error;
         let exit = match error {
             Error::NoServers
-            | Error::BadName(_)
+            | Error::InvalidName(_)
             | Error::TooLarge { .. }
-            | Error::BadWindow { .. }
-            | Error::BadRecipients { .. }
-            | Error::KeepsTooMany { .. }
-            | Error::BadPattern { .. }
-            | Error::NoSuchHome { .. } => Exit::Usage,
-            Error::Refused(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => Exit::Refused,
+            | Error::InvalidPrefetch { .. }
+            | Error::InvalidRecipients { .. }
+            | Error::RetentionTooLarge { .. }
+            | Error::InvalidFilter { .. }
+            | Error::NoSuchServer { .. } => Exit::Usage,
+            Error::Rejected(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => Exit::Rejected,
             Error::Unreachable { .. } | Error::TimedOut { .. } | Error::Unknown { .. } => Exit::Unavailable,
             Error::WrongCluster { .. } => Exit::BadData,
-            Error::StreamLost { .. } | Error::Closed => Exit::Failed,
+            Error::ProducerLost { .. } | Error::Closed => Exit::Failed,
         };
         let failure = Failure::new(exit, with_causes(&error));
         match error {
             Error::Unreachable { .. } | Error::TimedOut { .. } => {
-                failure.hint("`restante status` shows what can be reached; --servers names other servers.")
+                failure.hint("Check the cluster with `restante status`, or choose other servers with --servers.")
             }
             _ => failure,
         }
@@ -148,34 +142,36 @@ impl From<client::Error> for Failure {
 
 impl From<client::SendError> for Failure {
     fn from(error: client::SendError) -> Self {
-        use client::{Doubt, SendError};
+        use client::{AbortReason, SendError};
         let exit = match &error {
-            SendError::Refused(_) | SendError::Failed(_) => Exit::Refused,
+            SendError::Rejected(_) | SendError::Failed(_) => Exit::Rejected,
             SendError::Unknown(_) => Exit::Unavailable,
-            SendError::NotSent(Doubt::Ended(ended)) => return Failure::from((**ended).clone()).while_doing("not sent"),
+            SendError::NotSent(AbortReason::Ended(ended)) => {
+                return Failure::from((**ended).clone()).context("not sent");
+            }
             SendError::NotSent(_) => Exit::Failed,
         };
         Failure::new(exit, with_causes(&error))
     }
 }
 
-impl From<client::NoDelivery> for Failure {
-    fn from(error: client::NoDelivery) -> Self {
+impl From<client::ReceiptError> for Failure {
+    fn from(error: client::ReceiptError) -> Self {
         match error {
-            client::NoDelivery::NotAccepted(error) => error.into(),
+            client::ReceiptError::NotAccepted(error) => error.into(),
             error => Failure::new(Exit::Unavailable, with_causes(&error)),
         }
     }
 }
 
-/// An error's text with those of its causes that it does not repeat already.
+/// Formats an error followed by its sources, skipping those that the message already includes.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let its = error.to_string();
-        if !text.contains(&its) {
-            text = format!("{text}: {its}");
+        let cause_text = error.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
         cause = error.source();
     }
@@ -191,7 +187,7 @@ mod tests {
     struct Outer(#[source] io::Error);
 
     #[test]
-    fn causes_are_told_once() {
+    fn causes_are_not_repeated() {
         let error = Outer(io::Error::new(io::ErrorKind::AddrInUse, "port 8080 is taken"));
         assert_eq!(with_causes(&error), "cannot start: port 8080 is taken");
         #[derive(Debug, thiserror::Error)]
@@ -202,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_no_failure() {
-        assert_eq!(unwritten(&io::ErrorKind::BrokenPipe.into()).exit, Exit::Unread);
-        assert_eq!(unwritten(&io::ErrorKind::StorageFull.into()).exit, Exit::Failed);
+    fn broken_pipe_is_not_a_failure() {
+        assert_eq!(stdout_failure(&io::ErrorKind::BrokenPipe.into()).exit, Exit::BrokenPipe);
+        assert_eq!(stdout_failure(&io::ErrorKind::StorageFull.into()).exit, Exit::Failed);
     }
 }

@@ -1,7 +1,7 @@
-//! The person's side of the file system: files to send, directories to put servers in.
+//! File system helpers for user-supplied files and directories.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the person's files are not a server's disk, and no simulation has them"
+    reason = "these are the user's files, not a server's disk, and the simulator never accesses them"
 )]
 
 use std::fs;
@@ -14,94 +14,73 @@ use restante_runtime::{Disk, File, RealDisk};
 
 use super::failure::{Exit, Failure};
 
-/// Opens a file whose content is to be sent.
-///
-/// # Errors
-/// The system's.
 pub fn open(path: &Path) -> Result<fs::File, Failure> {
-    fs::File::open(path).map_err(|error| failed("read", path, &error))
+    fs::File::open(path).map_err(|error| io_failure("read", path, &error))
 }
 
-/// The text of a file.
-///
-/// # Errors
-/// The system's, also if it is no text.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     fs::read_to_string(path).map_err(|error| {
-        let failure = failed("read", path, &error);
+        let failure = io_failure("read", path, &error);
         Failure { exit: Exit::Usage, ..failure }
     })
 }
 
-/// Opens a file for a server's log, at its end.
-///
-/// # Errors
-/// The system's.
+/// Opens a server's log file for appending.
 pub fn open_log(path: &Path) -> Result<fs::File, Failure> {
-    fs::OpenOptions::new().create(true).append(true).open(path).map_err(|error| failed("write", path, &error))
+    fs::OpenOptions::new().create(true).append(true).open(path).map_err(|error| io_failure("write", path, &error))
 }
 
-/// The last `lines` lines of a text file; none if it cannot be read.
+/// Returns the last `lines` lines of a file, or none if it cannot be read.
 pub fn tail(path: &Path, lines: usize) -> Vec<String> {
     let text = fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// Makes a directory and those above it. One that is there must be empty.
-///
-/// # Errors
-/// It is not empty, or the system's.
+/// Creates a directory and its parents. Fails if it exists and is not empty.
 fn create_empty(path: &Path) -> Result<(), Failure> {
     match fs::read_dir(path) {
         Ok(mut entries) => match entries.next() {
             None => Ok(()),
-            Some(_) => Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display()))
-                .hint("It may hold an earlier run's data: remove it, or name another directory with --data.")),
+            Some(_) => Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display())).hint(
+                "It may contain data from an earlier run. Remove it, or choose another directory with \
+                     --data.",
+            )),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            fs::create_dir_all(path).map_err(|error| failed("create", path, &error))
+            fs::create_dir_all(path).map_err(|error| io_failure("create", path, &error))
         }
-        Err(error) => Err(failed("read", path, &error)),
+        Err(error) => Err(io_failure("read", path, &error)),
     }
 }
 
-/// Makes a directory and those above it, unless it is there.
-///
-/// # Errors
-/// The system's.
+/// Creates a directory and its parents if they do not exist.
 pub fn create(path: &Path) -> Result<(), Failure> {
-    fs::create_dir_all(path).map_err(|error| failed("create", path, &error))
+    fs::create_dir_all(path).map_err(|error| io_failure("create", path, &error))
 }
 
-/// Where servers may have their data: the directory that was named, if it is empty, or a temporary one, which is gone when its value is
-/// dropped, unless it is kept.
-///
-/// # Errors
-/// It is not empty, or the system's.
-pub fn directory_for_data(named: Option<&Path>, prefix: &str) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
-    if let Some(path) = named {
+/// Prepares a data directory for local servers: `explicit`, which must be empty, or else a temporary directory that is
+/// removed when the returned guard is dropped.
+pub fn data_directory(explicit: Option<&Path>, prefix: &str) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
+    if let Some(path) = explicit {
         create_empty(path)?;
         return Ok((path.to_owned(), None));
     }
-    let made = tempfile::Builder::new().prefix(prefix).tempdir();
-    let made = made.map_err(|error| failed("create a directory in", &std::env::temp_dir(), &error))?;
-    Ok((made.path().to_owned(), Some(made)))
+    let created = tempfile::Builder::new().prefix(prefix).tempdir();
+    let created = created.map_err(|error| io_failure("create a directory in", &std::env::temp_dir(), &error))?;
+    Ok((created.path().to_owned(), Some(created)))
 }
 
-/// This program, to be started again as a server.
-///
-/// # Errors
-/// The system's.
-pub fn this_program() -> Result<PathBuf, Failure> {
+/// Returns the path of this executable, for spawning servers.
+pub fn current_executable() -> Result<PathBuf, Failure> {
     let path = std::env::current_exe()
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot tell where this program is: {error}")))?;
-    // Linux says so of a program whose file was replaced; what is at the path now is the upgrade.
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot locate the restante executable: {error}")))?;
+    // Linux appends " (deleted)" when the executable was replaced. The file now at that path is the upgrade.
     let replaced = path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
     Ok(replaced.filter(|path| path.exists()).unwrap_or(path))
 }
 
-/// A file that is only read.
+/// A read-only implementation of the runtime's `File` trait.
 #[derive(Debug)]
 pub struct ReadOnly(fs::File);
 
@@ -127,51 +106,44 @@ impl File for ReadOnly {
     }
 }
 
-/// Opens a file that is to be read at any place.
-///
-/// # Errors
-/// The system's.
+/// Opens a file for random-access reads.
 pub fn open_to_read(path: &Path) -> Result<ReadOnly, Failure> {
     open(path).map(ReadOnly)
 }
 
-/// The directory that a file is to be in, and the file's name in it.
-///
-/// # Errors
-/// The path names no file, or the directory is not there.
+/// Splits `path` into its directory, as a `Disk`, and its file name. The directory must exist.
 pub fn directory_of(path: &Path) -> Result<(Arc<dyn Disk>, String), Failure> {
     let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
-        return Err(Failure::new(Exit::Usage, format!("{} is not the name of a file", path.display())));
+        return Err(Failure::new(Exit::Usage, format!("{} is not a file name", path.display())));
     };
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !directory.is_dir() {
-        return Err(Failure::new(Exit::Usage, format!("{} is not a directory: make it first", directory.display())));
+        return Err(Failure::new(Exit::Usage, format!("{} is not a directory; create it first", directory.display())));
     }
-    let disk = RealDisk::new(directory).map_err(|error| failed("write to", directory, &error))?;
+    let disk = RealDisk::new(directory).map_err(|error| io_failure("write to", directory, &error))?;
     Ok((Arc::new(disk), name.to_owned()))
 }
 
-/// Makes sure that nothing is in a directory, or that it is not there.
-///
-/// # Errors
-/// It is not empty, or the system's.
-pub fn is_free(path: &Path) -> Result<(), Failure> {
+/// Checks that a directory is absent or empty, ignoring `lock` and `lost+found`.
+pub fn ensure_empty(path: &Path) -> Result<(), Failure> {
     match fs::read_dir(path) {
         Ok(entries) => {
             for entry in entries {
-                let name = entry.map_err(|error| failed("read", path, &error))?.file_name();
+                let name = entry.map_err(|error| io_failure("read", path, &error))?.file_name();
                 if !["lock", "lost+found"].iter().any(|ignored| name == *ignored) {
-                    return Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display()))
-                        .hint("A backup is restored into an empty directory: empty it, or name another one."));
+                    return Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display())).hint(
+                        "A backup can only be restored into an empty directory. Empty it, or choose \
+                             another.",
+                    ));
                 }
             }
             Ok(())
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(failed("read", path, &error)),
+        Err(error) => Err(io_failure("read", path, &error)),
     }
 }
 
-fn failed(verb: &str, path: &Path, error: &io::Error) -> Failure {
+fn io_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot {verb} {}: {error}", path.display()))
 }

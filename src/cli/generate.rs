@@ -1,4 +1,4 @@
-//! What is made of the command line's own definition: completions for shells, and man pages.
+//! Generates shell completions and man pages from the clap definition.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use super::failure::{Exit, Failure};
 use super::{Arguments, files, output};
 
-/// Print completions for a shell.
+/// Print a shell completion script.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -16,25 +16,21 @@ Examples:
   restante completions zsh > \"${fpath[1]}/_restante\"
   restante completions fish > ~/.config/fish/completions/restante.fish")]
 pub struct Completions {
-    /// The shell
+    /// Shell to generate completions for
     shell: Shell,
 }
 
-/// Write man pages, one for each command.
+/// Generate a man page for each command.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Example:
   restante man ~/.local/share/man/man1 && man restante-serve")]
 pub struct Man {
-    /// Where to; made if it is not there
+    /// Output directory; created if missing
     directory: PathBuf,
 }
 
 impl Completions {
-    /// Prints them.
-    ///
-    /// # Errors
-    /// The standard output cannot be written to.
     pub fn run(&self) -> Result<(), Failure> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Arguments::command(), "restante", &mut script);
@@ -43,10 +39,6 @@ impl Completions {
 }
 
 impl Man {
-    /// Writes them.
-    ///
-    /// # Errors
-    /// The system's.
     pub fn run(&self) -> Result<(), Failure> {
         files::create(&self.directory)?;
         clap_mangen::generate_to(Arguments::command(), &self.directory).map_err(|error| {

@@ -1,4 +1,4 @@
-//! Asking servers by HTTP, as whoever has no session: that moves no client and takes the place of no reader.
+//! A minimal HTTP client for read-only queries. It opens no session, so it never moves a client or fences a consumer.
 
 use std::time::Duration;
 
@@ -12,68 +12,72 @@ use restante_runtime as runtime;
 use restante_runtime::{Network as _, RealNetwork};
 
 use super::failure::{Exit, Failure};
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 
-/// How long to wait before servers are asked again that could not answer.
-const AGAIN: Duration = Duration::from_millis(200);
+/// Delay before retrying after every server has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Asks the server at `address` for `path`. Its answer may have `most` bytes.
-///
-/// # Errors
-/// Why there is no answer.
-pub async fn get(address: &str, path: &str, most: usize) -> Result<(StatusCode, Bytes), String> {
+/// Sends `GET path` to `address`. Fails if the response body exceeds `max_bytes`.
+pub async fn get(address: &str, path: &str, max_bytes: usize) -> Result<(StatusCode, Bytes), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let opened = RealNetwork.connect(address).await.map_err(|error| text(&error))?;
     let stream = tokio::io::join(opened.reader, opened.writer);
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| text(&error))?;
-    // A name that is not in the cluster's list is refused, for the sake of browsers; this one never is.
+    // Servers reject unknown `Host` names to protect against DNS rebinding, but always accept `localhost`.
     let request = Request::get(path).header(HOST, "localhost").body(Empty::<Bytes>::new());
     let request = request.map_err(|error| text(&error))?;
-    let answering = async {
+    let exchange = async {
         let response = sender.send_request(request).await.map_err(|error| text(&error))?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), most).collect().await.map_err(|error| error.to_string())?;
+        let body = Limited::new(response.into_body(), max_bytes).collect().await.map_err(|error| error.to_string())?;
         Ok::<_, String>((status, body.to_bytes()))
     };
-    // The connection does its work while the answer is waited for.
-    let mut answering = std::pin::pin!(answering);
+    // hyper's connection future must be polled for the request to make progress.
+    let mut exchange = std::pin::pin!(exchange);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
         biased;
-        answer = answering.as_mut() => answer,
+        answer = exchange.as_mut() => answer,
         ended = connection.as_mut() => match ended {
-            // What it brought is there.
-            Ok(()) => answering.await,
+            // The connection closed cleanly, so the response is already buffered.
+            Ok(()) => exchange.await,
             Err(error) => Err(error.to_string()),
         },
     }
 }
 
-/// Asks one server after the other for `path`, and all of them again, until one can answer. That may be a refusal.
-///
-/// # Errors
-/// None can in time.
-pub async fn get_from_any(reach: &Reach, path: &str, most: usize) -> Result<(StatusCode, Bytes), Failure> {
-    let servers = &reach.servers.0;
-    let begun = runtime::now();
-    let left = || reach.timeout.saturating_sub(runtime::now().saturating_duration_since(begun));
+/// Tries each server in turn until one responds or `--timeout` expires. Any status other than 503 and 504 is returned
+/// to the caller.
+pub async fn get_from_any(
+    connection: &ConnectArgs,
+    path: &str,
+    max_bytes: usize,
+) -> Result<(StatusCode, Bytes), Failure> {
+    let servers = &connection.servers.0;
+    let started_at = runtime::now();
+    let remaining = || connection.timeout.saturating_sub(runtime::now().saturating_duration_since(started_at));
     loop {
-        // One that says nothing leaves the others their time.
-        let patience = left() / servers.len().max(1) as u32;
+        // Split the remaining time, so an unresponsive server cannot use all of it.
+        let timeout = remaining() / servers.len().max(1) as u32;
         let mut reasons = Vec::new();
         for address in servers {
-            let reason = match runtime::timeout(patience, get(address, path, most)).await {
-                Ok(Ok((StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT, _))) => "not now".to_owned(),
+            let reason = match runtime::timeout(timeout, get(address, path, max_bytes)).await {
+                Ok(Ok((StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT, _))) => {
+                    "temporarily unavailable".to_owned()
+                }
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(reason)) => reason,
-                Err(_) => "does not answer".to_owned(),
+                Err(_) => "timed out".to_owned(),
             };
             reasons.push(format!("{address}: {reason}"));
         }
-        if left() <= AGAIN {
-            let hint = format!("{}\nIs the cluster running? --servers names other servers.", reasons.join("\n"));
-            return Err(Failure::new(Exit::Unavailable, "no server answers").hint(hint));
+        if remaining() <= RETRY_INTERVAL {
+            let hint = format!(
+                "{}\nCheck that the cluster is running, or choose other servers with --servers.",
+                reasons.join("\n")
+            );
+            return Err(Failure::new(Exit::Unavailable, "no server is reachable").hint(hint));
         }
-        runtime::sleep(AGAIN).await;
+        runtime::sleep(RETRY_INTERVAL).await;
     }
 }

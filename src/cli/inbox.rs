@@ -1,4 +1,4 @@
-//! `restante inbox`: what an inbox does when it is full, and what it keeps; and `restante replay`.
+//! `restante inbox` (overflow and retention settings) and `restante replay`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,29 +6,29 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use restante_client::{Client, Delivery, InboxSettings, Overflow};
 use restante_proto::limits;
-use restante_proto::{Name, Position};
+use restante_proto::{Name, Offset};
 use serde::Serialize;
 
-use super::failure::{Failure, WhileDoing as _};
+use super::failure::{Context as _, Failure};
 use super::listen;
-use super::output::{self, Output, grouped, span};
-use super::reach::Reach;
+use super::output::{self, Output, grouped, human_duration};
+use super::reach::ConnectArgs;
 use super::values;
 
-/// Messages asked for at once.
-const PAGE: u32 = 1000;
+/// Retained messages fetched per request.
+const PAGE_SIZE: u32 = 1000;
 
-/// See and set what an inbox does when it is full, and what it keeps of what was acknowledged.
+/// Show or change an inbox's overflow policy and retention.
 ///
-/// An inbox that is full refuses messages, so that senders slow down and nothing is lost. One whose owner would rather have the
-/// latest can drop its oldest instead. And it can keep acknowledged messages for a while, for `restante replay`.
+/// By default a full inbox rejects new messages, so senders get backpressure and nothing is lost. It can drop its
+/// oldest messages instead. An inbox can also retain acked messages for `restante replay`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante inbox show bob
-  restante inbox set bob --keep 1000 --keep-for 24h
-  restante inbox set prices --overflow drop-oldest
-  restante inbox set bob --keep 0")]
+ restante inbox show bob
+ restante inbox set bob --retain 1000 --retain-for 24h
+ restante inbox set prices --overflow drop-oldest
+ restante inbox set bob --retain 0")]
 pub struct Inbox {
     #[command(subcommand)]
     command: Command,
@@ -36,132 +36,133 @@ pub struct Inbox {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show what is set
+    /// Show an inbox's settings
     Show {
-        /// The client's name
+        /// Client name
         name: Name,
         #[command(flatten)]
         output: Output,
     },
-    /// Change what is given, and leave the rest as it is
+    /// Change an inbox's settings. Omitted settings keep their values
     Set {
-        /// The client's name
+        /// Client name
         name: Name,
-        /// What becomes of a message for an inbox that is full
-        #[arg(long, value_name = "WHAT", required_unless_present_any = ["keep", "keep_for"])]
-        overflow: Option<WhenFull>,
-        /// Keep so many acknowledged messages; 0 for none
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(limits::KEPT_MESSAGES_MAX)))]
-        keep: Option<u32>,
-        /// Keep none longer than that after it was acknowledged, e.g. 24h; `forever` for as long as there is room
-        #[arg(long, value_name = "DURATION", value_parser = keep_for)]
-        keep_for: Option<Duration>,
+        /// What to do when a message arrives at a full inbox
+        #[arg(long, value_name = "POLICY", required_unless_present_any = ["retain", "retain_for"])]
+        overflow: Option<OverflowPolicy>,
+        /// Number of acked messages to retain; 0 disables retention
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(limits::RETAINED_MESSAGES_MAX)))]
+        retain: Option<u32>,
+        /// How long to retain a message after its ack, e.g. 24h, or `forever` for no age limit
+        #[arg(long, value_name = "DURATION", value_parser = retain_for)]
+        retain_for: Option<Duration>,
         #[command(flatten)]
         output: Output,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum WhenFull {
-    /// It is refused, and its sender told so
-    Refuse,
-    /// The oldest that wait make room for it
+enum OverflowPolicy {
+    /// Reject the new message and return an error to the sender
+    Reject,
+    /// Drop the oldest pending messages to free space
     DropOldest,
 }
 
-/// What is set, as JSON has it.
+/// An inbox's settings, as printed by `--json`.
 #[derive(Serialize)]
 struct Settings<'a> {
     name: &'a str,
     overflow: &'static str,
-    keep_messages: u32,
-    keep_ms: u64,
-    /// How many are kept now.
-    kept: u64,
+    retain_messages: u32,
+    retain_ms: u64,
+    /// Number of messages currently retained.
+    retained: u64,
 }
 
-/// A duration, or nothing for ever. The shortest is a millisecond: rounded down to nothing it would last for ever.
-fn keep_for(text: &str) -> Result<Duration, String> {
+/// Parses `--retain-for`. Zero encodes `forever`, so other durations are raised to at least 1 ms.
+fn retain_for(text: &str) -> Result<Duration, String> {
     if text == "forever" { Ok(Duration::ZERO) } else { Ok(values::duration(text)?.max(Duration::from_millis(1))) }
 }
 
 impl Inbox {
-    /// Does it.
-    ///
-    /// # Errors
-    /// The cluster refused it, or did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let client = reach.connect(None).await?;
-        let done = self.command.carry_out(&client).await;
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
+        let done = self.command.execute(&client).await;
         client.close().await;
         done
     }
 }
 
 impl Command {
-    async fn carry_out(&self, client: &Client) -> Result<(), Failure> {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let (Self::Show { name, output } | Self::Set { name, output, .. }) = self;
-        let ask = async || {
-            let asked = client.inbox_settings(name).await;
-            asked.while_doing(format_args!("cannot show the inbox of {name}"))
+        let fetch = async || {
+            let result = client.inbox_settings(name).await;
+            result.context(format_args!("cannot read the inbox settings of {name}"))
         };
-        let (mut settings, mut kept) = ask().await?;
-        if let Self::Set { overflow, keep, keep_for, .. } = self {
+        let (mut settings, mut retained) = fetch().await?;
+        if let Self::Set { overflow, retain, retain_for, .. } = self {
             match overflow {
-                Some(WhenFull::Refuse) => settings.overflow = Overflow::Refuse,
-                Some(WhenFull::DropOldest) => settings.overflow = Overflow::DropOldest,
+                Some(OverflowPolicy::Reject) => settings.overflow = Overflow::Reject,
+                Some(OverflowPolicy::DropOldest) => settings.overflow = Overflow::DropOldest,
                 None => {}
             }
-            settings.keep_messages = keep.unwrap_or(settings.keep_messages);
-            if let Some(time) = keep_for {
-                settings.keep_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            settings.retain_messages = retain.unwrap_or(settings.retain_messages);
+            if let Some(time) = retain_for {
+                settings.retain_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             }
             let set = client.set_inbox(name, settings).await;
-            set.while_doing(format_args!("cannot set up the inbox of {name}"))?;
-            (settings, kept) = ask().await?;
+            set.context(format_args!("cannot change the inbox settings of {name}"))?;
+            (settings, retained) = fetch().await?;
         }
-        let InboxSettings { overflow, keep_messages, keep_ms } = settings;
-        let shown = Settings { name, overflow: overflow.name(), keep_messages, keep_ms, kept };
+        let InboxSettings { overflow, retain_messages, retain_ms } = settings;
+        let shown = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, retained };
         output.print(&shown, text)
     }
 }
 
 fn text(settings: &Settings<'_>) -> String {
     let full = match settings.overflow {
-        "refuse" => "refuses messages when it is full",
-        _ => "drops its oldest messages when it is full",
+        "reject" => "rejects new messages when full",
+        _ => "drops its oldest messages when full",
     };
-    let keeps = match (settings.keep_messages, settings.keep_ms) {
-        (0, _) => "keeps nothing of what was acknowledged".to_owned(),
+    let retention = match (settings.retain_messages, settings.retain_ms) {
+        (0, _) => "retains no acked messages".to_owned(),
         (messages, ms) => {
             let last = match messages {
-                1 => "the last acknowledged message".to_owned(),
-                more => format!("the last {} acknowledged messages", grouped(more.into())),
+                1 => "the last acked message".to_owned(),
+                more => format!("the last {} acked messages", grouped(more.into())),
             };
-            let time = if ms > 0 { format!(", for {}", span(Duration::from_millis(ms))) } else { String::new() };
-            format!("keeps {last}{time}")
+            let time =
+                if ms > 0 { format!(", for {}", human_duration(Duration::from_millis(ms))) } else { String::new() };
+            format!("retains {last}{time}")
         }
     };
-    let now = if settings.keep_messages > 0 { format!(" ({} now)", grouped(settings.kept)) } else { String::new() };
-    format!("{}'s inbox {full}, and {keeps}{now}", settings.name)
+    let now = if settings.retain_messages > 0 {
+        format!(" ({} retained now)", grouped(settings.retained))
+    } else {
+        String::new()
+    };
+    format!("{}'s inbox {full}, and {retention}{now}", settings.name)
 }
 
-/// Print again what an inbox has kept after it was acknowledged.
+/// Print the acked messages that an inbox has retained.
 ///
-/// It takes nothing, and disturbs nobody who listens. What is kept is set with `restante inbox set`.
+/// This does not change the inbox or affect its consumer. Enable retention with `restante inbox set`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante replay bob
-  restante replay bob --last 10
-  restante replay bob --from 120 --json | jq -r .body")]
+ restante replay bob
+ restante replay bob --last 10
+ restante replay bob --from 120 --json | jq -r .payload")]
 pub struct Replay {
-    /// The client's name
+    /// Client name
     name: Name,
-    /// Begin at this position
-    #[arg(long, value_name = "POSITION", default_value_t = 1)]
+    /// Start at this offset
+    #[arg(long, value_name = "OFFSET", default_value_t = 1)]
     from: u64,
-    /// Only the last so many
+    /// Print only the last N messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     last: Option<u32>,
     #[command(flatten)]
@@ -169,30 +170,26 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Prints them.
-    ///
-    /// # Errors
-    /// No such client, or the cluster did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let client = reach.connect(None).await?;
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
         let done = self.print_all(&client).await;
         client.close().await;
         done
     }
 
     async fn print_all(&self, client: &Client) -> Result<(), Failure> {
-        let mut held: VecDeque<Delivery> = VecDeque::new();
+        let mut tail: VecDeque<Delivery> = VecDeque::new();
         let mut printed = false;
-        let mut next = Some(Position(self.from));
+        let mut next = Some(Offset(self.from));
         while let Some(from) = next {
-            let page = client.history(&self.name, from, PAGE).await;
-            let page = page.while_doing(format_args!("cannot replay the inbox of {}", self.name))?;
+            let page = client.retained(&self.name, from, PAGE_SIZE).await;
+            let page = page.context(format_args!("cannot replay the inbox of {}", self.name))?;
             next = page.next;
             match self.last {
                 Some(last) => {
-                    held.extend(page.messages);
-                    let surplus = held.len().saturating_sub(last as usize);
-                    held.drain(..surplus);
+                    tail.extend(page.messages);
+                    let surplus = tail.len().saturating_sub(last as usize);
+                    tail.drain(..surplus);
                 }
                 None => {
                     printed |= !page.messages.is_empty();
@@ -200,16 +197,20 @@ impl Replay {
                 }
             }
         }
-        held.iter().try_for_each(|message| self.print(message))?;
-        if !printed && held.is_empty() && !self.output.json {
+        tail.iter().try_for_each(|message| self.print(message))?;
+        if !printed && tail.is_empty() && !self.output.json {
             let (settings, _) = client.inbox_settings(&self.name).await?;
-            if settings.keep_messages == 0 {
+            if settings.retain_messages == 0 {
                 let name = &self.name;
-                output::aside(&format!(
-                    "{name}'s inbox keeps nothing; `restante inbox set {name} --keep 1000` lets it do so"
+                output::print_stderr(&format!(
+                    "retention is off for {name}'s inbox; enable it with `restante inbox set {name} \
+                         --retain 1000`"
                 ));
             } else {
-                output::aside(&format!("{}'s inbox has kept nothing from position {} on", self.name, self.from));
+                output::print_stderr(&format!(
+                    "{}'s inbox has no retained messages at or after offset {}",
+                    self.name, self.from
+                ));
             }
         }
         Ok(())
@@ -225,25 +226,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_for_ever_is_for_ever() {
-        assert_eq!(keep_for("forever"), Ok(Duration::ZERO));
-        assert_eq!(keep_for("24h"), Ok(Duration::from_secs(86_400)));
-        assert_eq!(keep_for("10us"), Ok(Duration::from_millis(1)));
-        assert!(keep_for("0s").is_err());
+    fn only_forever_disables_the_age_limit() {
+        assert_eq!(retain_for("forever"), Ok(Duration::ZERO));
+        assert_eq!(retain_for("24h"), Ok(Duration::from_secs(86_400)));
+        assert_eq!(retain_for("10us"), Ok(Duration::from_millis(1)));
+        assert!(retain_for("0s").is_err());
     }
 
     #[test]
-    fn what_is_set_is_one_sentence() {
-        let settings = Settings { name: "bob", overflow: "refuse", keep_messages: 0, keep_ms: 5, kept: 0 };
-        assert_eq!(
-            text(&settings),
-            "bob's inbox refuses messages when it is full, and keeps nothing of what was acknowledged"
-        );
+    fn settings_are_described_in_one_sentence() {
+        let settings = Settings { name: "bob", overflow: "reject", retain_messages: 0, retain_ms: 5, retained: 0 };
+        assert_eq!(text(&settings), "bob's inbox rejects new messages when full, and retains no acked messages");
         let settings =
-            Settings { overflow: "drop-oldest", keep_messages: 1000, keep_ms: 3_600_000, kept: 7, ..settings };
+            Settings { overflow: "drop-oldest", retain_messages: 1000, retain_ms: 3_600_000, retained: 7, ..settings };
         assert_eq!(
             text(&settings),
-            "bob's inbox drops its oldest messages when it is full, and keeps the last 1,000 acknowledged messages, for 60 min (7 now)"
+            "bob's inbox drops its oldest messages when full, and retains the last 1,000 acked \
+                 messages, for 60 min (7 retained now)"
         );
     }
 }

@@ -1,29 +1,26 @@
-//! Ctrl-C and requests to terminate.
+//! SIGINT and SIGTERM handling.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::failure::{Exit, Failure};
 use restante_runtime as runtime;
 
-/// SIGINT and SIGTERM of this process. From its making on they no longer end the process by themselves.
+/// Receives SIGINT and SIGTERM. Once this is created, those signals no longer terminate the process.
 pub struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Interrupt {
-    /// Takes the signals over.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Installs the signal handlers.
     pub fn new() -> Result<Self, Failure> {
-        let take = |kind| {
-            signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot take signals over: {error}")))
+        let install = |kind| {
+            signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))
         };
-        Ok(Self { interrupt: take(SignalKind::interrupt())?, terminate: take(SignalKind::terminate())? })
+        Ok(Self { interrupt: install(SignalKind::interrupt())?, terminate: install(SignalKind::terminate())? })
     }
 
-    /// Waits for the next one; names it.
+    /// Waits for the next signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             biased;
@@ -32,11 +29,8 @@ impl Interrupt {
         }
     }
 
-    /// What comes of some work, unless a signal comes before.
-    ///
-    /// # Errors
-    /// One did; the work's.
-    pub async fn or<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    /// Awaits `work`, or fails with [`Failure::interrupted`] if a signal arrives first.
+    pub async fn race<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         tokio::select! {
             biased;
             _ = self.next() => Err(Failure::interrupted()),
@@ -44,8 +38,8 @@ impl Interrupt {
         }
     }
 
-    /// Lets the next one end the process at once: for when nothing is left to do but to wait for others.
-    pub fn ends_at_once(mut self) {
+    /// Makes the next signal exit the process immediately. Used while waiting for a graceful shutdown.
+    pub fn exit_on_next_signal(mut self) {
         drop(runtime::spawn(async move {
             self.next().await;
             std::process::exit(i32::from(Exit::Interrupted as u8));

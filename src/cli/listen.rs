@@ -1,396 +1,398 @@
-//! `restante listen` and `restante peek`.
+//! `restante consume` and `restante peek`.
 
 use clap::Args;
-use restante_client::{Delivery, Inbox};
+use restante_client::{Consumer, Delivery};
 use restante_proto::Name;
 use restante_proto::limits;
 use serde::{Deserialize, Serialize};
 
-use super::failure::{Exit, Failure, WhileDoing as _};
+use super::failure::{Context as _, Exit, Failure};
 use super::http;
 use super::interrupt::Interrupt;
-use super::output::{self, Body, Output, grouped, printable};
-use super::reach::Reach;
+use super::output::{self, Output, Payload, grouped, printable};
+use super::reach::ConnectArgs;
 
-/// Largest answer to a look that is taken: 1 MiB of bodies, of which JSON may write each character as six.
-const LOOK_BYTES_MAX: usize = 16 << 20;
+/// Size limit of a peek response. It holds up to 1 MiB of payloads, and JSON escaping can use six bytes per byte.
+const PEEK_RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// Print what waits in an inbox, and what arrives, as it comes.
+/// Consume messages from an inbox and print them as they arrive.
 ///
-/// A message is acknowledged after it was printed: it leaves the inbox and is delivered to nobody again. An inbox has
-/// one reader at a time: a newer one takes over, and the older one ends. Ctrl-C detaches cleanly.
+/// Each message is acked after it is printed, which removes it from the inbox. An inbox has one consumer at a time: a
+/// new consumer fences the previous one. Ctrl-C detaches cleanly.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante listen alice                          until Ctrl-C
-  restante listen alice --count 1                the next message
-  restante listen alice --json | jq -r .body
-  restante listen alice --no-acknowledge         leave everything there
+ restante consume alice                         until Ctrl-C
+ restante consume alice --count 1               the next message only
+ restante consume alice --json | jq -r .payload
+ restante consume alice --no-ack                leave the messages in the inbox
 
-A line of --json has position, message, from, stream, number, time_ms, redelivered, headers, and body
-(or body_base64 if the body is not UTF-8); channel, if it was sent to one; and receipt, if it is no message but
-tells what became of one that was sent with --receipt delivered.")]
-pub struct Listen {
-    /// The client's name
+Each --json line has offset, message_id, from, producer, sequence, time_ms, redelivered, headers, and
+payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. Delivery
+receipts, requested with `send --receipt delivered`, also have receipt.")]
+pub struct Consume {
+    /// Client name
     name: Name,
-    /// End after so many messages
+    /// Exit after this many messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Acknowledge nothing: what was printed stays in the inbox, and no more than 65,536 messages are shown
+    /// Do not ack: messages stay in the inbox, and at most 65,536 are printed
     ///
-    /// Another reader is replaced all the same; `restante peek` disturbs nobody.
+    /// This still fences the current consumer. Use `restante peek` to avoid that.
     #[arg(long)]
-    no_acknowledge: bool,
+    no_ack: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// A delivery, as JSON has it. Ids are texts, since they are too large for a number of JavaScript.
+/// A message, as printed by `--json`. Ids are strings because they exceed JavaScript's safe integer range.
 #[derive(Serialize)]
-struct Shown<'a> {
-    position: u64,
-    /// A look does not tell it.
+struct MessageView<'a> {
+    offset: u64,
+    /// Not available from `peek`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    message: Option<String>,
+    message_id: Option<String>,
     from: &'a str,
-    stream: String,
-    number: u64,
+    producer: String,
+    sequence: u64,
     time_ms: u64,
     redelivered: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    channel: Option<&'a str>,
+    topic: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     receipt: Option<Receipt>,
     headers: &'a [(String, String)],
     #[serde(flatten)]
-    body: Body,
+    payload: Payload,
 }
 
-/// A delivered receipt, as JSON has it: the message is none, but tells what became of one.
+/// A delivery receipt, as printed by `--json`: the outcome of a message that this client sent earlier.
 #[derive(Serialize)]
 struct Receipt {
-    stream: String,
-    number: u64,
-    acknowledged: u32,
+    producer: String,
+    sequence: u64,
+    acked: u32,
     ended: u32,
     expired: u32,
     dropped: u32,
 }
 
-impl Listen {
-    /// Listens.
-    ///
-    /// # Errors
-    /// No such client, another reader took over, or the cluster did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+impl Consume {
+    /// Prints messages until `--count` is reached or Ctrl-C. Fails if another consumer takes over.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
-        let listening = async {
-            let client = reach.connect(None).await?;
-            let window = if self.no_acknowledge { limits::READER_WINDOW_MAX } else { limits::READER_WINDOW_DEFAULT };
-            let inbox = client.listen(&self.name, window).await.map_err(|error| self.ended(error.into()))?;
-            Ok::<_, Failure>((client, inbox))
+        let attaching = async {
+            let client = connection.connect(None).await?;
+            let prefetch = if self.no_ack { limits::PREFETCH_MAX } else { limits::PREFETCH_DEFAULT };
+            let consumer =
+                client.consume(&self.name, prefetch).await.map_err(|error| self.add_context(error.into()))?;
+            Ok::<_, Failure>((client, consumer))
         };
-        let (client, mut inbox) = interrupt.or(listening).await?;
+        let (client, mut consumer) = interrupt.race(attaching).await?;
         let printed = tokio::select! {
             biased;
             _ = interrupt.next() => Ok(()),
-            printed = self.print_all(&mut inbox) => printed,
+            printed = self.print_all(&mut consumer) => printed,
         };
-        // A second Ctrl-C does not wait for the cluster: what was not acknowledged will be delivered again.
+        // A second Ctrl-C skips the graceful detach. Unacked messages are then redelivered.
         let detaching = async {
-            if !self.no_acknowledge && printed.is_ok() {
-                inbox.flush().await?;
+            if !self.no_ack && printed.is_ok() {
+                consumer.flush().await?;
             }
-            inbox.close().await?;
+            consumer.close().await?;
             client.close().await;
             Ok::<_, Failure>(())
         };
         let detached = tokio::select! {
             biased;
             _ = interrupt.next() => Err(Failure::interrupted()),
-            detached = detaching => detached.map_err(|failure| self.ended(failure)),
+            detached = detaching => detached.map_err(|failure| self.add_context(failure)),
         };
         printed.and(detached)
     }
 
-    async fn print_all(&self, inbox: &mut Inbox) -> Result<(), Failure> {
-        let mut left = self.count.unwrap_or(u64::MAX);
-        while left > 0 {
-            let Some(delivery) = inbox.next().await else { return Ok(()) };
-            let delivery = delivery.map_err(|error| self.ended(error.into()))?;
-            let shown = shown(&delivery);
-            self.output.print(&shown, |shown| text(shown, delivery.body.len()))?;
-            if !self.no_acknowledge {
-                inbox.acknowledge(delivery.position);
+    async fn print_all(&self, consumer: &mut Consumer) -> Result<(), Failure> {
+        let mut remaining = self.count.unwrap_or(u64::MAX);
+        while remaining > 0 {
+            let Some(delivery) = consumer.next().await else { return Ok(()) };
+            let delivery = delivery.map_err(|error| self.add_context(error.into()))?;
+            let shown = message_view(&delivery);
+            self.output.print(&shown, |shown| text(shown, delivery.payload.len()))?;
+            if !self.no_ack {
+                consumer.ack_up_to(delivery.offset);
             }
-            left -= 1;
+            remaining -= 1;
         }
         Ok(())
     }
 
-    fn ended(&self, failure: Failure) -> Failure {
-        failure.while_doing(format_args!("cannot listen as {}", self.name))
+    fn add_context(&self, failure: Failure) -> Failure {
+        failure.context(format_args!("cannot consume as {}", self.name))
     }
 }
 
-/// A delivery as a line.
+/// Formats a delivery as text or JSON, without a trailing newline.
 pub fn line(delivery: &Delivery, output: Output) -> String {
-    let shown = shown(delivery);
-    if output.json { output::json(&shown) } else { text(&shown, delivery.body.len()) }
+    let shown = message_view(delivery);
+    if output.json { output::json(&shown) } else { text(&shown, delivery.payload.len()) }
 }
 
-/// Look at what waits in an inbox, and change nothing.
+/// Show an inbox's pending messages without consuming them.
 ///
-/// Whoever reads the inbox goes on, and what is shown stays there without a mark.
+/// The current consumer is not affected, and the messages are not marked as redelivered.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante peek alice                            the ten that have waited longest
-  restante peek alice --after 17                 those behind position 17
-  restante peek alice --count 1000 --json | jq -r .body
+ restante peek alice                            the ten oldest messages
+ restante peek alice --after 17                 messages after offset 17
+ restante peek alice --count 1000 --json | jq -r .payload
 
-A line of --json is as `restante listen` has it, without the message's id.")]
+The --json format is that of `restante consume`, without message_id.")]
 pub struct Peek {
-    /// The client's name
+    /// Client name
     name: Name,
-    /// Show at most so many messages
+    /// Maximum number of messages to show
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Only what is behind that position
-    #[arg(long, value_name = "POSITION", default_value_t = 0)]
+    /// Show only messages after this offset
+    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     after: u64,
     #[command(flatten)]
     output: Output,
 }
 
-/// What `GET /v1/clients/NAME/inbox` says, as far as it is shown.
+/// The fields of `GET /v1/clients/{name}/inbox` that `peek` uses.
 #[derive(Debug, Deserialize)]
-struct Look {
+struct PeekResponse {
     registration: u64,
-    /// How many wait behind the position that was asked for, those in `messages` included.
-    waiting: u64,
-    messages: Vec<Waiting>,
+    /// Pending messages after the requested offset, including those in `messages`.
+    backlog: u64,
+    messages: Vec<PeekedMessage>,
 }
 
-/// See [`Look`].
 #[derive(Debug, Deserialize)]
-struct Waiting {
-    position: u64,
+struct PeekedMessage {
+    offset: u64,
     from: String,
-    text: Option<String>,
-    base64: Option<String>,
+    payload: Option<String>,
+    payload_base64: Option<String>,
     headers: Vec<(String, String)>,
     time: u64,
-    stream: u64,
-    number: u64,
+    producer: u64,
+    sequence: u64,
     redelivered: bool,
-    channel: Option<String>,
-    notice: Option<Notice>,
+    topic: Option<String>,
+    receipt: Option<PeekedReceipt>,
 }
 
-/// See [`Look`].
 #[derive(Debug, Deserialize)]
-struct Notice {
-    stream: u64,
-    number: u64,
-    fate: Fate,
+struct PeekedReceipt {
+    producer: u64,
+    sequence: u64,
+    outcome: PeekedOutcome,
 }
 
-/// See [`Look`].
 #[derive(Debug, Deserialize)]
-struct Fate {
-    acknowledged: u32,
+struct PeekedOutcome {
+    acked: u32,
     expired: u32,
     ended: u32,
     dropped: u32,
 }
 
-/// What is wrong, if anything is.
+/// An HTTP error response.
 #[derive(Debug, Deserialize)]
 struct Problem {
     detail: String,
 }
 
 impl Peek {
-    /// Looks.
-    ///
-    /// # Errors
-    /// No such client, or no server answered.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let (mut after, mut left, mut registration) = (self.after, self.count, None);
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let (mut after, mut remaining, mut registration) = (self.after, self.count, None);
         loop {
-            let looked = self.look(reach, after, left, registration).await;
-            let seen = looked.while_doing(format_args!("cannot look into the inbox of {}", self.name))?;
-            for message in &seen.messages {
-                self.output.print(&message.shown(), |shown| text(shown, message.bytes()))?;
-                after = message.position;
+            let result = self.fetch_page(connection, after, remaining, registration).await;
+            let page = result.context(format_args!("cannot peek at the inbox of {}", self.name))?;
+            for message in &page.messages {
+                self.output.print(&message.message_view(), |shown| text(shown, message.payload_len()))?;
+                after = message.offset;
             }
-            let shown = seen.messages.len() as u64;
-            left = left.saturating_sub(shown);
-            registration = Some(seen.registration);
-            let more = seen.waiting.saturating_sub(shown);
-            if shown == 0 || left == 0 || more == 0 {
-                return self.conclude(after, more);
+            let shown = page.messages.len() as u64;
+            remaining = remaining.saturating_sub(shown);
+            registration = Some(page.registration);
+            let more = page.backlog.saturating_sub(shown);
+            if shown == 0 || remaining == 0 || more == 0 {
+                return self.print_footer(after, more);
             }
         }
     }
 
-    /// One answer, which has no more than a part of a large inbox. Positions are those of a registration.
-    async fn look(&self, reach: &Reach, after: u64, count: u64, registration: Option<u64>) -> Result<Look, Failure> {
+    /// Fetches one page. Later pages pass `registration`, because offsets are only meaningful within one registration.
+    async fn fetch_page(
+        &self,
+        connection: &ConnectArgs,
+        after: u64,
+        count: u64,
+        registration: Option<u64>,
+    ) -> Result<PeekResponse, Failure> {
         let limit = count.min(limits::HTTP_INBOX_MESSAGES_MAX as u64);
         let registration = registration.map_or(String::new(), |registration| format!("&registration={registration}"));
         let path = format!("/v1/clients/{}/inbox?after={after}&limit={limit}{registration}", self.name);
-        let (status, answer) = http::get_from_any(reach, &path, LOOK_BYTES_MAX).await?;
+        let (status, answer) = http::get_from_any(connection, &path, PEEK_RESPONSE_BYTES_MAX).await?;
         if status.is_success() {
-            let other = |error| Failure::new(Exit::Failed, format!("the server is of another version: {error}"));
+            let other = |error| {
+                Failure::new(
+                    Exit::Failed,
+                    format!("cannot parse the response; the server may run another version: {error}"),
+                )
+            };
             return serde_json::from_slice(&answer).map_err(other);
         }
         let problem = serde_json::from_slice(&answer).map(|Problem { detail }| detail);
-        Err(Failure::new(Exit::Refused, problem.unwrap_or_else(|_| format!("the server answers {status}"))))
+        Err(Failure::new(Exit::Rejected, problem.unwrap_or_else(|_| format!("the server returned {status}"))))
     }
 
-    /// Says what there is besides.
-    fn conclude(&self, last: u64, more: u64) -> Result<(), Failure> {
+    /// Reports how many messages were not shown, or that there were none.
+    fn print_footer(&self, last: u64, more: u64) -> Result<(), Failure> {
         if more > 0 {
-            output::aside(&format!("{} more behind position {last}", grouped(more)));
+            output::print_stderr(&format!("{} more after offset {last}", grouped(more)));
         } else if last == self.after && !self.output.json {
-            return output::print("nothing waits\n");
+            return output::print("no pending messages\n");
         }
         Ok(())
     }
 }
 
-impl Waiting {
-    fn shown(&self) -> Shown<'_> {
-        let body = match (&self.text, &self.base64) {
-            (None, Some(base64)) => Body::Base64(base64.clone()),
-            (text, _) => Body::Text(text.clone().unwrap_or_default()),
+impl PeekedMessage {
+    fn message_view(&self) -> MessageView<'_> {
+        let payload = match (&self.payload, &self.payload_base64) {
+            (None, Some(base64)) => Payload::Base64(base64.clone()),
+            (text, _) => Payload::Text(text.clone().unwrap_or_default()),
         };
-        Shown {
-            position: self.position,
-            message: None,
+        MessageView {
+            offset: self.offset,
+            message_id: None,
             from: &self.from,
-            stream: self.stream.to_string(),
-            number: self.number,
+            producer: self.producer.to_string(),
+            sequence: self.sequence,
             time_ms: self.time,
             redelivered: self.redelivered,
-            channel: self.channel.as_deref(),
-            receipt: self.notice.as_ref().map(|Notice { stream, number, fate }| Receipt {
-                stream: stream.to_string(),
-                number: *number,
-                acknowledged: fate.acknowledged,
-                ended: fate.ended,
-                expired: fate.expired,
-                dropped: fate.dropped,
+            topic: self.topic.as_deref(),
+            receipt: self.receipt.as_ref().map(|PeekedReceipt { producer, sequence, outcome }| Receipt {
+                producer: producer.to_string(),
+                sequence: *sequence,
+                acked: outcome.acked,
+                ended: outcome.ended,
+                expired: outcome.expired,
+                dropped: outcome.dropped,
             }),
             headers: &self.headers,
-            body,
+            payload,
         }
     }
 
-    /// How long the body is.
-    fn bytes(&self) -> usize {
+    /// The decoded payload length in bytes.
+    fn payload_len(&self) -> usize {
         let of_base64 = |text: &String| text.trim_end_matches('=').len() * 3 / 4;
-        self.text.as_ref().map_or_else(|| self.base64.as_ref().map_or(0, of_base64), String::len)
+        self.payload.as_ref().map_or_else(|| self.payload_base64.as_ref().map_or(0, of_base64), String::len)
     }
 }
 
-fn shown(delivery: &Delivery) -> Shown<'_> {
-    Shown {
-        position: delivery.position.0,
-        message: Some(delivery.message.to_string()),
+fn message_view(delivery: &Delivery) -> MessageView<'_> {
+    MessageView {
+        offset: delivery.offset.0,
+        message_id: Some(delivery.message_id.to_string()),
         from: &delivery.from,
-        stream: delivery.stream.to_string(),
-        number: delivery.number.0,
+        producer: delivery.producer.to_string(),
+        sequence: delivery.sequence.0,
         time_ms: delivery.time.0,
         redelivered: delivery.redelivered,
-        channel: delivery.channel.as_deref(),
-        receipt: delivery.notice.map(|notice| Receipt {
-            stream: notice.stream.to_string(),
-            number: notice.number.0,
-            acknowledged: notice.fate.acknowledged,
-            ended: notice.fate.ended,
-            expired: notice.fate.expired,
-            dropped: notice.fate.dropped,
+        topic: delivery.topic.as_deref(),
+        receipt: delivery.receipt.map(|receipt| Receipt {
+            producer: receipt.producer.to_string(),
+            sequence: receipt.sequence.0,
+            acked: receipt.outcome.acked,
+            ended: receipt.outcome.ended,
+            expired: receipt.outcome.expired,
+            dropped: receipt.outcome.dropped,
         }),
         headers: &delivery.headers,
-        body: Body::new(&delivery.body),
+        payload: Payload::new(&delivery.payload),
     }
 }
 
-fn text(shown: &Shown<'_>, bytes: usize) -> String {
-    if let Some(Receipt { stream, number, acknowledged, ended, expired, dropped }) = &shown.receipt {
-        let mut lost = if *ended > 0 { format!(", {ended} were gone") } else { String::new() };
+fn text(shown: &MessageView<'_>, bytes: usize) -> String {
+    if let Some(Receipt { producer, sequence, acked, ended, expired, dropped }) = &shown.receipt {
+        let mut lost = if *ended > 0 { format!(", {ended} deregistered") } else { String::new() };
         if *expired > 0 {
-            lost.push_str(&format!(", {expired} were too late"));
+            lost.push_str(&format!(", {expired} expired"));
         }
         if *dropped > 0 {
-            lost.push_str(&format!(", {dropped} had to make room"));
+            lost.push_str(&format!(", {dropped} dropped on overflow"));
         }
-        let of = format!("what was sent as number {number} of stream {stream}");
-        return format!("{:>6}  receipt: {acknowledged} acknowledged {of}{lost}", shown.position);
+        let of = format!("sequence {sequence} of producer {producer}");
+        return format!("{:>6}  receipt for {of}: {acked} acked{lost}", shown.offset);
     }
-    let channel = shown.channel.map_or(String::new(), |channel| format!(" in {channel}"));
-    let again = if shown.redelivered { " (again)" } else { "" };
+    let topic = shown.topic.map_or(String::new(), |topic| format!(" on {topic}"));
+    let redelivered = if shown.redelivered { " (redelivered)" } else { "" };
     let mut headers = String::new();
     for (name, value) in shown.headers {
         headers.push_str(&format!(" [{}={}]", printable(name), printable(value)));
     }
-    format!("{:>6}  {}{channel}{again}:{headers} {}", shown.position, shown.from, shown.body.for_people(bytes))
+    format!("{:>6}  {}{topic}{redelivered}:{headers} {}", shown.offset, shown.from, shown.payload.display_text(bytes))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn one(body: &[u8], redelivered: bool) -> Shown<'static> {
-        Shown {
-            position: 12,
-            message: Some("65536".into()),
+    fn sample(payload: &[u8], redelivered: bool) -> MessageView<'static> {
+        MessageView {
+            offset: 12,
+            message_id: Some("65536".into()),
             from: "alice",
-            stream: "131072".into(),
-            number: 3,
+            producer: "131072".into(),
+            sequence: 3,
             time_ms: 5,
             redelivered,
-            channel: None,
+            topic: None,
             receipt: None,
             headers: &[],
-            body: Body::new(body),
+            payload: Payload::new(payload),
         }
     }
 
     #[test]
-    fn text_is_one_line_and_marks_repeats() {
-        assert_eq!(text(&one(b"hello\n", false), 6), "    12  alice: hello");
-        assert_eq!(text(&one(b"hello", true), 5), "    12  alice (again): hello");
-        let in_channel = Shown { channel: Some("orders"), ..one(b"hello", false) };
-        assert_eq!(text(&in_channel, 5), "    12  alice in orders: hello");
-        let receipt =
-            Some(Receipt { stream: "7".into(), number: 3, acknowledged: 1, ended: 0, expired: 0, dropped: 0 });
-        let receipt = Shown { receipt, ..one(b"", false) };
-        assert_eq!(text(&receipt, 0), "    12  receipt: 1 acknowledged what was sent as number 3 of stream 7");
+    fn text_is_one_line_and_marks_redeliveries() {
+        assert_eq!(text(&sample(b"hello\n", false), 6), "    12  alice: hello");
+        assert_eq!(text(&sample(b"hello", true), 5), "    12  alice (redelivered): hello");
+        let in_topic = MessageView { topic: Some("orders"), ..sample(b"hello", false) };
+        assert_eq!(text(&in_topic, 5), "    12  alice on orders: hello");
+        let receipt = Some(Receipt { producer: "7".into(), sequence: 3, acked: 1, ended: 0, expired: 0, dropped: 0 });
+        let receipt = MessageView { receipt, ..sample(b"", false) };
+        assert_eq!(text(&receipt, 0), "    12  receipt for sequence 3 of producer 7: 1 acked");
     }
 
     #[test]
-    fn json_has_the_body_in_the_form_that_fits() {
-        let json = output::json(&one(b"hello", false));
-        assert!(json.contains(r#""position":12"#) && json.contains(r#""body":"hello""#), "{json}");
-        assert!(output::json(&one(&[0xff], false)).contains(r#""body_base64":"/w==""#));
+    fn json_payload_is_text_or_base64() {
+        let json = output::json(&sample(b"hello", false));
+        assert!(json.contains(r#""offset":12"#) && json.contains(r#""payload":"hello""#), "{json}");
+        assert!(output::json(&sample(&[0xff], false)).contains(r#""payload_base64":"/w==""#));
     }
 
     #[test]
-    fn a_look_shows_what_a_reader_would_see() {
-        let look = |message: &str| {
-            let look = format!(r#"{{"client": "bob", "registration": 9, "waiting": 1, "messages": [{message}]}}"#);
-            let Look { messages, .. } = serde_json::from_str(&look).expect("a look");
-            text(&messages[0].shown(), messages[0].bytes())
+    fn peek_output_matches_consume_output() {
+        let peek = |message: &str| {
+            let peek = format!(r#"{{"client": "bob", "registration": 9, "backlog": 1, "messages": [{message}]}}"#);
+            let PeekResponse { messages, .. } = serde_json::from_str(&peek).expect("a valid peek response");
+            text(&messages[0].message_view(), messages[0].payload_len())
         };
-        let about = r#""from": "alice", "headers": [], "time": 1, "stream": 7, "number": 3, "redelivered": false"#;
-        assert_eq!(look(&format!(r#"{{"position": 12, "text": "hello", {about}}}"#)), "    12  alice: hello");
-        let bytes = look(&format!(r#"{{"position": 12, "base64": "/w==", "channel": "orders", {about}}}"#));
-        assert!(bytes.starts_with("    12  alice in orders: (1 bytes that are not text"), "{bytes}");
-        let fate = r#"{"acknowledged": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true}"#;
-        let notice = format!(r#"{{"position": 2, "notice": {{"stream": 7, "number": 3, "fate": {fate}}}, {about}}}"#);
-        assert!(look(&notice).starts_with("     2  receipt: 1 acknowledged"));
+        let about = r#""from": "alice", "headers": [], "time": 1, "producer": 7, "sequence": 3, "redelivered": false"#;
+        assert_eq!(peek(&format!(r#"{{"offset": 12, "payload": "hello", {about}}}"#)), "    12  alice: hello");
+        let bytes = peek(&format!(r#"{{"offset": 12, "payload_base64": "/w==", "topic": "orders", {about}}}"#));
+        assert!(bytes.starts_with("    12  alice on orders: (1 bytes of binary data"), "{bytes}");
+        let outcome = r#"{"acked": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true}"#;
+        let receipt =
+            format!(r#"{{"offset": 2, "receipt": {{"producer": 7, "sequence": 3, "outcome": {outcome}}}, {about}}}"#);
+        assert!(peek(&receipt).starts_with("     2  receipt: 1 acked"));
     }
 }

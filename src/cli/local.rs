@@ -1,4 +1,4 @@
-//! The servers of `demo` and `bench`: child processes that are killed, brought back and stopped.
+//! The temporary cluster of `demo` and `bench`: child servers that can be killed and restarted.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,14 +13,13 @@ use super::failure::{Exit, Failure};
 use super::values::Ports;
 use super::{files, observe};
 
-/// How long the servers may take to find a leader or to catch up.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How long one server may take to say how it sees the cluster.
-const ANSWER: Duration = Duration::from_millis(500);
-/// How long to wait before asking again.
-const AGAIN: Duration = Duration::from_millis(20);
+/// How long the servers have to elect a leader or reach the same state.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for one server's status response.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The servers, running or not.
+/// The servers of a temporary cluster, and the processes of those that are running.
 #[derive(Debug)]
 pub struct Servers {
     all: Vec<Server>,
@@ -29,38 +28,31 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// None of them runs yet.
-    ///
-    /// # Errors
-    /// There are more than letters.
+    /// Defines one server per port without starting any.
     pub fn new(ports: &Ports, data: &std::path::Path) -> Result<Self, Failure> {
         let all = children::servers(ports, data)?;
         let children = all.iter().map(|_| None).collect();
         Ok(Self { all, children, arguments: Vec::new() })
     }
 
-    /// More arguments for `serve`, for each of them.
+    /// Sets extra `serve` arguments for every server.
     pub fn set_arguments(&mut self, arguments: Vec<String>) {
         self.arguments = arguments;
     }
 
-    /// The process ids of those that run.
+    /// Returns the pids of the running servers.
     pub fn pids(&self) -> Vec<u32> {
         self.children.iter().flatten().filter_map(Child::id).collect()
     }
 
-    /// All of them, in order.
     pub fn all(&self) -> &[Server] {
         &self.all
     }
 
-    /// Starts one; its log goes beside its data. Returns its process id.
-    ///
-    /// # Errors
-    /// It cannot be started.
-    pub fn start(&mut self, number: usize) -> Result<u32, Failure> {
-        let server = &self.all[number];
-        let log = files::open_log(&self.log_of(number))?;
+    /// Starts a server, with its log file next to its data directory, and returns its pid.
+    pub fn start(&mut self, index: usize) -> Result<u32, Failure> {
+        let server = &self.all[index];
+        let log = files::open_log(&self.log_path(index))?;
         let mut command = children::command(server, &self.all)?;
         command.args(&self.arguments);
         let stdout = log.try_clone().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
@@ -69,19 +61,16 @@ impl Servers {
             .spawn()
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start server {}: {error}", server.name)))?;
         let pid = child.id().unwrap_or_default();
-        self.children[number] = Some(child);
+        self.children[index] = Some(child);
         Ok(pid)
     }
 
-    /// Kills one with SIGKILL and waits until it is gone. Returns the process id that it had.
-    ///
-    /// # Errors
-    /// It does not run.
-    pub async fn kill(&mut self, number: usize) -> Result<u32, Failure> {
-        let name = &self.all[number].name;
-        let gone = || Failure::new(Exit::Failed, format!("server {name} does not run any more"));
-        let mut child = self.children[number].take().ok_or_else(gone)?;
-        let pid = child.id().ok_or_else(gone)?;
+    /// Kills a running server with SIGKILL, waits for it to exit, and returns its pid.
+    pub async fn kill(&mut self, index: usize) -> Result<u32, Failure> {
+        let name = &self.all[index].name;
+        let not_running = || Failure::new(Exit::Failed, format!("server {name} is not running"));
+        let mut child = self.children[index].take().ok_or_else(not_running)?;
+        let pid = child.id().ok_or_else(not_running)?;
         child
             .kill()
             .await
@@ -89,94 +78,82 @@ impl Servers {
         Ok(pid)
     }
 
-    /// Kills all that run, with SIGKILL, before it waits for any.
-    ///
-    /// # Errors
-    /// One cannot be waited for.
+    /// Sends SIGKILL to all running servers before waiting for any, so they fail at the same time.
     pub async fn kill_all(&mut self) -> Result<(), Failure> {
         self.pids().into_iter().for_each(|pid| children::signal(pid, Signal::KILL));
-        for number in 0..self.all.len() {
-            if self.children[number].is_some() {
-                self.kill(number).await?;
+        for index in 0..self.all.len() {
+            if self.children[index].is_some() {
+                self.kill(index).await?;
             }
         }
         Ok(())
     }
 
-    /// Starts those that do not run.
-    ///
-    /// # Errors
-    /// One cannot be started.
+    /// Starts every server that is not running.
     pub fn start_all(&mut self) -> Result<(), Failure> {
-        for number in 0..self.all.len() {
-            if self.children[number].is_none() {
-                self.start(number)?;
+        for index in 0..self.all.len() {
+            if self.children[index].is_none() {
+                self.start(index)?;
             }
         }
         Ok(())
     }
 
-    /// Looks whether a server has ended that was not to.
-    ///
-    /// # Errors
-    /// Names it, with the last lines of its log.
-    pub fn check(&mut self) -> Result<(), Failure> {
-        for number in 0..self.all.len() {
-            let Some(child) = &mut self.children[number] else { continue };
+    /// Fails if a server has exited unexpectedly, with the end of its log as the hint.
+    pub fn check_alive(&mut self) -> Result<(), Failure> {
+        for index in 0..self.all.len() {
+            let Some(child) = &mut self.children[index] else { continue };
             let Ok(Some(status)) = child.try_wait() else { continue };
-            let how = children::how_it_ended(status);
-            let log = files::tail(&self.log_of(number), 5);
-            return Err(Failure::new(Exit::Failed, format!("server {} {how} by itself", self.all[number].name))
-                .hint(format!("The end of its log:\n{}", log.join("\n"))));
+            let how = children::describe_exit(status);
+            let log = files::tail(&self.log_path(index), 5);
+            return Err(Failure::new(Exit::Failed, format!("server {} {how} unexpectedly", self.all[index].name))
+                .hint(format!("Last lines of its log:\n{}", log.join("\n"))));
         }
         Ok(())
     }
 
-    /// Waits until one of them leads and the others say so. Returns its number and term.
-    ///
-    /// # Errors
-    /// A server ended, or it takes too long.
-    pub async fn leader(&mut self) -> Result<(usize, u64), Failure> {
+    /// Waits until a majority agrees on a running leader, and returns its index and term.
+    pub async fn wait_for_leader(&mut self) -> Result<(usize, u64), Failure> {
         let mut last = String::new();
-        let deadline = runtime::now() + PATIENCE;
+        let deadline = runtime::now() + CONVERGENCE_TIMEOUT;
         while runtime::now() < deadline {
-            self.check()?;
-            let answers = self.ask_all(StatusDetail::default()).await;
-            let newest = answers.iter().flatten().filter(|answer| answer.leader.is_some()).max_by_key(|a| a.term);
+            self.check_alive()?;
+            let statuses = self.query_all(StatusDetail::default()).await;
+            let newest = statuses.iter().flatten().filter(|status| status.leader.is_some()).max_by_key(|a| a.term);
             if let Some(newest) = newest {
-                let agreed = answers.iter().flatten().filter(|a| a.leader == newest.leader && a.term == newest.term);
+                let agreed = statuses.iter().flatten().filter(|a| a.leader == newest.leader && a.term == newest.term);
                 let leader = self.all.iter().position(|server| Some(&server.name) == newest.leader.as_ref());
-                // A server that was killed a moment ago may still be taken for the leader by those that miss it.
+                // Followers may still report a leader that was just killed.
                 if let Some(leader) = leader.filter(|leader| self.children[*leader].is_some())
                     && agreed.count() > self.all.len() / 2
                 {
                     return Ok((leader, newest.term));
                 }
             }
-            last = answers.iter().flatten().flat_map(|a| &a.problems).cloned().collect::<Vec<_>>().join("; ");
-            runtime::sleep(AGAIN).await;
+            last = statuses.iter().flatten().flat_map(|a| &a.problems).cloned().collect::<Vec<_>>().join("; ");
+            runtime::sleep(POLL_INTERVAL).await;
         }
-        Err(Failure::new(Exit::Unavailable, format!("the servers have not agreed on a leader within {PATIENCE:?}"))
-            .hint(if last.is_empty() { "None of them said why.".to_owned() } else { last }))
+        Err(Failure::new(
+            Exit::Unavailable,
+            format!("the servers did not elect a leader within {CONVERGENCE_TIMEOUT:?}"),
+        )
+        .hint(if last.is_empty() { "No server reported a problem.".to_owned() } else { last }))
     }
 
-    /// Waits until all servers have applied the same entries and are in the same state. Returns their answers.
-    ///
-    /// # Errors
-    /// A server ended, or it takes too long.
-    pub async fn equal(&mut self) -> Result<Vec<Status>, Failure> {
-        let deadline = runtime::now() + PATIENCE;
+    /// Waits until all servers report the same applied index and state digest, and returns their statuses.
+    pub async fn wait_until_converged(&mut self) -> Result<Vec<Status>, Failure> {
+        let deadline = runtime::now() + CONVERGENCE_TIMEOUT;
         let mut seen = String::new();
         while runtime::now() < deadline {
-            self.check()?;
-            let answers = self.ask_all(StatusDetail { digest: true, disk: false }).await;
-            if let Some(all) = answers.iter().cloned().collect::<Option<Vec<_>>>()
+            self.check_alive()?;
+            let statuses = self.query_all(StatusDetail { digest: true, disk: false }).await;
+            if let Some(all) = statuses.iter().cloned().collect::<Option<Vec<_>>>()
                 && all.iter().all(|a| (a.applied_index, a.digest) == (all[0].applied_index, all[0].digest))
                 && all.iter().all(|a| a.digest.is_some())
             {
                 return Ok(all);
             }
-            let told = self.all.iter().zip(&answers).map(|(server, answer)| match answer {
+            let lines = self.all.iter().zip(&statuses).map(|(server, status)| match status {
                 Some(a) => {
                     format!(
                         "{}: applied {}, digest {:016x}",
@@ -185,15 +162,19 @@ impl Servers {
                         a.digest.unwrap_or_default()
                     )
                 }
-                None => format!("{}: no answer", server.name),
+                None => format!("{}: unreachable", server.name),
             });
-            seen = told.collect::<Vec<_>>().join("\n");
-            runtime::sleep(AGAIN).await;
+            seen = lines.collect::<Vec<_>>().join("\n");
+            runtime::sleep(POLL_INTERVAL).await;
         }
-        Err(Failure::new(Exit::CountsOff, format!("the servers' states are not equal after {PATIENCE:?}")).hint(seen))
+        Err(Failure::new(
+            Exit::VerificationFailed,
+            format!("the servers' states still differ after {CONVERGENCE_TIMEOUT:?}"),
+        )
+        .hint(seen))
     }
 
-    /// Stops all of them in good order. Returns how many had to be killed.
+    /// Stops all servers gracefully. Returns how many had to be killed.
     pub async fn stop(&mut self) -> usize {
         let mut children: Vec<&mut Child> = self.children.iter_mut().flatten().collect();
         let killed = children::stop(&mut children).await;
@@ -201,15 +182,15 @@ impl Servers {
         killed
     }
 
-    async fn ask_all(&self, detail: StatusDetail) -> Vec<Option<Status>> {
-        let asking = self.all.iter().enumerate().map(async |(number, server)| {
-            self.children[number].as_ref()?;
-            observe::ask_itself(&server.name, &server.address(), ANSWER, detail).await
+    async fn query_all(&self, detail: StatusDetail) -> Vec<Option<Status>> {
+        let asking = self.all.iter().enumerate().map(async |(index, server)| {
+            self.children[index].as_ref()?;
+            observe::query_own_status(&server.name, &server.address(), STATUS_TIMEOUT, detail).await
         });
         futures::future::join_all(asking).await
     }
 
-    fn log_of(&self, number: usize) -> PathBuf {
-        self.all[number].data.with_extension("log")
+    fn log_path(&self, index: usize) -> PathBuf {
+        self.all[index].data.with_extension("log")
     }
 }

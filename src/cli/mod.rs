@@ -1,8 +1,7 @@
-//! The command line: one file per subcommand, and what they share.
+//! The command-line interface: argument parsing and dispatch to the subcommands.
 //!
-//! Whatever talks to a cluster does so through [`restante_client`]; `top` and `peek` only look, and do so by HTTP.
-//! `serve` hands over to [`restante_broker`]. `cluster`, `demo` and `bench` run servers as child processes of this
-//! very program.
+//! Client commands use `restante_client`, except `top` and `peek`, which query over HTTP. `serve` runs
+//! `restante_server`. `cluster`, `demo` and `bench` spawn this executable to run servers as child processes.
 
 mod backup;
 mod bench;
@@ -45,43 +44,47 @@ use clap::{Parser, Subcommand};
 
 use failure::{Exit, Failure};
 
-/// A fault-tolerant messaging cluster that keeps every message until its addressee calls for it.
+/// A durable, replicated message broker.
 ///
-/// A cluster is a few servers (three, usually). A client is a registered name with an inbox. A send that got its
-/// receipt is safe on the disks of a majority of the servers, and reaches its recipient once and in order, whatever
-/// dies in between.
+/// A cluster usually has three servers. A client is a registered name with an inbox. Once a message has its publish
+/// ack, it is synced to disk on a majority of the servers and is delivered in order, even if servers fail.
 #[derive(Debug, Parser)]
 #[command(name = "restante", version, after_long_help = AFTER_HELP, max_term_width = 110)]
 struct Arguments {
-    /// A file of settings, TOML; options and the environment override it
+    /// TOML config file; flags and environment variables override it
     #[arg(long, value_name = "FILE", env = "RESTANTE_CONFIG", global = true, help_heading = "Settings")]
     config: Option<PathBuf>,
     #[command(flatten)]
     logging: logging::Logging,
     #[command(flatten)]
-    reach: reach::Reach,
+    connection: reach::ConnectArgs,
     #[command(subcommand)]
     command: Command,
 }
 
 const AFTER_HELP: &str = "\
-A first walk, in two terminals:
-  restante cluster                              three servers, until Ctrl-C
-  restante register alice                       in the other terminal
-  restante register bob
-  restante send --from alice --to bob 'hello'   prints the receipt
-  restante listen bob --count 1                 prints the message
-  restante status                               servers, leader, who lags
-  restante top                                  the same, and what passes, as it happens
+Quick start, in two terminals:
+ restante cluster                              run three servers until Ctrl-C
+ restante register alice bob                   in the second terminal
+ restante send --from alice --to bob 'hello'   print the publish ack
+ restante consume bob --count 1                print the message
+ restante status                               show servers, leader and replication lag
+ restante top                                  show live throughput
 
-Every option with an [env: …] can stand in a file of settings, too: see `restante config --help`.
+Flags marked [env: …] can also be set in a config file; see `restante config --help`.
 
 Exit codes:
-  0 done            1 failed                     2 wrong arguments
-  3 refused         4 no server or no answer     5 address in use
-  6 data directory in use, or not empty          7 data of another version or cluster, or damaged
-  8 counts of the demo or a benchmark are off    9 the server's disk failed
-  130 interrupted";
+ 0    success
+ 1    other failure
+ 2    invalid arguments
+ 3    rejected by the cluster
+ 4    cluster unreachable, or timeout
+ 5    address in use
+ 6    data directory in use or not empty
+ 7    data is damaged, or from another version or cluster
+ 8    demo or benchmark verification failed
+ 9    disk failure
+ 130  interrupted";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -90,15 +93,15 @@ enum Command {
     Register(register::Register),
     Deregister(deregister::Deregister),
     Send(send::Send),
-    Listen(listen::Listen),
+    Consume(listen::Consume),
     Peek(listen::Peek),
     Request(request::Request),
     Reply(request::Reply),
-    Channel(channel::Channel),
+    Topic(channel::Topic),
     Inbox(inbox::Inbox),
     Replay(inbox::Replay),
     Chat(chat::Chat),
-    Who(who::Who),
+    Clients(who::Clients),
     Status(status::Status),
     Top(top::Top),
     Backup(backup::Backup),
@@ -111,7 +114,7 @@ enum Command {
     Bench(bench::Bench),
 }
 
-/// Runs the command that the process was given, and says how it ended.
+/// Parses the arguments, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
     match config::arguments().and_then(|arguments| start(&arguments)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -123,13 +126,13 @@ pub fn main() -> ExitCode {
 }
 
 fn start(arguments: &Arguments) -> Result<(), Failure> {
-    let serves = matches!(arguments.command, Command::Serve(_));
-    arguments.logging.start(serves)?;
-    // Everything else waits for servers. Child processes must all be started by a thread that lives as long as the process does, as this one:
-    // Linux tells a child of its parent's death when that *thread* dies.
+    let is_server = matches!(arguments.command, Command::Serve(_));
+    arguments.logging.start(is_server)?;
+    // Most commands only wait for servers and need one thread. Child processes must be spawned from the main thread,
+    // because Linux sends the parent-death signal when the spawning *thread* exits.
     let threads = match &arguments.command {
         Command::Serve(serve) => serve.threads().unwrap_or_else(default_threads),
-        // The load comes from elsewhere, as it were: from as many threads as there are cores.
+        // Use every core, so the load generator is not the bottleneck.
         Command::Bench(_) => std::thread::available_parallelism().map_or(1, usize::from),
         _ => 1,
     };
@@ -145,45 +148,46 @@ fn start(arguments: &Arguments) -> Result<(), Failure> {
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(run(arguments));
-    // A thread may still be reading the standard input, which nothing can stop: it is not waited for.
+    // Do not wait for blocking threads: one may be stuck in an uninterruptible read of stdin.
     runtime.shutdown_background();
     result
 }
 
-/// Threads of a server: one for two cores, and no more than four. The disk has threads of its
-/// own, and most of what a server does it does in one order. A message passes several tasks, and where another thread may
-/// take the next one each step may cost waking it, which on few cores is more than the step (`docs/performance.md`).
+/// Returns a server's default number of worker threads: one per two cores, at most four.
+///
+/// Disk I/O has its own threads, and most server work is sequential. A message passes through several tasks, and with
+/// few cores, waking another thread for each step costs more than the step itself.
 fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 4))
 }
 
 async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let reach = &arguments.reach;
+    let connection = &arguments.connection;
     match &arguments.command {
         Command::Serve(serve) => serve.run().await,
         Command::Cluster(cluster) => cluster.run(&arguments.logging, arguments.config.as_deref()).await,
-        Command::Register(register) => register.run(reach).await,
-        Command::Deregister(deregister) => deregister.run(reach).await,
-        Command::Send(send) => send.run(reach).await,
-        Command::Listen(listen) => listen.run(reach).await,
-        Command::Peek(peek) => peek.run(reach).await,
-        Command::Request(request) => request.run(reach).await,
-        Command::Reply(reply) => reply.run(reach).await,
-        Command::Channel(channel) => channel.run(reach).await,
-        Command::Inbox(inbox) => inbox.run(reach).await,
-        Command::Replay(replay) => replay.run(reach).await,
-        Command::Chat(chat) => chat.run(reach).await,
-        Command::Who(who) => who.run(reach).await,
-        Command::Status(status) => status.run(reach).await,
-        Command::Top(top) => top.run(reach).await,
-        Command::Backup(backup) => backup.run(reach).await,
+        Command::Register(register) => register.run(connection).await,
+        Command::Deregister(deregister) => deregister.run(connection).await,
+        Command::Send(send) => send.run(connection).await,
+        Command::Consume(consume) => consume.run(connection).await,
+        Command::Peek(peek) => peek.run(connection).await,
+        Command::Request(request) => request.run(connection).await,
+        Command::Reply(reply) => reply.run(connection).await,
+        Command::Topic(topic) => topic.run(connection).await,
+        Command::Inbox(inbox) => inbox.run(connection).await,
+        Command::Replay(replay) => replay.run(connection).await,
+        Command::Chat(chat) => chat.run(connection).await,
+        Command::Clients(clients) => clients.run(connection).await,
+        Command::Status(status) => status.run(connection).await,
+        Command::Top(top) => top.run(connection).await,
+        Command::Backup(backup) => backup.run(connection).await,
         Command::Restore(restore) => restore.run().await,
-        Command::Server(server) => server.run(reach).await,
+        Command::Server(server) => server.run(connection).await,
         Command::Completions(completions) => completions.run(),
         Command::Man(man) => man.run(),
         Command::Config(config) => config.run(arguments.config.as_deref()),
         Command::Demo(demo) => demo.run().await,
-        Command::Bench(bench) => bench.run(reach).await,
+        Command::Bench(bench) => bench.run(connection).await,
     }
 }
 

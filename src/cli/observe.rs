@@ -1,4 +1,4 @@
-//! Looking at the servers of a cluster one by one, each with its own words.
+//! Queries each server directly for its own view of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,100 +11,99 @@ use restante_runtime as runtime;
 
 use super::reach;
 
-/// What came of asking one server.
+/// The result of querying one address.
 #[derive(Debug, Clone)]
-pub struct Asked {
-    /// The address that was asked.
+pub struct StatusResult {
     pub address: String,
-    /// Its answer, or why there is none.
-    pub answer: Result<Status, String>,
+    /// The server's status, or the reason why the query failed.
+    pub status: Result<Status, String>,
 }
 
-/// Asks the server at `address` how it sees the cluster.
-pub async fn ask(address: &str, patience: Duration, detail: StatusDetail) -> Asked {
-    let asking = async {
-        let mut settings = reach::settings(vec![address.to_owned()], None, patience);
-        // No other server is to be tried.
-        settings.connect_timeout = settings.connect_timeout.max(patience / 2);
+/// Requests the status from the server at `address`.
+pub async fn query(address: &str, timeout: Duration, detail: StatusDetail) -> StatusResult {
+    let request = async {
+        let mut settings = reach::settings(vec![address.to_owned()], None, timeout);
+        // There is no other server to try, so give the connection attempt more of the timeout.
+        settings.connect_timeout = settings.connect_timeout.max(timeout / 2);
         if detail.digest {
-            // A server that reads a large state says nothing meanwhile.
-            settings.silence = patience;
+            // A server sends nothing while it computes the digest of a large state.
+            settings.heartbeat_timeout = timeout;
         }
         let client = Client::connect_with(settings).await?;
         let status = client.status_with(detail).await;
         client.close().await;
         status
     };
-    let answer = match runtime::timeout(patience + patience / 4, asking).await {
+    let answer = match runtime::timeout(timeout + timeout / 4, request).await {
         Ok(Ok(status)) => Ok(status),
         Ok(Err(restante_client::Error::Unreachable { cause, .. })) => {
-            // There is but one address that it can mean.
+            // Strip the address from the cause, since only one was tried.
             Err(cause.strip_prefix(&format!("{address}: ")).unwrap_or(&cause).to_owned())
         }
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {patience:?}")),
+        Err(_) => Err(format!("no response within {timeout:?}")),
     };
-    Asked { address: address.to_owned(), answer }
+    StatusResult { address: address.to_owned(), status: answer }
 }
 
-/// What the server of that name says itself, if it answers.
-pub async fn ask_itself(name: &Name, address: &str, patience: Duration, detail: StatusDetail) -> Option<Status> {
-    let status = ask(address, patience, detail).await.answer.ok()?;
-    // A client that is sent away goes on at another server, whose answer is not this one's.
+/// Returns the status of the server `name`, or `None` if it did not respond itself.
+pub async fn query_own_status(name: &Name, address: &str, timeout: Duration, detail: StatusDetail) -> Option<Status> {
+    let status = query(address, timeout, detail).await.status.ok()?;
+    // After a redirect, the status comes from a different server.
     (status.server == *name).then_some(status)
 }
 
-/// Asks the servers at `addresses`, and those that these name.
-pub async fn survey(addresses: &[String], patience: Duration, detail: StatusDetail) -> Vec<Asked> {
-    let mut asked = join_all(addresses.iter().map(|address| ask(address, patience, detail))).await;
+/// Queries `addresses`, and then any other servers that those list as members.
+pub async fn survey(addresses: &[String], timeout: Duration, detail: StatusDetail) -> Vec<StatusResult> {
+    let mut results = join_all(addresses.iter().map(|address| query(address, timeout, detail))).await;
     let known: BTreeSet<String> = addresses.iter().cloned().collect();
     let mut others = BTreeSet::new();
-    // Two addresses may be one server's: what counts is whether the server was heard, under whichever address.
-    let heard: BTreeSet<_> = answers(&asked).map(|status| status.server.clone()).collect();
-    for status in answers(&asked) {
+    // A server can have several addresses, so track the responders by name.
+    let responded: BTreeSet<_> = statuses(&results).map(|status| status.server.clone()).collect();
+    for status in statuses(&results) {
         for row in &status.servers {
-            if !known.contains(&row.server.address) && !heard.contains(&row.server.name) {
+            if !known.contains(&row.server.address) && !responded.contains(&row.server.name) {
                 others.insert(row.server.address.clone());
             }
         }
     }
-    asked.extend(join_all(others.iter().map(|address| ask(address, patience, detail))).await);
-    one_answer_each(asked)
+    results.extend(join_all(others.iter().map(|address| query(address, timeout, detail))).await);
+    one_result_per_server(results)
 }
 
-fn answers(asked: &[Asked]) -> impl Iterator<Item = &Status> {
-    asked.iter().filter_map(|asked| asked.answer.as_ref().ok())
+fn statuses(results: &[StatusResult]) -> impl Iterator<Item = &Status> {
+    results.iter().filter_map(|results| results.status.as_ref().ok())
 }
 
-/// Keeps one answer of each server. A client that a server sends away goes on at another one, which then answers in
-/// its place: such an answer says nothing about the server that was asked.
-fn one_answer_each(asked: Vec<Asked>) -> Vec<Asked> {
+/// Keeps one result per server. A response that came from another server after a redirect is turned into an error for
+/// the queried address.
+fn one_result_per_server(results: Vec<StatusResult>) -> Vec<StatusResult> {
     let mut address_of = BTreeMap::new();
-    for status in answers(&asked) {
+    for status in statuses(&results) {
         for row in &status.servers {
             address_of.insert(row.server.name.clone(), row.server.address.clone());
         }
     }
     let listed: BTreeSet<&String> = address_of.values().collect();
-    let at_its_own = |asked: &Asked| {
-        let status = asked.answer.as_ref().ok()?;
-        (address_of.get(&status.server) == Some(&asked.address)).then(|| status.server.clone())
+    let at_listed_address = |results: &StatusResult| {
+        let status = results.status.as_ref().ok()?;
+        (address_of.get(&status.server) == Some(&results.address)).then(|| status.server.clone())
     };
-    let mut taken: BTreeSet<_> = asked.iter().filter_map(at_its_own).collect();
+    let mut taken: BTreeSet<_> = results.iter().filter_map(at_listed_address).collect();
     let mut kept = Vec::new();
-    for one in &asked {
-        let own = at_its_own(one).is_some();
-        match &one.answer {
+    for one in &results {
+        let own = at_listed_address(one).is_some();
+        match &one.status {
             Ok(_) if own => kept.push(one.clone()),
             Ok(status) if !listed.contains(&one.address) => {
-                // Another spelling of some server's address.
+                // The address is an alias for a member's listed address.
                 if taken.insert(status.server.clone()) {
                     kept.push(one.clone());
                 }
             }
             Ok(status) => {
-                let answer = Err(format!("it sends clients away, to {}", status.server));
-                kept.push(Asked { address: one.address.clone(), answer });
+                let answer = Err(format!("redirects clients to {}", status.server));
+                kept.push(StatusResult { address: one.address.clone(), status: answer });
             }
             Err(_) => kept.push(one.clone()),
         }
@@ -112,27 +111,26 @@ fn one_answer_each(asked: Vec<Asked>) -> Vec<Asked> {
     kept
 }
 
-/// Hand-made answers for tests.
+/// Status fixtures for tests.
 #[cfg(test)]
 pub mod made {
-    use restante_proto::client::{ServerRow, Status};
+    use restante_proto::client::{ServerInfo, Status};
     use restante_proto::{ClusterId, Name, ServerAddress, Time};
 
-    /// A server's name.
     pub fn name(text: &str) -> Name {
         Name::new(text).unwrap()
     }
 
-    /// The address of server `a`, `b` or `c`.
+    /// Returns the address of server `a`, `b` or `c`.
     pub fn address(server: &str) -> String {
         format!("127.0.0.1:{}", 8080 + u16::from(server.as_bytes()[0] - b'a'))
     }
 
-    /// The answer of `server`, which reaches `reaches` of `a`, `b` and `c`.
+    /// Builds the status of `server` in the cluster `a`, `b`, `c`, where it can reach only `reaches`.
     pub fn status(server: &str, role: &str, leader: Option<&str>, reaches: &[&str]) -> Status {
-        let row = |other: &str| ServerRow {
+        let row = |other: &str| ServerInfo {
             server: ServerAddress { name: name(other), address: address(other) },
-            incarnation: Some(u64::from(other.as_bytes()[0] - b'a' + 1)),
+            replica_id: Some(u64::from(other.as_bytes()[0] - b'a' + 1)),
             voter: true,
             reachable: reaches.contains(&other),
             lag: (role == "leader").then_some(0),
@@ -142,7 +140,7 @@ pub mod made {
         Status {
             server: name(server),
             cluster: Some(ClusterId(7)),
-            incarnation: Some(1),
+            replica_id: Some(1),
             role: role.to_owned(),
             leader: leader.map(name),
             term: 3,
@@ -152,13 +150,13 @@ pub mod made {
             digest: Some(0xabc),
             time: Time(1000),
             clients: 6,
-            waiting: 2,
+            backlog: 2,
             checkpoint_index: 5,
             log_bytes: 4096,
             servers: ["a", "b", "c"].map(row).into(),
             problems: Vec::new(),
             sessions: 0,
-            serves: true,
+            ready: true,
             disk: None,
         }
     }
@@ -169,24 +167,24 @@ mod tests {
     use super::made::{address, status};
     use super::*;
 
-    fn answer(at: &str, server: &str) -> Asked {
-        Asked { address: at.to_owned(), answer: Ok(status(server, "follower", Some("a"), &["a", "b", "c"])) }
+    fn answer(at: &str, server: &str) -> StatusResult {
+        StatusResult { address: at.to_owned(), status: Ok(status(server, "follower", Some("a"), &["a", "b", "c"])) }
     }
 
     #[test]
-    fn an_answer_in_anothers_place_is_not_that_servers() {
-        let kept = one_answer_each(vec![answer(&address("a"), "a"), answer(&address("b"), "a")]);
+    fn redirected_response_is_not_attributed_to_queried_server() {
+        let kept = one_result_per_server(vec![answer(&address("a"), "a"), answer(&address("b"), "a")]);
         assert_eq!(kept.len(), 2);
-        assert!(kept[0].answer.is_ok());
-        assert_eq!(kept[1].answer.as_ref().unwrap_err(), "it sends clients away, to a");
+        assert!(kept[0].status.is_ok());
+        assert_eq!(kept[1].status.as_ref().unwrap_err(), "redirects clients to a");
     }
 
     #[test]
-    fn two_spellings_of_an_address_are_one_server() {
-        let kept = one_answer_each(vec![answer("localhost:8080", "a"), answer(&address("a"), "a")]);
+    fn address_aliases_count_as_one_server() {
+        let kept = one_result_per_server(vec![answer("localhost:8080", "a"), answer(&address("a"), "a")]);
         assert_eq!(kept.len(), 1);
         assert_eq!(kept[0].address, address("a"));
-        let kept = one_answer_each(vec![answer("localhost:8080", "a"), answer("me:8080", "a")]);
+        let kept = one_result_per_server(vec![answer("localhost:8080", "a"), answer("me:8080", "a")]);
         assert_eq!(kept.len(), 1);
     }
 }

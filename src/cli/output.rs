@@ -1,4 +1,4 @@
-//! What is printed, for people and for programs.
+//! Text and JSON output, and formatting helpers.
 
 use std::io::{self, Write as _};
 use std::time::{Duration, UNIX_EPOCH};
@@ -7,9 +7,9 @@ use base64::Engine as _;
 use clap::Args;
 use serde::Serialize;
 
-use super::failure::{Failure, unwritten};
+use super::failure::{Failure, stdout_failure};
 
-/// The flag of every command that prints something a program would read.
+/// The `--json` flag, shared by commands with machine-readable output.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Output {
     /// Print JSON instead of text
@@ -18,10 +18,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Prints `value` as one line of JSON, or what `text` makes of it, and flushes.
-    ///
-    /// # Errors
-    /// The standard output cannot be written to, or nobody reads it any more.
+    /// Prints `value` as one line of JSON, or formatted by `text`, and flushes stdout.
     pub fn print<T: Serialize>(self, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), Failure> {
         let mut line = if self.json { json(value) } else { text(value) };
         if !line.ends_with('\n') {
@@ -31,40 +28,34 @@ impl Output {
     }
 }
 
-/// Prints `text` and flushes.
-///
-/// # Errors
-/// The standard output cannot be written to, or nobody reads it any more.
+/// Writes `text` to stdout and flushes it.
 pub fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| unwritten(&error))
+    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| stdout_failure(&error))
 }
 
-/// Writes a line to the standard error, for whoever looks on. Nothing ends because nobody does, as it would with
-/// `eprintln!`.
-pub fn aside(text: &str) {
+/// Writes a line to stderr. Unlike `eprintln!`, it does not panic if stderr is closed.
+pub fn print_stderr(text: &str) {
     drop(writeln!(io::stderr(), "{text}"));
 }
 
-/// The JSON of one of our own types.
+/// Serializes one of the CLI's output types.
 pub fn json<T: Serialize>(value: &T) -> String {
-    // Our own types have texts as keys and nothing else that JSON cannot express.
-    serde_json::to_string(value).unwrap_or_else(|error| unreachable!("a type that JSON cannot express: {error}"))
+    // Serialization cannot fail, because all output types use string keys.
+    serde_json::to_string(value)
+        .unwrap_or_else(|error| unreachable!("output type cannot be serialized as JSON: {error}"))
 }
 
-/// A body for JSON: as text if it is text, else as base64.
+/// A payload in JSON output: a string if it is valid UTF-8, otherwise base64.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub enum Body {
-    /// UTF-8.
-    #[serde(rename = "body")]
+pub enum Payload {
+    #[serde(rename = "payload")]
     Text(String),
-    /// Anything else.
-    #[serde(rename = "body_base64")]
+    #[serde(rename = "payload_base64")]
     Base64(String),
 }
 
-impl Body {
-    /// The form that fits `bytes`.
+impl Payload {
     pub fn new(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
@@ -72,30 +63,31 @@ impl Body {
         }
     }
 
-    /// The form for people: what a message says must not move the cursor or colour the terminal.
-    pub fn for_people(&self, bytes: usize) -> String {
+    /// Formats the payload for a terminal, escaping control characters so a message cannot inject escape sequences.
+    /// `bytes` is the decoded length.
+    pub fn display_text(&self, bytes: usize) -> String {
         match self {
             Self::Text(text) => printable(text.strip_suffix('\n').unwrap_or(text)),
-            Self::Base64(_) => format!("({} bytes that are not text; --json shows them)", grouped(bytes as u64)),
+            Self::Base64(_) => format!("({} bytes of binary data; use --json to see them)", grouped(bytes as u64)),
         }
     }
 }
 
-/// `text` with control characters other than line ends and tabs made visible, and later lines indented.
+/// Escapes control characters except newlines and tabs, and indents continuation lines.
 pub fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
-            '\n' => shown.push_str("\n    "),
-            '\t' => shown.push('\t'),
-            c if c.is_control() => shown.extend(c.escape_default()),
-            c => shown.push(c),
+            '\n' => escaped.push_str("\n    "),
+            '\t' => escaped.push('\t'),
+            c if c.is_control() => escaped.extend(c.escape_default()),
+            c => escaped.push(c),
         }
     }
-    shown
+    escaped
 }
 
-/// A number with its thousands apart: `12,345`.
+/// Formats a number with thousands separators: `12,345`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -108,8 +100,8 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// A number of bytes for people: `812 B`, `1.5 KiB`.
-pub fn size(bytes: u64) -> String {
+/// Formats a size in bytes: `812 B`, `1.5 KiB`.
+pub fn human_size(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB"] {
         if value < 1024.0 {
@@ -120,16 +112,16 @@ pub fn size(bytes: u64) -> String {
     format!("{value:.1} TiB")
 }
 
-/// A moment for people, by milliseconds since 1970: `2023-11-14T22:13:20Z`. `None` after the year 9999, which a file
-/// may say and this form cannot.
-pub fn moment(unix_ms: u64) -> Option<String> {
+/// Formats Unix milliseconds as RFC 3339: `2023-11-14T22:13:20Z`. Returns `None` after the year 9999, which the format
+/// cannot represent.
+pub fn timestamp(unix_ms: u64) -> Option<String> {
     let seconds = unix_ms / 1000;
-    let has_form = seconds < 253_402_300_800;
-    has_form.then(|| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string())
+    let representable = seconds < 253_402_300_800;
+    representable.then(|| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string())
 }
 
-/// A duration for people: `0.38 s`, `12 s`, `5 min`, `3 h`, `2 d`.
-pub fn span(duration: Duration) -> String {
+/// Formats a duration: `0.38 s`, `12 s`, `5 min`, `3 h`, `2 d`.
+pub fn human_duration(duration: Duration) -> String {
     match duration.as_secs() {
         0..10 => format!("{:.2} s", duration.as_secs_f64()),
         seconds @ 10..120 => format!("{seconds} s"),
@@ -144,15 +136,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_are_text_or_base64() {
-        assert_eq!(json(&Body::new("grüß".as_bytes())), r#"{"body":"grüß"}"#);
-        assert_eq!(json(&Body::new(&[0xff, 0, 1])), r#"{"body_base64":"/wAB"}"#);
-        assert_eq!(Body::new(&[0xff; 2000]).for_people(2000), "(2,000 bytes that are not text; --json shows them)");
+    fn payloads_are_text_or_base64() {
+        assert_eq!(json(&Payload::new("grüß".as_bytes())), r#"{"payload":"grüß"}"#);
+        assert_eq!(json(&Payload::new(&[0xff, 0, 1])), r#"{"payload_base64":"/wAB"}"#);
+        assert_eq!(
+            Payload::new(&[0xff; 2000]).display_text(2000),
+            "(2,000 bytes of binary data; use --json to see them)"
+        );
     }
 
     #[test]
-    fn a_message_cannot_play_with_the_terminal() {
-        assert_eq!(Body::new(b"red \x1b[31m\r\n").for_people(10), "red \\u{1b}[31m\\r");
+    fn control_characters_are_escaped() {
+        assert_eq!(Payload::new(b"red \x1b[31m\r\n").display_text(10), "red \\u{1b}[31m\\r");
         assert_eq!(printable("one\ntwo\tthree"), "one\n    two\tthree");
         assert_eq!(printable("\u{9b}31m"), "\\u{9b}31m");
     }
@@ -165,19 +160,19 @@ mod tests {
     }
 
     #[test]
-    fn no_moment_is_too_late_to_be_told() {
-        assert_eq!(moment(1_700_000_000_999).as_deref(), Some("2023-11-14T22:13:20Z"));
-        assert_eq!(moment(253_402_300_799_999).as_deref(), Some("9999-12-31T23:59:59Z"));
-        assert_eq!((moment(253_402_300_800_000), moment(u64::MAX)), (None, None));
+    fn timestamps_after_year_9999_are_none() {
+        assert_eq!(timestamp(1_700_000_000_999).as_deref(), Some("2023-11-14T22:13:20Z"));
+        assert_eq!(timestamp(253_402_300_799_999).as_deref(), Some("9999-12-31T23:59:59Z"));
+        assert_eq!((timestamp(253_402_300_800_000), timestamp(u64::MAX)), (None, None));
     }
 
     #[test]
-    fn spans_and_sizes_have_the_unit_that_fits() {
-        assert_eq!(span(Duration::from_millis(384)), "0.38 s");
-        assert_eq!(span(Duration::from_secs(125)), "2 min");
-        assert_eq!(span(Duration::from_secs(200_000)), "2 d");
-        assert_eq!(size(1023), "1023 B");
-        assert_eq!(size(1536), "1.5 KiB");
-        assert_eq!(size(1 << 41), "2.0 TiB");
+    fn durations_and_sizes_use_a_suitable_unit() {
+        assert_eq!(human_duration(Duration::from_millis(384)), "0.38 s");
+        assert_eq!(human_duration(Duration::from_secs(125)), "2 min");
+        assert_eq!(human_duration(Duration::from_secs(200_000)), "2 d");
+        assert_eq!(human_size(1023), "1023 B");
+        assert_eq!(human_size(1536), "1.5 KiB");
+        assert_eq!(human_size(1 << 41), "2.0 TiB");
     }
 }

@@ -1,4 +1,4 @@
-//! How client commands find the cluster.
+//! Connection flags shared by client commands.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use restante_proto::Name;
 use super::failure::Failure;
 use super::values::{self, Servers};
 
-/// Where the servers are and how long to wait for them.
+/// Server addresses and the request timeout.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Reaching the cluster (client commands)")]
-pub struct Reach {
-    /// Servers to try, as HOST:PORT,…: any live one of them will do
+#[command(next_help_heading = "Connection (client commands)")]
+pub struct ConnectArgs {
+    /// Server addresses, as HOST:PORT,…; one reachable server is enough
     #[arg(
         long,
         value_name = "ADDRESSES",
@@ -22,31 +22,28 @@ pub struct Reach {
         global = true
     )]
     pub servers: Servers,
-    /// How long to go on trying before giving up, e.g. 500ms or 10s
+    /// How long to retry before failing, e.g. 500ms or 10s
     #[arg(long, value_name = "DURATION", env = "RESTANTE_TIMEOUT", default_value = "10s",
           value_parser = values::duration, global = true)]
     pub timeout: Duration,
 }
 
-impl Reach {
-    /// Connects to whichever server is live, to the one named `home` if that is.
-    ///
-    /// # Errors
-    /// No server answered in time.
-    pub async fn connect(&self, home: Option<Name>) -> Result<Client, Failure> {
-        let mut settings = settings(self.servers.0.clone(), home, self.timeout);
-        // A person waits for so long and then wants to know where they stand.
+impl ConnectArgs {
+    /// Connects to `preferred_server` if it is reachable, otherwise to any server.
+    pub async fn connect(&self, preferred_server: Option<Name>) -> Result<Client, Failure> {
+        let mut settings = settings(self.servers.0.clone(), preferred_server, self.timeout);
+        // Apply `--timeout` to sends too, so the command reports an outcome instead of retrying indefinitely.
         settings.send_timeout = Some(self.timeout);
         Ok(Client::connect_with(settings).await?)
     }
 }
 
-/// Settings of a client of this program. A send is tried again until it is answered.
-pub fn settings(servers: Vec<String>, home: Option<Name>, timeout: Duration) -> ClientSettings {
+/// Returns the CLI's base client settings, in which sends are retried without a time limit.
+pub fn settings(servers: Vec<String>, preferred_server: Option<Name>, timeout: Duration) -> ClientSettings {
     let mut settings = ClientSettings::new(servers);
-    settings.home = home;
+    settings.preferred_server = preferred_server;
     settings.timeout = timeout;
-    // The servers may be far away.
+    // Scale the connect timeout with the request timeout, for high-latency links.
     settings.connect_timeout = settings.connect_timeout.max(timeout / 10);
     settings.agent = concat!("restante-cli/", env!("CARGO_PKG_VERSION")).to_owned();
     settings

@@ -2,68 +2,67 @@
 
 use clap::Args;
 use restante_client::Error;
-use restante_proto::{Name, Refusal};
+use restante_proto::{ErrorCode, Name};
 use serde::Serialize;
 
-use super::failure::{Failure, WhileDoing as _};
+use super::failure::{Context as _, Failure};
 use super::output::Output;
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 
-/// Register clients: each gets an inbox.
+/// Register clients and create their inboxes.
 ///
-/// From then on messages to them are accepted, and wait until they listen, at whichever server. A name can be
-/// registered once at a time; `deregister` frees it.
+/// Messages to a registered client are stored until it consumes them, from any server. Names are unique; `deregister`
+/// frees a name.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante register alice
-  restante register alice bob carol
-  restante register bob --home b                 at server b, if that is live
-  restante register bob --keep                   whether or not it is registered already")]
+ restante register alice
+ restante register alice bob carol
+ restante register bob --server b               prefer server b
+ restante register bob --if-not-exists          succeed if bob is already registered")]
 pub struct Register {
-    /// The clients' names: 1 to 64 of A-Z a-z 0-9 . _ -
+    /// Client names: 1 to 64 characters from A-Z a-z 0-9 . _ -
     #[arg(value_name = "NAME", required = true)]
     names: Vec<Name>,
-    /// The server to register at, by its name; another one if that is not live
+    /// Name of the server to assign the clients to; another is used if it is unreachable
     #[arg(long, value_name = "SERVER")]
-    home: Option<Name>,
-    /// Leave a client that is registered already as it is, instead of failing
+    server: Option<Name>,
+    /// Skip clients that are already registered, instead of failing
     #[arg(long)]
-    keep: bool,
+    if_not_exists: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// A client that is registered now.
+/// A registration, as printed by `--json`.
 #[derive(Serialize)]
 struct Registered<'a> {
     name: &'a str,
-    /// Too large for a number of JavaScript.
+    /// A string, because ids exceed JavaScript's safe integer range.
     registration: String,
-    /// Where it was registered; `None` if it was before.
+    /// The assigned server. `None` if the client was already registered.
     #[serde(skip_serializing_if = "Option::is_none")]
-    home: Option<&'a str>,
+    server: Option<&'a str>,
 }
 
 impl Register {
-    /// Registers one after the other.
-    ///
-    /// # Errors
-    /// A name is taken, or the cluster did not answer. Those before it are registered.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let client = reach.connect(self.home.clone()).await?;
+    /// Registers the names in order and stops at the first error. Earlier names stay registered.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(self.server.clone()).await?;
         for name in &self.names {
-            let (id, home) = match client.register(name).await {
-                Err(Error::Refused(Refusal::AlreadyRegistered { registration })) if self.keep => (registration, None),
-                asked => {
-                    let new = asked.while_doing(format_args!("cannot register {name}"))?;
-                    (new.id, Some(new.home))
+            let (id, server) = match client.register(name).await {
+                Err(Error::Rejected(ErrorCode::AlreadyRegistered { registration })) if self.if_not_exists => {
+                    (registration, None)
+                }
+                result => {
+                    let new = result.context(format_args!("cannot register {name}"))?;
+                    (new.id, Some(new.server))
                 }
             };
-            let registered = Registered { name, registration: id.to_string(), home: home.as_deref() };
-            self.output.print(&registered, |r| match r.home {
-                Some(home) => format!("registered {} at server {home}", r.name),
-                None => format!("{} is registered already", r.name),
+            let registered = Registered { name, registration: id.to_string(), server: server.as_deref() };
+            self.output.print(&registered, |r| match r.server {
+                Some(server) => format!("registered {} at server {server}", r.name),
+                None => format!("{} is already registered", r.name),
             })?;
         }
         client.close().await;

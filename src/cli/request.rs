@@ -4,41 +4,41 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use restante_client::{Client, Delivery, Inbox, Message, RequestError, Requester, SendError, SendStream};
+use restante_client::{Client, Consumer, Delivery, Message, Producer, RequestError, Requester, SendError};
 use restante_proto::limits;
-use restante_proto::{Name, SendRefusal};
+use restante_proto::{Name, SendRejection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::failure::{Exit, Failure, WhileDoing as _};
+use super::failure::{Context as _, Exit, Failure};
 use super::interrupt::Interrupt;
 use super::listen;
 use super::output::{self, Output};
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 use super::values;
 
-/// Ask a client something, and print its reply.
+/// Send a request to a client and print the reply.
 ///
-/// If nobody has that name, it fails at once. Without a reply by the deadline it ends with 4. The reply comes into an
-/// inbox of its own, which lives as long as the command, so that nobody who listens as the sender is disturbed.
+/// Fails immediately if the recipient is not registered, and exits with 4 if no reply arrives before the deadline. The
+/// reply goes to a temporary inbox, so the sender's own consumer is not affected.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante request --from alice --to bob 'what is the time?'
-  restante request --from alice --to bob --deadline 500ms 'quick!' --json | jq -r .body")]
+ restante request --from alice --to bob 'what is the time?'
+ restante request --from alice --to bob --deadline 500ms 'quick!' --json | jq -r .payload")]
 pub struct Request {
-    /// The sender's name
+    /// Client name of the sender
     #[arg(long, value_name = "NAME")]
     from: Name,
-    /// The recipient's name
+    /// Client name of the recipient
     #[arg(long, value_name = "NAME")]
     to: Name,
-    /// The question; one that begins with a dash goes behind --
+    /// Request payload. Put -- before text that starts with a dash
     #[arg(value_name = "TEXT", allow_negative_numbers = true)]
     text: String,
     /// How long to wait for the reply
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
     deadline: Duration,
-    /// A header of the request; may be given several times
+    /// Add a header to the request; can be repeated
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = values::header)]
     headers: Vec<(String, String)>,
     #[command(flatten)]
@@ -46,28 +46,24 @@ pub struct Request {
 }
 
 impl Request {
-    /// Asks.
-    ///
-    /// # Errors
-    /// There is nobody of that name, or no reply by the deadline.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let opening = async {
-            let client = reach.connect(None).await?;
+            let client = connection.connect(None).await?;
             let opened = Requester::open(&client, &self.from).await;
-            Ok::<_, Failure>((client, opened.while_doing(format_args!("cannot ask as {}", self.from))?))
+            Ok::<_, Failure>((client, opened.context(format_args!("cannot send a request as {}", self.from))?))
         };
-        let (client, mut requester) = interrupt.or(opening).await?;
+        let (client, mut requester) = interrupt.race(opening).await?;
         let message = self
             .headers
             .iter()
             .fold(Message::from(self.text.as_str()), |message, (name, value)| message.header(name, value));
-        let asked = tokio::select! {
+        let result = tokio::select! {
             biased;
             _ = interrupt.next() => Err(Failure::interrupted()),
-            reply = requester.request(&self.to, message, self.deadline) => reply.map_err(|error| self.unanswered(error)),
+            reply = requester.request(&self.to, message, self.deadline) => reply.map_err(|error| self.request_failure(error)),
         };
-        // Whatever came of it, its inbox goes. A second Ctrl-C leaves that to the servers.
+        // Always delete the temporary inbox. After a second Ctrl-C, the cluster cleans it up instead.
         let closing = async {
             let closed = requester.close().await;
             client.close().await;
@@ -78,29 +74,28 @@ impl Request {
             _ = interrupt.next() => Ok(()),
             closed = closing => closed,
         };
-        output::print(&(listen::line(&asked?, self.output) + "\n"))?;
+        output::print(&(listen::line(&result?, self.output) + "\n"))?;
         if let Err(error) = closed {
-            tracing::debug!(%error, "the inbox for replies was left");
+            tracing::debug!(%error, "could not delete the temporary reply inbox");
         }
         Ok(())
     }
 
-    fn unanswered(&self, error: RequestError) -> Failure {
+    fn request_failure(&self, error: RequestError) -> Failure {
         let failure = match error {
-            RequestError::NotAsked(error) => error.into(),
+            RequestError::Send(error) => error.into(),
             RequestError::Client(error) => error.into(),
             error @ RequestError::NoReply { .. } => Failure::new(Exit::Unavailable, error.to_string()),
         };
-        failure.while_doing(format_args!("a request to {}", self.to))
+        failure.context(format_args!("request to {} failed", self.to))
     }
 }
 
-/// Answer requests, as they come.
+/// Reply to incoming requests.
 ///
-/// Each request is answered with TEXT, or with what a program prints that is started for it and reads the request from
-/// its standard input. A request is acknowledged once its reply is safe, so that one whose answerer dies is answered by
-/// the next. One whose reply is refused, since the asker's inbox is full, is passed over, and so is a message that asks
-/// for no reply.
+/// The reply is TEXT, or the output of a program that receives the request on stdin. A request is acked only after its
+/// reply is durable, so it is redelivered if this command dies. Messages that do not ask for a reply are acked and
+/// skipped, as are requests whose reply is rejected because the requester's inbox is full.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -108,117 +103,118 @@ Examples:
   restante reply bob --exec date                 until Ctrl-C
   restante reply bob --exec ./answer --count 1")]
 pub struct Reply {
-    /// The client's name
+    /// Client name
     name: Name,
-    /// What to answer; what begins with a dash goes behind --
+    /// Reply payload. Put -- before text that starts with a dash
     #[arg(value_name = "TEXT", required_unless_present = "exec", allow_negative_numbers = true)]
     text: Option<String>,
-    /// A program that answers: its standard output is the reply
+    /// Run this program for each request and reply with its stdout
     #[arg(long, value_name = "PROGRAM", conflicts_with = "text")]
     exec: Option<String>,
-    /// End after so many requests
+    /// Exit after this many replies
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 }
 
 impl Reply {
-    /// Answers.
-    ///
-    /// # Errors
-    /// No such client, another reader took over, the program failed, or the cluster did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    /// Replies until `--count` is reached or Ctrl-C. Fails if the program fails or another consumer takes over.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let starting = async {
-            let client = reach.connect(None).await?;
-            let (stream, inbox) = self.ready(&client).await.map_err(|failure| self.ended(failure))?;
-            Ok::<_, Failure>((client, stream, inbox))
+            let client = connection.connect(None).await?;
+            let (producer, consumer) = self.open(&client).await.map_err(|failure| self.add_context(failure))?;
+            Ok::<_, Failure>((client, producer, consumer))
         };
-        let (client, stream, mut inbox) = interrupt.or(starting).await?;
-        let answered = tokio::select! {
+        let (client, producer, mut consumer) = interrupt.race(starting).await?;
+        let result = tokio::select! {
             biased;
             _ = interrupt.next() => Ok(()),
-            answered = self.answer_all(&stream, &mut inbox) => answered.map_err(|failure| self.ended(failure)),
+            result = self.reply_to_all(&producer, &mut consumer) => result.map_err(|failure| self.add_context(failure)),
         };
-        // A second Ctrl-C does not wait for the cluster: what was not acknowledged will be answered again.
-        let leaving = async {
-            // An inbox that has ended acknowledges nothing; why it ended is what there is to tell.
-            if answered.is_ok() {
-                inbox.flush().await?;
+        // A second Ctrl-C skips the graceful shutdown. Unacked requests are then redelivered.
+        let shutdown = async {
+            // Flush acks only on success: a failed consumer cannot ack, and its original error is the one to report.
+            if result.is_ok() {
+                consumer.flush().await?;
             }
-            inbox.close().await?;
-            stream.close().await?;
+            consumer.close().await?;
+            producer.close().await?;
             client.close().await;
             Ok::<_, Failure>(())
         };
         let left = tokio::select! {
             biased;
             _ = interrupt.next() => Err(Failure::interrupted()),
-            left = leaving => left.map_err(|failure| self.ended(failure)),
+            left = shutdown => left.map_err(|failure| self.add_context(failure)),
         };
-        answered.and(left)
+        result.and(left)
     }
 
-    async fn ready(&self, client: &Client) -> Result<(SendStream, Inbox), Failure> {
-        let stream = client.open_stream(&self.name).await?;
-        let inbox = client.listen(&self.name, limits::READER_WINDOW_DEFAULT).await?;
-        Ok((stream, inbox))
+    async fn open(&self, client: &Client) -> Result<(Producer, Consumer), Failure> {
+        let producer = client.open_producer(&self.name).await?;
+        let consumer = client.consume(&self.name, limits::PREFETCH_DEFAULT).await?;
+        Ok((producer, consumer))
     }
 
-    async fn answer_all(&self, stream: &SendStream, inbox: &mut Inbox) -> Result<(), Failure> {
+    async fn reply_to_all(&self, producer: &Producer, consumer: &mut Consumer) -> Result<(), Failure> {
         let mut left = self.count.unwrap_or(u64::MAX);
         while left > 0 {
-            let Some(request) = inbox.next().await else { return Ok(()) };
+            let Some(request) = consumer.next().await else { return Ok(()) };
             let request = request?;
             if let Some(to) = request.reply_to() {
-                let reply = request.reply(self.body(&request).await?);
-                match stream.send(&to, reply).await?.await {
+                let reply = request.reply(self.reply_payload(&request).await?);
+                match producer.send(&to, reply).await?.await {
                     Ok(_) => left -= 1,
-                    // Whoever asked may have given up, and its inbox with it.
-                    Err(SendError::Refused(SendRefusal::NoSuchClient)) => {
-                        tracing::info!(%to, "a reply found nobody");
+                    // The requester may have timed out and deleted its temporary inbox.
+                    Err(SendError::Rejected(SendRejection::NoSuchClient)) => {
+                        tracing::info!(%to, "dropping reply: the requester is no longer registered");
                     }
-                    // Its inbox is full. Left there, the request would hold up all others.
-                    Err(SendError::Refused(why)) => {
-                        output::aside(&format!("the reply to {to} was refused, and its request is passed over: {why}"));
+                    // The requester's inbox is full. Skip the request so that it does not block the ones after it.
+                    Err(SendError::Rejected(reason)) => {
+                        output::print_stderr(&format!("skipping a request: the reply to {to} was rejected: {reason}"));
                     }
-                    // It may not be safe: the next one that answers gets the request again.
-                    Err(error) => return Err(Failure::from(error).while_doing(format_args!("the reply to {to}"))),
+                    // The reply may not be durable, so leave the request unacked for redelivery.
+                    Err(error) => return Err(Failure::from(error).context(format_args!("cannot reply to {to}"))),
                 }
             }
-            inbox.acknowledge(request.position);
+            consumer.ack_up_to(request.offset);
         }
         Ok(())
     }
 
-    async fn body(&self, request: &Delivery) -> Result<Vec<u8>, Failure> {
+    async fn reply_payload(&self, request: &Delivery) -> Result<Vec<u8>, Failure> {
         let Some(program) = &self.exec else { return Ok(self.text.clone().unwrap_or_default().into_bytes()) };
         let failed = |what: &str| Failure::new(Exit::Failed, format!("{program} {what}"));
         let mut command = tokio::process::Command::new(program);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().map_err(|error| failed(&format!("cannot be started: {error}")))?;
+        let mut child = command.spawn().map_err(|error| failed(&format!("could not be started: {error}")))?;
         let (input, output) = (child.stdin.take(), child.stdout.take());
-        let feed = async {
+        let write_stdin = async {
             if let Some(mut input) = input {
-                // It need not read it.
-                let _ = input.write_all(&request.body).await;
+                // The program is free to ignore its stdin.
+                let _ = input.write_all(&request.payload).await;
             }
             Ok::<_, Failure>(())
         };
-        let hear = async {
-            let mut said = Vec::new();
+        let read_stdout = async {
+            let mut stdout = Vec::new();
             if let Some(output) = output {
-                // It may never end: one byte too many is enough to know.
-                let read = output.take(limits::BODY_BYTES_MAX as u64 + 1).read_to_end(&mut said).await;
-                read.map_err(|error| failed(&format!("cannot be heard: {error}")))?;
+                // The output may be endless, so read only one byte past the payload limit.
+                let read = output.take(limits::PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut stdout).await;
+                read.map_err(|error| failed(&format!("output could not be read: {error}")))?;
             }
-            if said.len() > limits::BODY_BYTES_MAX { Err(failed("said more than a message carries")) } else { Ok(said) }
+            if stdout.len() > limits::PAYLOAD_BYTES_MAX {
+                Err(failed("output exceeds the maximum payload size"))
+            } else {
+                Ok(stdout)
+            }
         };
-        let (said, ()) = tokio::try_join!(hear, feed)?;
-        let status = child.wait().await.map_err(|error| failed(&format!("cannot be waited for: {error}")))?;
-        if status.success() { Ok(said) } else { Err(failed(&format!("failed: {status}"))) }
+        let (stdout, ()) = tokio::try_join!(read_stdout, write_stdin)?;
+        let status = child.wait().await.map_err(|error| failed(&format!("exit status could not be read: {error}")))?;
+        if status.success() { Ok(stdout) } else { Err(failed(&format!("failed: {status}"))) }
     }
 
-    fn ended(&self, failure: Failure) -> Failure {
-        failure.while_doing(format_args!("cannot answer as {}", self.name))
+    fn add_context(&self, failure: Failure) -> Failure {
+        failure.context(format_args!("cannot reply as {}", self.name))
     }
 }

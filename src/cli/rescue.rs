@@ -1,88 +1,84 @@
-//! `restante backup --from`: a backup out of what is left of a cluster that cannot be asked for one.
+//! `restante backup --from`: creates a backup from the data directories of stopped servers.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use restante_broker::backup::{Survivor, Unfinished, Untouched, check};
+use restante_broker::backup::{CopyOnWriteDisk, OfflineRecovery, PartialFile, check};
 use restante_broker::raft::LogId;
-use restante_broker::{ServerError, Settings, StartError, Stored};
+use restante_broker::{RecoveredState, ServerError, Settings, StartError};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, RealDisk};
 use restante_storage::{DataDirectory, Identity, OpenError};
 use serde::Serialize;
 
-use super::backup::{Row, progress, unwritten};
+use super::backup::{BackupInfo, file_failure, progress_bar};
 use super::failure::{Exit, Failure, with_causes};
 use super::files;
 use super::interrupt::Interrupt;
-use super::output::{Output, aside, grouped};
+use super::output::{Output, grouped, print_stderr};
 
-const STILL_RUNS: &str = "\
-As long as the cluster serves, `restante backup FILE` makes a backup of it, and nothing has to stop.
-If it serves no more and never will again, stop this server first.";
-const DAMAGED: &str = "\
-With --damaged as well it counts as far as it can be read. Leave no directory out for that:
-of several the one that is furthest is taken all the same.";
-const ROOM: &str = "\
-If there is no room: what the log has behind the last checkpoint takes some where the backup is to be.";
-const HALF_SET_ASIDE: &str = "\
-Copy the directory. In the copy, the file `setting-aside` names a directory. If that is there, move what is in it
-back to the top. Then remove the file, and give the copy.";
+const STILL_RUNNING_HINT: &str = "While the cluster is available, use `restante backup FILE`, which needs no downtime.\nIf the cluster \
+     is permanently lost, stop this server first.";
+const DAMAGED_HINT: &str = "Add --allow-damaged to use the readable part. Keep all --from directories: the newest log is still \
+     selected.";
+const DISK_SPACE_HINT: &str = "Check the free space next to the backup file: replaying the WAL after the last checkpoint needs \
+     scratch space there.";
+const PARTIAL_QUARANTINE_HINT: &str = "Copy the data directory. In the copy, the file `setting-aside` names a directory. If that directory \
+     exists,\nmove its contents back to the top level. Then delete the file and pass the copy to --from.";
 
-/// Writes a backup out of that directory in `from` which is furthest. They stay as they are.
+/// Writes a backup from whichever directory in `from` has the newest log. The directories are not modified.
 ///
-/// # Errors
-/// One of them is in use, is none of a server, is damaged, or of another cluster; the file exists or cannot be written.
-pub async fn run(file: &Path, from: &[PathBuf], damaged: bool, output: Output) -> Result<(), Failure> {
+/// Fails if a directory is in use, invalid, from another cluster, or damaged without `allow_damaged`.
+pub async fn run(file: &Path, from: &[PathBuf], allow_damaged: bool, output: Output) -> Result<(), Failure> {
     let (disk, name) = files::directory_of(file)?;
-    let rescue = Rescue { file, from, damaged, disk, name };
+    let offline_backup = OfflineBackup { file, from, allow_damaged, disk, name };
     let mut interrupt = Interrupt::new()?;
-    output.print(&interrupt.or(rescue.save()).await?, Saved::text)
+    output.print(&interrupt.race(offline_backup.save()).await?, Saved::text)
 }
 
-/// What came of it, as JSON has it.
+/// The result of an offline backup, as printed by `--json`.
 #[derive(Debug, Serialize)]
 struct Saved {
     #[serde(flatten)]
-    backup: Row,
+    backup: BackupInfo,
     term: u64,
-    /// Disks that voted.
+    /// Number of voting replicas in the cluster.
     voters: usize,
-    /// Those of them that are whole here.
-    voters_here: usize,
-    /// They are a majority: nothing that got a receipt is missing.
+    /// Number of voting replicas among the undamaged source directories.
+    voters_present: usize,
+    /// Whether those replicas form a majority, in which case no accepted message is missing.
     complete: bool,
     from: Vec<Source>,
 }
 
-/// A directory that was read.
+/// A source data directory.
 #[derive(Debug, Serialize)]
 struct Source {
     directory: String,
     server: String,
-    incarnation: u64,
+    replica_id: u64,
     last_index: u64,
     last_term: u64,
-    /// What is damaged, if it could not be read whole: what came later may be missing.
+    /// Describes the damage if the directory was only partly readable. Later entries may be missing.
     damage: Option<String>,
-    /// The backup is made of it.
-    taken: bool,
+    /// Whether the backup was created from this directory.
+    selected: bool,
 }
 
 impl Saved {
     fn text(&self) -> String {
         let mut text = format!("saved {}", self.backup.text());
         for source in &self.from {
-            let verdict = match source.taken {
+            let selection = match source.selected {
                 _ if self.from.len() == 1 => "",
-                true => "; taken, since its last entry is the latest",
-                false => "; left out",
+                true => "; selected, because it has the newest log",
+                false => "; not used",
             };
-            let damage = source.damage.as_ref().map(|why| format!("; what came later may be missing: {why}"));
+            let damage = source.damage.as_ref().map(|reason| format!("; later entries may be missing: {reason}"));
             text.push_str(&format!(
-                "{} (server {}): as of log index {}, term {}{verdict}{}\n",
+                "{} (server {}): log index {}, term {}{selection}{}\n",
                 source.directory,
                 source.server,
                 grouped(source.last_index),
@@ -90,211 +86,227 @@ impl Saved {
                 damage.unwrap_or_default()
             ));
         }
-        let are = if self.voters_here == 1 { "is" } else { "are" };
-        text.push_str(&format!("Of the {} disks that voted {} {are} here, ", self.voters, self.voters_here));
+        let are = if self.voters_present == 1 { "is" } else { "are" };
+        text.push_str(&format!("Of {} voting replicas, {} {are} present, ", self.voters, self.voters_present));
         text.push_str(if self.complete {
-            "a majority: everything that got a receipt is in the backup.\n\
-             If their servers can be started with these directories, do that instead: a majority goes on by itself.\n"
+            "a majority: the backup contains every accepted message.\nIf the servers can start from \
+                 these directories, do that instead: a majority recovers without a restore.\n"
         } else {
-            "which is no majority: what only the others had is lost, also if it got a receipt.\n\
-             If the data of another server can still be read, begin again with one more --from and another FILE.\n"
+            "not a majority: accepted messages that only the other replicas stored are missing.\nIf \
+                 another server's data is readable, run this again with an additional --from and a new \
+                 FILE.\n"
         });
         text
     }
 }
 
-/// What is left of one server.
-struct Left {
+/// The state recovered from one data directory.
+struct Recovered {
     identity: Identity,
-    state: Survivor,
+    state: OfflineRecovery,
     last: LogId,
     damage: Option<String>,
-    /// As long as this is there no server can start with it.
+    /// Holds the directory lock, so no server can start on it during the backup.
     _directory: DataDirectory,
 }
 
-struct Rescue<'a> {
+struct OfflineBackup<'a> {
     file: &'a Path,
     from: &'a [PathBuf],
-    damaged: bool,
-    /// Where the file is to be, and its name there.
+    allow_damaged: bool,
+    /// The directory of the backup file; `name` is the file name within it.
     disk: Arc<dyn Disk>,
     name: String,
 }
 
-impl Rescue<'_> {
+impl OfflineBackup<'_> {
     async fn save(&self) -> Result<Saved, Failure> {
         if let Some(around) = self.from.iter().find(|directory| is_inside(self.file, directory)) {
-            let text = format!("{} would be in {}, which is to stay as it is", self.file.display(), around.display());
-            return Err(Failure::new(Exit::Usage, text).hint("Give the backup a place elsewhere."));
+            let text = format!("cannot write {} inside the source directory {}", self.file.display(), around.display());
+            return Err(Failure::new(Exit::Usage, text).hint("Choose a path outside the data directories."));
         }
-        let unfinished = Unfinished::create(self.disk.clone(), &self.name).await;
-        let unfinished = unfinished.map_err(|error| unwritten(&error))?;
+        let unfinished = PartialFile::create(self.disk.clone(), &self.name).await;
+        let unfinished = unfinished.map_err(|error| file_failure(&error))?;
         let (mut sources, mut disks) = (Vec::new(), BTreeSet::new());
-        let mut furthest: Option<(usize, Left)> = None;
+        let mut newest: Option<(usize, Recovered)> = None;
         for path in self.from {
-            aside(&format!("reading {}", path.display()));
-            let left = self.open(path).await?;
-            if let Some((_, other)) = &furthest
-                && other.identity.cluster != left.identity.cluster
+            print_stderr(&format!("reading {}", path.display()));
+            let recovered = self.open(path).await?;
+            if let Some((_, other)) = &newest
+                && other.identity.cluster != recovered.identity.cluster
             {
-                let text = format!("{} is of another cluster than those before it", path.display());
+                let text = format!("{} belongs to a different cluster than the preceding directories", path.display());
                 return Err(Failure::new(Exit::Usage, text));
             }
-            if left.damage.is_none() {
-                disks.insert(left.identity.incarnation);
+            if recovered.damage.is_none() {
+                disks.insert(recovered.identity.replica_id);
             }
             sources.push(Source {
                 directory: path.display().to_string(),
-                server: left.identity.name.to_string(),
-                incarnation: left.identity.incarnation,
-                last_index: left.last.index,
-                last_term: left.last.leader_id.term,
-                damage: left.damage.clone(),
-                taken: false,
+                server: recovered.identity.name.to_string(),
+                replica_id: recovered.identity.replica_id,
+                last_index: recovered.last.index,
+                last_term: recovered.last.leader_id.term,
+                damage: recovered.damage.clone(),
+                selected: false,
             });
-            if furthest.as_ref().is_none_or(|(_, other)| left.last > other.last) {
-                furthest = Some((sources.len() - 1, left));
+            if newest.as_ref().is_none_or(|(_, other)| recovered.last > other.last) {
+                newest = Some((sources.len() - 1, recovered));
             }
         }
-        let Some((taken, left)) = furthest else { return Err(Failure::new(Exit::Usage, "--from names nothing")) };
-        sources[taken].taken = true;
-        let voters = left.state.voters();
-        let (term, complete) = (left.last.leader_id.term, left.state.is_majority(&disks));
-        let backup = self.write(left, unfinished).await?;
-        let voters_here = voters.intersection(&disks).count();
-        Ok(Saved { backup, term, voters: voters.len(), voters_here, complete, from: sources })
+        let Some((selected, recovered)) = newest else {
+            return Err(Failure::new(Exit::Usage, "--from requires a directory"));
+        };
+        sources[selected].selected = true;
+        let voters = recovered.state.voters();
+        let (term, complete) = (recovered.last.leader_id.term, recovered.state.is_majority(&disks));
+        let backup = self.write(recovered, unfinished).await?;
+        let voters_present = voters.intersection(&disks).count();
+        Ok(Saved { backup, term, voters: voters.len(), voters_present, complete, from: sources })
     }
 
-    /// Opens a directory as its server would, on a disk that keeps to itself what is written.
-    async fn open(&self, path: &Path) -> Result<Left, Failure> {
+    /// Recovers a directory as its server would, through a copy-on-write overlay that leaves it unmodified.
+    async fn open(&self, path: &Path) -> Result<Recovered, Failure> {
         let original = RealDisk::read_only(path).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
         let original: Arc<dyn Disk> = Arc::new(original);
-        let disk = self.untouched(&original)?;
-        if DataDirectory::is_half_set_aside(&*disk).map_err(|error| failed(&error))? {
-            let text = format!("{}: its server died while it moved everything there to quarantine", path.display());
-            return Err(Failure::new(Exit::BadData, text).hint(HALF_SET_ASIDE));
+        let disk = self.overlay(&original)?;
+        if DataDirectory::is_quarantine_incomplete(&*disk).map_err(|error| io_failure(&error))? {
+            let text = format!("{}: the server crashed while moving its data to quarantine", path.display());
+            return Err(Failure::new(Exit::BadData, text).hint(PARTIAL_QUARANTINE_HINT));
         }
         let opened = disk.clone();
-        let directory = runtime::blocking(move || DataDirectory::open_to_read(opened)).await;
-        let directory = directory.map_err(|error| unopened(path, &error))?;
-        let also = self.set_aside(path, &*disk)?;
-        let nothing = |why: &str| {
-            let failure = Failure::new(Exit::BadData, format!("{} {why}", path.display()));
-            if also.is_empty() { failure } else { failure.hint(format!("Data was set aside there once: try {also}")) }
+        let directory = runtime::blocking(move || DataDirectory::open_for_recovery(opened)).await;
+        let directory = directory.map_err(|error| open_failure(path, &error))?;
+        let quarantine_flags = self.quarantine_flags(path, &*disk)?;
+        let no_data = |reason: &str| {
+            let failure = Failure::new(Exit::BadData, format!("{} {reason}", path.display()));
+            if quarantine_flags.is_empty() {
+                failure
+            } else {
+                failure.hint(format!("The directory contains quarantined data. Try {quarantine_flags}"))
+            }
         };
         let Some(identity) = directory.identity().cloned() else {
-            return Err(nothing(match directory.seed() {
-                Some(_) => "holds a restored backup, and no cluster was founded with it: take that backup",
-                None => "belongs to no cluster: there is nothing in it",
+            return Err(no_data(match directory.restore_info() {
+                Some(_) => "contains a restored backup that never bootstrapped a cluster; use the original backup file",
+                None => "is empty and belongs to no cluster",
             }));
         };
         let (state, damage) = self.read(path, &original, &directory, &identity).await?;
-        let Some(last) = state.last() else {
-            return Err(nothing("holds nothing yet: its server had only just joined; leave it out"));
+        let Some(last) = state.last_log_id() else {
+            return Err(no_data("has no data because its server had only just joined; omit it"));
         };
-        if !also.is_empty() {
-            aside(&format!("data was set aside there once, which may be further if little came since: {also}"));
+        if !quarantine_flags.is_empty() {
+            print_stderr(&format!(
+                "the directory also contains quarantined data, which may be newer; include it with \
+                 {quarantine_flags}"
+            ));
         }
-        Ok(Left { identity, state, last, damage, _directory: directory })
+        Ok(Recovered { identity, state, last, damage, _directory: directory })
     }
 
-    /// The options that would have what was set aside in a directory read as well.
-    fn set_aside(&self, path: &Path, disk: &dyn Disk) -> Result<String, Failure> {
-        let mut also = Vec::new();
-        for set_aside in DataDirectory::quarantine(disk).map_err(|error| failed(&error))? {
-            let path = path.join("quarantine").join(set_aside.directory);
+    /// Returns the `--from` flags that would add the directory's quarantined data as sources.
+    fn quarantine_flags(&self, path: &Path, disk: &dyn Disk) -> Result<String, Failure> {
+        let mut quarantine_flags = Vec::new();
+        for entry in DataDirectory::list_quarantined(disk).map_err(|error| io_failure(&error))? {
+            let path = path.join("quarantine").join(entry.directory);
             if !self.from.contains(&path) {
-                also.push(format!("--from {}", path.display()));
+                quarantine_flags.push(format!("--from {}", path.display()));
             }
         }
-        Ok(also.join(" "))
+        Ok(quarantine_flags.join(" "))
     }
 
-    /// The state in a directory, and what is damaged there if it may not be all.
+    /// Recovers the state, with a description of the damage if it may be incomplete. Tries the intact WAL first and
+    /// then, if allowed, its readable prefix, each with and without the checkpoint.
     async fn read(
         &self,
         path: &Path,
         original: &Arc<dyn Disk>,
         directory: &DataDirectory,
         identity: &Identity,
-    ) -> Result<(Survivor, Option<String>), Failure> {
+    ) -> Result<(OfflineRecovery, Option<String>), Failure> {
         let mut damage = None;
-        let unread =
-            |why: &str| Failure::new(Exit::Failed, format!("{} cannot be read: {why}", path.display())).hint(ROOM);
+        let unreadable = |reason: &str| {
+            Failure::new(Exit::Failed, format!("cannot read {}: {reason}", path.display())).hint(DISK_SPACE_HINT)
+        };
         for (log, checkpoint) in [(true, true), (true, false), (false, true), (false, false)] {
-            if !log && !self.damaged {
+            if !log && !self.allow_damaged {
                 break;
             }
-            let disk = self.untouched(original)?;
+            let disk = self.overlay(original)?;
             if !checkpoint {
-                // As long as the log was never cleaned, it has everything that the checkpoint had.
-                remove_checkpoint(&*disk).map_err(|error| failed(&error))?;
+                // A WAL that was never truncated can rebuild the state without the checkpoint.
+                remove_checkpoint(&*disk).map_err(|error| io_failure(&error))?;
             }
             let state = if log {
-                whole(disk, directory, identity).await
+                recover_intact(disk, directory, identity).await
             } else {
-                Survivor::open_damaged(disk).await.map_err(StartError::from)
+                OfflineRecovery::open_damaged(disk).await.map_err(StartError::from)
             };
             match state {
                 Ok(state) if log => return Ok((state, None)),
-                Ok(state) if state.last().is_some() => return Ok((state, damage)),
+                Ok(state) if state.last_log_id().is_some() => return Ok((state, damage)),
                 Ok(_) => {}
-                Err(StartError::Damaged(why)) => {
-                    // The advice in it is for a server among others.
-                    let why = why.strip_suffix(". Set the data aside and join anew").unwrap_or(&why);
-                    damage.get_or_insert_with(|| why.to_owned());
+                Err(StartError::Damaged(reason)) => {
+                    // Strip the advice to rejoin, which only applies while the rest of the cluster is running.
+                    let reason = reason.strip_suffix(". Quarantine the data and rejoin").unwrap_or(&reason);
+                    damage.get_or_insert_with(|| reason.to_owned());
                 }
-                Err(StartError::Other(ServerError::Disk(why))) => return Err(unread(&why)),
+                Err(StartError::Other(ServerError::Disk(reason))) => return Err(unreadable(&reason)),
                 Err(StartError::Other(ServerError::Data(OpenError::Io(error)))) => {
-                    return Err(unread(&error.to_string()));
+                    return Err(unreadable(&error.to_string()));
                 }
                 Err(error) => {
-                    let text = format!("{} cannot be read: {}", path.display(), with_causes(&error));
+                    let text = format!("cannot read {}: {}", path.display(), with_causes(&error));
                     return Err(Failure::new(Exit::BadData, text));
                 }
             }
         }
-        let why = damage.unwrap_or_default();
-        let failure = Failure::new(Exit::BadData, format!("{} cannot be read whole: {why}", path.display()));
-        Err(if self.damaged { failure } else { failure.hint(DAMAGED) })
+        let reason = damage.unwrap_or_default();
+        let failure = Failure::new(Exit::BadData, format!("{} is damaged: {reason}", path.display()));
+        Err(if self.allow_damaged { failure } else { failure.hint(DAMAGED_HINT) })
     }
 
-    fn untouched(&self, original: &Arc<dyn Disk>) -> Result<Arc<dyn Disk>, Failure> {
-        let disk = Untouched::new(original.clone(), self.disk.clone(), &format!("{}.scratch", self.name));
-        Ok(Arc::new(disk.map_err(|error| failed(&error))?))
+    fn overlay(&self, original: &Arc<dyn Disk>) -> Result<Arc<dyn Disk>, Failure> {
+        let disk = CopyOnWriteDisk::new(original.clone(), self.disk.clone(), &format!("{}.scratch", self.name));
+        Ok(Arc::new(disk.map_err(|error| io_failure(&error))?))
     }
 
-    /// Writes the file, reads it again, and gives it its name.
-    async fn write(&self, left: Left, unfinished: Unfinished) -> Result<Row, Failure> {
-        let bar = progress();
-        let (cluster, server, file) = (left.identity.cluster, left.identity.name.clone(), unfinished.file());
-        let written = left.state.write(cluster, server, file.clone(), |bytes| bar.set_position(bytes)).await;
-        written.map_err(|error| failed(&error))?;
+    /// Writes the backup, verifies it by reading it back, and renames it into place.
+    async fn write(&self, recovered: Recovered, unfinished: PartialFile) -> Result<BackupInfo, Failure> {
+        let bar = progress_bar();
+        let (cluster, server, file) = (recovered.identity.cluster, recovered.identity.name.clone(), unfinished.file());
+        let written = recovered.state.write(cluster, server, file.clone(), |bytes| bar.set_position(bytes)).await;
+        written.map_err(|error| io_failure(&error))?;
         bar.finish_and_clear();
-        // The state need not be in memory twice.
-        drop(left);
+        // Free the recovered state before verification loads a second copy.
+        drop(recovered);
         let contents = runtime::blocking(move || check(&*file)).await.map_err(|error| {
-            let text = format!("no backup was made: what was written does not read back: {}", with_causes(&error));
+            let text = format!("backup failed: the written file did not pass verification: {}", with_causes(&error));
             Failure::new(Exit::Failed, text)
         })?;
         let published = unfinished.publish().await;
         published.map_err(|error| {
-            unwritten(&error).hint(format!("What was written is whole, and stays: {}", unfinished.keep()))
+            file_failure(&error).hint(format!("The complete backup was kept as {}", unfinished.keep()))
         })?;
-        Ok(Row::verified(self.file, &contents))
+        Ok(BackupInfo::verified(self.file, &contents))
     }
 }
 
-/// The state that a server would come to that starts with this disk, if all of its log were committed.
-async fn whole(disk: Arc<dyn Disk>, directory: &DataDirectory, identity: &Identity) -> Result<Survivor, StartError> {
+/// Recovers the state from an intact disk, treating every WAL entry as committed.
+async fn recover_intact(
+    disk: Arc<dyn Disk>,
+    directory: &DataDirectory,
+    identity: &Identity,
+) -> Result<OfflineRecovery, StartError> {
     let mut settings = Settings::new(identity.name.clone(), "", Vec::new());
-    // Next to nothing is written to that log, and nobody needs it afterwards.
+    // The overlay's WAL is barely written and then discarded, so it needs only small segments and no reserve.
     (settings.segment_bytes, settings.disk_reserve_bytes) = (1 << 20, 0);
-    let founding = identity.founding.clone();
-    let stored = Stored::open(disk.clone(), &settings, directory.seed(), founding).await?;
-    let Stored { log, checkpoint, post_office, .. } = stored;
-    Ok(Survivor::open(disk, checkpoint, post_office, log).await?)
+    let bootstrap = identity.bootstrap.clone();
+    let stored = RecoveredState::open(disk.clone(), &settings, directory.restore_info(), bootstrap).await?;
+    let RecoveredState { log, checkpoint, state_machine, .. } = stored;
+    Ok(OfflineRecovery::open(disk, checkpoint, state_machine, log).await?)
 }
 
 fn remove_checkpoint(disk: &dyn Disk) -> io::Result<()> {
@@ -309,24 +321,24 @@ fn is_inside(file: &Path, directory: &Path) -> bool {
     }
 }
 
-fn failed(error: &io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("no backup was made: {error}"))
+fn io_failure(error: &io::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("backup failed: {error}"))
 }
 
-/// Why a directory is none that can be read.
-fn unopened(path: &Path, error: &OpenError) -> Failure {
+/// Maps an error from opening a data directory to a message and an exit code.
+fn open_failure(path: &Path, error: &OpenError) -> Failure {
     let path = path.display();
     match error {
         OpenError::InUse { .. } => {
-            Failure::new(Exit::DirectoryInUse, format!("a server runs with {path}")).hint(STILL_RUNS)
+            Failure::new(Exit::DirectoryInUse, format!("{path} is in use by a running server")).hint(STILL_RUNNING_HINT)
         }
-        OpenError::NotOurs { example, .. } => {
-            Failure::new(Exit::Usage, format!("{path} is no server's data directory: there is {example} in it"))
+        OpenError::NotADataDirectory { example, .. } => {
+            Failure::new(Exit::Usage, format!("{path} is not a Restante data directory: it contains {example}"))
         }
         OpenError::Damaged { file } => {
-            Failure::new(Exit::BadData, format!("{path} cannot be read: {file}, which says whose it is, is damaged"))
+            Failure::new(Exit::BadData, format!("cannot read {path}: its identity file {file} is damaged"))
         }
-        OpenError::Io(error) => failed(error),
-        error => Failure::new(Exit::BadData, format!("{path} cannot be read: {}", with_causes(error))),
+        OpenError::Io(error) => io_failure(error),
+        error => Failure::new(Exit::BadData, format!("cannot read {path}: {}", with_causes(error))),
     }
 }

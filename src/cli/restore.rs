@@ -11,31 +11,30 @@ use restante_runtime::RealDisk;
 use restante_storage::OpenError;
 use serde::Serialize;
 
-use super::backup::Row;
+use super::backup::BackupInfo;
 use super::failure::{Exit, Failure, with_causes};
 use super::files;
 use super::output::Output;
 
-/// Make the data directories of a new cluster out of a backup.
+/// Create the data directories of a new cluster from a backup.
 ///
-/// Every server of the new cluster gets a directory that is restored from the same file. When all are started with the
-/// same --cluster list, they found the cluster together, and its state begins as the backup. It has an id of its own:
-/// clients of the old cluster are told so, and not served. Every message that waits is marked as redelivered, since it
-/// may have been delivered after the backup was made.
+/// Restore the same file for every server, then start them all with the same --cluster list to bootstrap the cluster.
+/// The new cluster has a new id, so clients still attached to the old cluster are rejected. Pending messages are marked
+/// as redelivered, because they may have been delivered after the backup was taken.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante restore monday.restante --data ./a                      on each server, then start it
-  restante restore monday.restante --data ./new --for a,b,c        ./new/a, ./new/b and ./new/c at once
-  restante cluster --data ./new                                    starts those three")]
+ restante restore monday.restante --data ./a                      run on each server before starting it
+ restante restore monday.restante --data ./new --for a,b,c        create ./new/a, ./new/b and ./new/c
+ restante cluster --data ./new                                    start those three servers")]
 pub struct Restore {
-    /// The backup
+    /// Path of the backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The server's directory, empty or not there; with --for, where the servers' directories are
+    /// Data directory, which must be empty or absent. With --for, the parent of the data directories
     #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
     data: PathBuf,
-    /// Make a directory for each of these servers at once, in DIR and by its name
+    /// Create one data directory per server name, as DIR/NAME
     #[arg(long = "for", value_name = "NAMES", value_delimiter = ',')]
     names: Vec<Name>,
     #[command(flatten)]
@@ -43,62 +42,59 @@ pub struct Restore {
 }
 
 #[derive(Serialize)]
-struct Made {
+struct RestoreReport {
     directories: Vec<String>,
-    /// The log index that the new cluster begins behind.
-    begins_behind: u64,
-    backup: Row,
+    /// The new cluster's log starts after this index.
+    start_after_index: u64,
+    backup: BackupInfo,
 }
 
 impl Restore {
-    /// Makes the directories.
-    ///
-    /// # Errors
-    /// The backup is no good, a directory is not empty or cannot be written.
     pub async fn run(&self) -> Result<(), Failure> {
         let directories: Vec<PathBuf> = match &self.names[..] {
             [] => vec![self.data.clone()],
             names => names.iter().map(|name| self.data.join(name.as_str())).collect(),
         };
-        // All of them are looked at before the first is written.
-        directories.iter().try_for_each(|directory| files::is_free(directory))?;
-        let mut made: Option<Restored> = None;
+        // Check every directory before writing to any.
+        directories.iter().try_for_each(|directory| files::ensure_empty(directory))?;
+        let mut outcome: Option<Restored> = None;
         for directory in &directories {
             let file = files::open_to_read(&self.file)?;
             let disk = RealDisk::new(directory).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
             let restored = runtime::blocking(move || restore(&file, Arc::new(disk))).await;
-            let restored = restored.map_err(|error| self.explain(&error))?;
-            if made.as_ref().is_some_and(|before| *before != restored) {
-                return Err(self.explain(&RestoreError::Changed));
+            let restored = restored.map_err(|error| self.to_failure(&error))?;
+            if outcome.as_ref().is_some_and(|before| *before != restored) {
+                return Err(self.to_failure(&RestoreError::Changed));
             }
-            made = Some(restored);
+            outcome = Some(restored);
         }
-        let Some(Restored { contents, applied }) = made else { return Ok(()) };
-        let made = Made {
+        let Some(Restored { contents, applied }) = outcome else { return Ok(()) };
+        let outcome = RestoreReport {
             directories: directories.iter().map(|directory| directory.display().to_string()).collect(),
-            begins_behind: applied,
-            backup: Row::verified(&self.file, &contents),
+            start_after_index: applied,
+            backup: BackupInfo::verified(&self.file, &contents),
         };
-        self.output.print(&made, |made| {
+        self.output.print(&outcome, |outcome| {
             format!(
-                "restored {}from it: {}\nStart all servers of the new cluster with the same --cluster list; they found it together.\n",
-                made.backup.text(),
-                made.directories.join(", ")
+                "restored {}data directories: {}\nStart all servers with the same --cluster list to \
+                     bootstrap the new cluster.\n",
+                outcome.backup.text(),
+                outcome.directories.join(", ")
             )
         })
     }
 
-    fn explain(&self, error: &RestoreError) -> Failure {
+    fn to_failure(&self, error: &RestoreError) -> Failure {
         let exit = match error {
             RestoreError::Directory(
-                OpenError::InUse { .. } | OpenError::NotOurs { .. } | OpenError::NotEmpty { .. },
+                OpenError::InUse { .. } | OpenError::NotADataDirectory { .. } | OpenError::NotEmpty { .. },
             ) => Exit::DirectoryInUse,
-            RestoreError::Directory(OpenError::HalfRestored { .. }) => Exit::DirectoryInUse,
+            RestoreError::Directory(OpenError::IncompleteRestore { .. }) => Exit::DirectoryInUse,
             RestoreError::Disk(_) | RestoreError::Directory(_) => Exit::Failed,
             RestoreError::Backup(_)
             | RestoreError::Changed
             | RestoreError::Record(_)
-            | RestoreError::TooOften { .. } => Exit::BadData,
+            | RestoreError::IndexExhausted { .. } => Exit::BadData,
         };
         Failure::new(exit, format!("{}: {}", self.file.display(), with_causes(error)))
     }

@@ -1,4 +1,4 @@
-//! What arguments are made of: lists of servers and ports, durations, sizes.
+//! Parsers for argument values: addresses, ports, durations, sizes and headers.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use restante_proto::limits;
 use restante_proto::{Name, ServerAddress};
 
-/// Addresses of servers, `HOST:PORT,…`.
+/// A list of server addresses: `HOST:PORT,…`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Servers(pub Vec<String>);
 
@@ -44,17 +44,14 @@ impl FromStr for ClusterList {
     }
 }
 
-/// A server of a cluster, `NAME=HOST:PORT`.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses `NAME=HOST:PORT`.
 pub fn server(text: &str) -> Result<ServerAddress, String> {
     let (name, at) =
         text.trim().split_once('=').ok_or_else(|| format!("{text:?} is not NAME=HOST:PORT, e.g. a=127.0.0.1:8080"))?;
     Ok(ServerAddress { name: Name::new(name).map_err(|e| e.to_string())?, address: address(at)? })
 }
 
-/// Ports of this machine, `8080,8081,…`: each once.
+/// A list of distinct local ports: `8080,8081,…`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ports(pub Vec<u16>);
 
@@ -65,7 +62,7 @@ impl FromStr for Ports {
         for part in text.split(',') {
             let port = port(part.trim())?;
             if ports.contains(&port) {
-                return Err(format!("port {port} is there twice"));
+                return Err(format!("port {port} is listed twice"));
             }
             ports.push(port);
         }
@@ -77,10 +74,7 @@ fn port(text: &str) -> Result<u16, String> {
     text.parse().ok().filter(|p| *p != 0).ok_or_else(|| format!("{text:?} is not a port: use 1 to 65535"))
 }
 
-/// Checks that `text` is `HOST:PORT`.
-///
-/// # Errors
-/// What is wrong with it.
+/// Validates a `HOST:PORT` address.
 pub fn address(text: &str) -> Result<String, String> {
     let (host, port_text) =
         text.rsplit_once(':').ok_or_else(|| format!("{text:?} is not HOST:PORT, e.g. 127.0.0.1:8080"))?;
@@ -90,48 +84,42 @@ pub fn address(text: &str) -> Result<String, String> {
         return Err(format!("{text:?} is not HOST:PORT, e.g. 127.0.0.1:8080 or [::1]:8080"));
     }
     if text.len() > limits::ADDRESS_BYTES_MAX {
-        return Err(format!("an address has at most {} bytes, not {}", limits::ADDRESS_BYTES_MAX, text.len()));
+        return Err(format!("an address can be at most {} bytes long, not {}", limits::ADDRESS_BYTES_MAX, text.len()));
     }
     Ok(text.to_owned())
 }
 
-/// Whether `address` (`HOST:PORT`) can be reached from this machine alone.
+/// Whether the host of a `HOST:PORT` address is `localhost` or a loopback IP address.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
-/// As good as for ever, and short enough to be reckoned with: a sum of longer times may be more than there is.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+/// The longest accepted duration. Longer ones could overflow in time arithmetic.
+const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// A duration with its unit.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses a non-zero duration with a unit, such as `50ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let duration =
-        humantime::parse_duration(text).map_err(|e| format!("{e}; give it with its unit: 50ms, 10s, 5min"))?;
+        humantime::parse_duration(text).map_err(|e| format!("{e}; include a unit, e.g. 50ms, 10s or 5min"))?;
     if duration.is_zero() {
-        Err("it must be longer than nothing".to_owned())
-    } else if duration > LONGEST {
-        Err("it must be shorter than 100 years".to_owned())
+        Err("must be greater than zero".to_owned())
+    } else if duration > DURATION_MAX {
+        Err("must be shorter than 100 years".to_owned())
     } else {
         Ok(duration)
     }
 }
 
-/// Two durations, `150ms..300ms`.
-///
-/// # Errors
-/// What is wrong with them.
-pub fn durations(text: &str) -> Result<(Duration, Duration), String> {
-    let (from, to) = text.split_once("..").ok_or("give the shortest and the longest, e.g. 150ms..300ms")?;
+/// Parses a range of durations, such as `150ms..300ms`.
+pub fn duration_range(text: &str) -> Result<(Duration, Duration), String> {
+    let (from, to) = text.split_once("..").ok_or("expected MIN..MAX, e.g. 150ms..300ms")?;
     let (from, to) = (duration(from.trim())?, duration(to.trim())?);
-    if from < to { Ok((from, to)) } else { Err("the second must be longer than the first".to_owned()) }
+    if from < to { Ok((from, to)) } else { Err("MAX must be longer than MIN".to_owned()) }
 }
 
-/// A number of bytes, as an argument and as its default is shown.
+/// A size in bytes. Its `Display` output parses back to the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size(pub u64);
 
@@ -153,12 +141,9 @@ impl fmt::Display for Size {
     }
 }
 
-/// A number of bytes: `65536`, `64KiB`, `1.5GiB`, `100MB`.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses a size: `65536`, `64KiB`, `1.5GiB`, `100MB`.
 fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size: give bytes, or a number with KiB, MiB, GiB, kB, MB or GB");
+    let wrong = || format!("{text:?} is not a size: use bytes, or a number with KiB, MiB, GiB, kB, MB or GB");
     let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(unit_at);
     let unit = match unit.trim().to_ascii_lowercase().as_str() {
@@ -177,18 +162,15 @@ fn bytes(text: &str) -> Result<u64, String> {
         return whole.checked_mul(unit).ok_or_else(wrong);
     }
     let bytes = number.parse::<f64>().map_err(|_| wrong())? * unit as f64;
-    // Beyond 2^53 a fraction of a size means nothing.
+    // `f64` cannot represent every integer above 2^53.
     if bytes < (1_u64 << 53) as f64 { Ok(bytes as u64) } else { Err(wrong()) }
 }
 
-/// A header, `NAME=VALUE`.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses a `NAME=VALUE` header.
 pub fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("give it as NAME=VALUE, e.g. --header kind=greeting".to_owned()),
+        _ => Err("expected NAME=VALUE, e.g. --header kind=greeting".to_owned()),
     }
 }
 
@@ -208,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_told_from_the_rest() {
+    fn detects_loopback_addresses() {
         for inside in ["127.0.0.1:1", "127.8.9.1:1", "localhost:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             assert!(is_loopback(inside), "{inside}");
         }
@@ -218,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_lists_each_server_once() {
+    fn cluster_list_rejects_duplicates() {
         let list: ClusterList = "a=127.0.0.1:1, b=127.0.0.1:2".parse().unwrap();
         assert_eq!(list.0.len(), 2);
         assert_eq!(list.0[1].name.as_str(), "b");
@@ -228,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_given_once_each() {
+    fn port_list_rejects_duplicates() {
         assert_eq!("1, 2,65535".parse(), Ok(Ports(vec![1, 2, 65535])));
         for bad in ["", "0", "1,1", "1,,2", "65536", "-1"] {
             assert!(bad.parse::<Ports>().is_err(), "{bad}");
@@ -241,20 +223,20 @@ mod tests {
         assert!(duration("50").is_err());
         assert!(duration("0s").is_err());
         assert!(duration("99y").is_ok() && duration("100y").is_err());
-        assert_eq!(durations("150ms..300ms"), Ok((Duration::from_millis(150), Duration::from_millis(300))));
+        assert_eq!(duration_range("150ms..300ms"), Ok((Duration::from_millis(150), Duration::from_millis(300))));
         for bad in ["150ms", "300ms..150ms", "1s..1s", "..", "1..2"] {
-            assert!(durations(bad).is_err(), "{bad}");
+            assert!(duration_range(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn sizes_have_units_of_both_kinds() {
+    fn sizes_accept_binary_and_decimal_units() {
         assert_eq!(bytes("0"), Ok(0));
         assert_eq!(bytes("64KiB"), Ok(65536));
         assert_eq!(bytes("1.5 GiB"), Ok(3 << 29));
         assert_eq!(bytes("100MB"), Ok(100_000_000));
         for size in [0, 1, 1000, 1 << 10, 3 << 20, 1 << 30, (1 << 30) + 1] {
-            assert_eq!(Size(size).to_string().parse(), Ok(Size(size)), "a default is shown as it may be given");
+            assert_eq!(Size(size).to_string().parse(), Ok(Size(size)), "a displayed size parses back");
         }
         for bad in ["", "MiB", "1 parsec", "-1", "1e9", "1.2.3", "99999999999999999999", "18014398509481984TiB"] {
             assert!(bytes(bad).is_err(), "{bad}");

@@ -1,4 +1,4 @@
-//! `restante who`.
+//! `restante clients`.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -6,93 +6,89 @@ use std::time::Duration;
 use clap::Args;
 use restante_client::{Client, Error, Presence, PresenceChange};
 use restante_proto::Time;
-use restante_proto::client::ClientRow;
+use restante_proto::client::ClientInfo;
 use restante_runtime as runtime;
 use serde::Serialize;
 
 use super::failure::Failure;
 use super::interrupt::Interrupt;
-use super::output::{self, Output, grouped, size, span};
-use super::reach::Reach;
-use super::table::{Side, render};
+use super::output::{self, Output, grouped, human_duration, human_size};
+use super::reach::ConnectArgs;
+use super::table::{Align, render};
 
-/// How long to wait before asking a cluster again that did not answer.
-const AGAIN: Duration = Duration::from_millis(500);
+/// Delay before `--watch` retries an unreachable cluster.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Show the registered clients: where they are, and what waits for them.
+/// List registered clients with their server, presence and backlog.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante who
-  restante who --waiting                         whose messages fill the disks
-  restante who --watch                           what changes, until Ctrl-C
-  restante who --json | jq '.clients[] | select(.waiting > 0) | .name'")]
-pub struct Who {
-    /// Go on with what changes: who comes online, goes, moves
+ restante clients
+ restante clients --backlog                     largest backlogs first
+ restante clients --watch                       print presence changes until Ctrl-C
+ restante clients --json | jq '.clients[] | select(.backlog > 0) | .name'")]
+pub struct Clients {
+    /// Print changes as clients register, connect, disconnect and move
     #[arg(long)]
     watch: bool,
-    /// Only those for whom something waits, the most bytes first
+    /// List only clients with pending messages, largest backlog first
     #[arg(long, conflicts_with = "watch")]
-    waiting: bool,
+    backlog: bool,
     #[command(flatten)]
     output: Output,
 }
 
 #[derive(Serialize)]
-struct Clients {
+struct ClientList {
     clients: Vec<Row>,
 }
 
 #[derive(Serialize)]
 struct Row {
     name: String,
-    /// Too large for a number of JavaScript.
+    /// A string, because ids exceed JavaScript's safe integer range.
     registration: String,
-    home: String,
+    server: String,
     online: bool,
     last_seen_ms: u64,
-    /// How long ago that was, by the cluster's clock.
-    silent_ms: u64,
-    waiting: u64,
-    waiting_bytes: u64,
-    streams: u32,
+    /// Time since `last_seen_ms`, by the cluster's clock.
+    idle_ms: u64,
+    backlog: u64,
+    backlog_bytes: u64,
+    producers: u32,
 }
 
-impl Who {
-    /// Shows the clients.
-    ///
-    /// # Errors
-    /// The cluster did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
-        let client = reach.connect(None).await?;
+impl Clients {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
         if self.watch {
             return self.watch(&client).await;
         }
-        let mut rows = client.who().await?;
+        let mut rows = client.clients().await?;
         let now = client.status().await?.time;
         client.close().await;
-        if self.waiting {
-            only_waiting(&mut rows);
+        if self.backlog {
+            keep_backlogged(&mut rows);
         }
-        let clients = Clients { clients: rows.into_iter().map(|row| Row::new(row, now)).collect() };
-        self.output.print(&clients, |clients| match self.waiting && clients.clients.is_empty() {
-            true => "nothing waits for anybody\n".to_owned(),
+        let clients = ClientList { clients: rows.into_iter().map(|row| Row::new(row, now)).collect() };
+        self.output.print(&clients, |clients| match self.backlog && clients.clients.is_empty() {
+            true => "no client has pending messages\n".to_owned(),
             false => text(clients),
         })
     }
 }
 
-/// A change, as JSON has it.
+/// A presence change, as printed by `--json`.
 #[derive(Serialize)]
 struct Changed<'a> {
     change: &'static str,
     name: &'a str,
-    home: &'a str,
+    server: &'a str,
     online: bool,
     last_seen_ms: u64,
 }
 
-impl Who {
+impl Clients {
     async fn watch(&self, client: &Client) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let mut presence = client.presence();
@@ -100,38 +96,38 @@ impl Who {
             let change = tokio::select! {
                 biased;
                 _ = interrupt.next() => return Ok(()),
-                change = next(&mut presence) => change?,
+                change = next_change(&mut presence) => change?,
             };
             let (what, row, from) = match &change {
                 PresenceChange::Registered(row) => ("registered", row, None),
                 PresenceChange::Online(row) => ("online", row, None),
                 PresenceChange::Offline(row) => ("offline", row, None),
-                PresenceChange::Moved { row, from } => ("moved", row, Some(from)),
+                PresenceChange::Reassigned { client: row, from } => ("moved", row, Some(from)),
                 PresenceChange::Deregistered(row) => ("deregistered", row, None),
             };
             let changed = Changed {
                 change: what,
                 name: &row.name,
-                home: &row.home,
+                server: &row.server,
                 online: row.online,
                 last_seen_ms: row.last_seen.0,
             };
             self.output.print(&changed, |changed| match from {
-                Some(from) => format!("{} moved from server {from} to {}", changed.name, changed.home),
-                None if what == "online" => format!("{} is online at server {}", changed.name, changed.home),
+                Some(from) => format!("{} moved from server {from} to {}", changed.name, changed.server),
+                None if what == "online" => format!("{} is online at server {}", changed.name, changed.server),
                 None => format!("{} is {what}", changed.name),
             })?;
         }
     }
 }
 
-/// The next change, however long nobody answers before.
-async fn next(presence: &mut Presence) -> Result<PresenceChange, Error> {
+/// Waits for the next presence change, retrying while the cluster is unreachable.
+async fn next_change(presence: &mut Presence) -> Result<PresenceChange, Error> {
     loop {
         match presence.next().await {
             Err(error @ (Error::TimedOut { .. } | Error::Unreachable { .. })) => {
-                output::aside(&format!("{error}; going on"));
-                runtime::sleep(AGAIN).await;
+                output::print_stderr(&format!("{error}; retrying"));
+                runtime::sleep(RETRY_INTERVAL).await;
             }
             change => return change,
         }
@@ -139,30 +135,30 @@ async fn next(presence: &mut Presence) -> Result<PresenceChange, Error> {
 }
 
 impl Row {
-    fn new(row: ClientRow, now: Time) -> Self {
+    fn new(row: ClientInfo, now: Time) -> Self {
         Self {
             name: row.name.to_string(),
             registration: row.registration.to_string(),
-            home: row.home.to_string(),
+            server: row.server.to_string(),
             online: row.online,
             last_seen_ms: row.last_seen.0,
-            silent_ms: now.0.saturating_sub(row.last_seen.0),
-            waiting: row.waiting,
-            waiting_bytes: row.waiting_bytes,
-            streams: row.streams,
+            idle_ms: now.0.saturating_sub(row.last_seen.0),
+            backlog: row.backlog,
+            backlog_bytes: row.backlog_bytes,
+            producers: row.producers,
         }
     }
 }
 
-/// Leaves those for whom something waits, the most bytes first.
-fn only_waiting(rows: &mut Vec<ClientRow>) {
-    rows.retain(|row| row.waiting > 0);
-    rows.sort_by_key(|row| Reverse((row.waiting_bytes, row.waiting)));
+/// Keeps the clients with pending messages, sorted by backlog size in descending order.
+fn keep_backlogged(rows: &mut Vec<ClientInfo>) {
+    rows.retain(|row| row.backlog > 0);
+    rows.sort_by_key(|row| Reverse((row.backlog_bytes, row.backlog)));
 }
 
-fn text(clients: &Clients) -> String {
+fn text(clients: &ClientList) -> String {
     if clients.clients.is_empty() {
-        return "no client is registered; `restante register NAME` registers one\n".to_owned();
+        return "no clients; register one with `restante register NAME`\n".to_owned();
     }
     let rows: Vec<_> = clients
         .clients
@@ -170,21 +166,21 @@ fn text(clients: &Clients) -> String {
         .map(|row| {
             let seen = match row.online {
                 true => "online".to_owned(),
-                false => format!("seen {} ago", span(Duration::from_millis(row.silent_ms))),
+                false => format!("seen {} ago", human_duration(Duration::from_millis(row.idle_ms))),
             };
-            let (waiting, bytes) = (grouped(row.waiting), size(row.waiting_bytes));
-            [row.name.clone(), row.home.clone(), seen, waiting, bytes, row.streams.to_string()]
+            let (backlog, bytes) = (grouped(row.backlog), human_size(row.backlog_bytes));
+            [row.name.clone(), row.server.clone(), seen, backlog, bytes, row.producers.to_string()]
         })
         .collect();
-    let heads = [
-        ("CLIENT", Side::Left),
-        ("HOME", Side::Left),
-        ("STATE", Side::Left),
-        ("WAITING", Side::Right),
-        ("SIZE", Side::Right),
-        ("STREAMS", Side::Right),
+    let columns = [
+        ("CLIENT", Align::Left),
+        ("SERVER", Align::Left),
+        ("STATE", Align::Left),
+        ("BACKLOG", Align::Right),
+        ("SIZE", Align::Right),
+        ("PRODUCERS", Align::Right),
     ];
-    render(heads, &rows)
+    render(columns, &rows)
 }
 
 #[cfg(test)]
@@ -193,37 +189,37 @@ mod tests {
 
     use super::*;
 
-    fn row(online: bool, last_seen: u64) -> ClientRow {
-        ClientRow {
+    fn row(online: bool, last_seen: u64) -> ClientInfo {
+        ClientInfo {
             name: Name::new("alice").unwrap(),
             registration: Id(1),
-            home: Name::new("a").unwrap(),
+            server: Name::new("a").unwrap(),
             online,
             last_seen: Time(last_seen),
-            waiting: 1500,
-            waiting_bytes: 2048,
-            streams: 1,
+            backlog: 1500,
+            backlog_bytes: 2048,
+            producers: 1,
         }
     }
 
     #[test]
-    fn whose_messages_fill_the_disks_comes_first() {
-        let with = |waiting, waiting_bytes| ClientRow { waiting, waiting_bytes, ..row(false, 0) };
+    fn backlog_filter_sorts_by_size() {
+        let with = |backlog, backlog_bytes| ClientInfo { backlog, backlog_bytes, ..row(false, 0) };
         let mut rows = vec![with(9, 10), with(0, 0), with(1, 2000), with(2, 0)];
-        only_waiting(&mut rows);
+        keep_backlogged(&mut rows);
         assert_eq!(rows, [with(1, 2000), with(9, 10), with(2, 0)]);
     }
 
     #[test]
-    fn a_client_is_online_or_was_seen() {
-        let shown = |row| text(&Clients { clients: vec![Row::new(row, Time(10_000))] });
+    fn shows_online_or_last_seen() {
+        let shown = |row| text(&ClientList { clients: vec![Row::new(row, Time(10_000))] });
         assert!(
-            shown(row(true, 0)).contains("alice   a     online    1,500  2.0 KiB        1"),
+            shown(row(true, 0)).contains("alice   a       online    1,500  2.0 KiB          1"),
             "{}",
             shown(row(true, 0))
         );
         assert!(shown(row(false, 7_000)).contains("seen 3.00 s ago"));
-        assert!(shown(row(false, 12_000)).contains("seen 0.00 s ago"), "a clock that is behind is no underflow");
-        assert!(text(&Clients { clients: vec![] }).contains("no client is registered"));
+        assert!(shown(row(false, 12_000)).contains("seen 0.00 s ago"), "a clock that is behind must not underflow");
+        assert!(text(&ClientList { clients: vec![] }).contains("no clients"));
     }
 }

@@ -1,5 +1,5 @@
-//! The post office against a naive model, over ten thousand generated histories. Fuzzing (`fuzz/`) shares the model and
-//! the run, and draws other histories.
+//! Checks the state machine against a naive model on generated histories. The fuzzer in `fuzz/` reuses the model and
+//! the runner.
 
 mod history;
 mod model;
@@ -20,23 +20,23 @@ proptest! {
     #![proptest_config(cases(4000))]
 
     #[test]
-    fn sends_and_acknowledgements(
-        steps in history::history(Mix { sends: 12, acknowledgements: 6, readers: 1, others: 3, checkpoints: 1, sharing: 1 })
+    fn sends_and_acks(
+        steps in history::history(Mix { sends: 12, acks: 6, consumers: 1, others: 3, checkpoints: 1, sharing: 1 })
     ) {
         check(&steps);
     }
 
     #[test]
-    fn readers_that_come_and_go(
-        steps in history::history(Mix { sends: 6, acknowledgements: 3, readers: 3, others: 1, checkpoints: 1, sharing: 1 })
+    fn consumers_attach_and_detach(
+        steps in history::history(Mix { sends: 6, acks: 3, consumers: 3, others: 1, checkpoints: 1, sharing: 1 })
     ) {
         check(&steps);
     }
 
     #[test]
-    fn channels_and_delivered_receipts(
+    fn topics_and_delivery_receipts(
         steps in history::history(
-            Mix { sends: 2, acknowledgements: 5, readers: 1, others: 2, checkpoints: 3, sharing: 10 }
+            Mix { sends: 2, acks: 5, consumers: 1, others: 2, checkpoints: 3, sharing: 10 }
         )
     ) {
         check(&steps);
@@ -44,7 +44,7 @@ proptest! {
 
     #[test]
     fn everything_with_many_checkpoints(
-        steps in history::history(Mix { sends: 4, acknowledgements: 3, readers: 1, others: 5, checkpoints: 5, sharing: 3 })
+        steps in history::history(Mix { sends: 4, acks: 3, consumers: 1, others: 5, checkpoints: 5, sharing: 3 })
     ) {
         check(&steps);
     }

@@ -1,351 +1,357 @@
-//! The model's requests: commands that have a nonce and an answer.
+//! The model's handling of commands that have a request id.
 
 use std::collections::BTreeSet;
 
 use restante_proto::command::Command;
-use restante_proto::limits::{self, KEPT_MESSAGES_MAX};
-use restante_proto::sharing::{Enlistment, InboxSettings, is_channel, is_pattern};
-use restante_proto::{Epoch, Id, Name, Nonce, Origin, Position, Refusal, RegistrationId};
-use restante_state::{Answer, Effect};
+use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
+use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, Origin, RegistrationId, RequestId};
+use restante_state::{Effect, Response};
 
-use super::model::{Channel, Client, Model, Stream, Told};
+use super::model::{Client, Effects, Model, Producer, Topic};
 
 impl Model {
     fn attach(
         &mut self,
-        (nonce, window, at): (Nonce, u32, Option<&str>),
+        (request_id, prefetch, at): (RequestId, u32, Option<&str>),
         name: &str,
         registration: Option<RegistrationId>,
         expected: Epoch,
         resumes: bool,
-        told: &mut Told,
-    ) -> Result<Answer, Refusal> {
+        effects: &mut Effects,
+    ) -> Result<Response, ErrorCode> {
         let time = self.time;
-        let held = self.named(name).ok_or(Refusal::NotRegistered)?.id;
+        let held = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
         if registration.is_some_and(|asked| asked != held) {
-            return Err(Refusal::RegistrationEnded);
+            return Err(ErrorCode::RegistrationEnded);
         }
         let client = self.client(held).expect("it is registered");
         let current = Epoch(client.epoch);
-        if client.reader.is_some_and(|(known, _)| known == nonce) {
+        if client.consumer.is_some_and(|(known, _)| known == request_id) {
             client.present = true;
-            let before = std::mem::replace(&mut client.at, at.map(str::to_owned));
+            let before = std::mem::replace(&mut client.session_server, at.map(str::to_owned));
             if let Some(before) = before.filter(|before| Some(&**before) != at) {
-                let home = Name::new(&before).expect("it was checked");
-                told.push(Effect::Left { registration: held, epoch: current, home });
+                let server = Name::new(&before).expect("it was checked");
+                effects.push(Effect::ConsumerLost { registration: held, epoch: current, server });
             }
         } else {
             if expected != current {
-                return Err(Refusal::EpochMoved { current });
+                return Err(ErrorCode::EpochMismatch { current });
             }
-            client.expose_window();
+            client.record_possibly_seen();
             if !resumes {
-                client.marked.append(&mut client.exposed);
+                client.redelivered.append(&mut client.possibly_seen);
             }
             client.epoch += 1;
-            client.reader = Some((nonce, window.clamp(1, limits::READER_WINDOW_MAX)));
-            (client.present, client.at) = (true, at.map(str::to_owned));
+            client.consumer = Some((request_id, prefetch.clamp(1, limits::PREFETCH_MAX)));
+            (client.present, client.session_server) = (true, at.map(str::to_owned));
             if current.0 > 0 {
-                told.push(Effect::Fenced { registration: held, epoch: current, by: Some(Epoch(client.epoch)) });
+                effects.push(Effect::Fenced { registration: held, epoch: current, by: Some(Epoch(client.epoch)) });
             }
         }
         client.last_seen = time;
-        let acknowledged = Position(client.floor());
-        Ok(Answer::Attached { registration: held, epoch: Epoch(client.epoch), acknowledged })
+        let acked = Offset(client.ack_floor());
+        Ok(Response::Attached { registration: held, epoch: Epoch(client.epoch), acked })
     }
 
     pub fn request(
         &mut self,
         (origin, id): (Origin, Id),
         command: &Command<'_>,
-        told: &mut Told,
-    ) -> Result<Answer, Refusal> {
+        effects: &mut Effects,
+    ) -> Result<Response, ErrorCode> {
         let (time, bytes_max) = (self.time, self.quotas.inbox_bytes);
-        let name_is_good = |name: &str| Name::new(name).map(drop).map_err(|e| Refusal::Malformed(e.to_string()));
+        let name_is_good = |name: &str| Name::new(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
         match *command {
-            Command::Register { nonce, name, home } => {
+            Command::Register { request_id, name, server: home } => {
                 name_is_good(name)?;
                 name_is_good(home)?;
                 match self.named(name) {
-                    Some(known) if known.nonce == nonce => return Ok(Answer::Registered { registration: known.id }),
-                    Some(known) => return Err(Refusal::AlreadyRegistered { registration: known.id }),
+                    Some(known) if known.request_id == request_id => {
+                        return Ok(Response::Registered { registration: known.id });
+                    }
+                    Some(known) => return Err(ErrorCode::AlreadyRegistered { registration: known.id }),
                     None if self.clients.len() as u64 >= self.quotas.clients => {
-                        return Err(Refusal::TooManyClients { quota: self.quotas.clients });
+                        return Err(ErrorCode::TooManyClients { quota: self.quotas.clients });
                     }
                     None => {}
                 }
                 self.clients.push(Client {
                     id,
                     name: name.to_owned(),
-                    nonce,
-                    home: home.to_owned(),
+                    request_id,
+                    server: home.to_owned(),
                     last_seen: time,
                     epoch: 0,
-                    reader: None,
+                    consumer: None,
                     present: false,
-                    at: None,
-                    mail: Vec::new(),
-                    marked: BTreeSet::new(),
-                    exposed: BTreeSet::new(),
-                    changes: id.0,
+                    session_server: None,
+                    messages: Vec::new(),
+                    redelivered: BTreeSet::new(),
+                    possibly_seen: BTreeSet::new(),
+                    revision: id.0,
                     changed_by: 0,
-                    patterns: BTreeSet::new(),
+                    filters: BTreeSet::new(),
                     settings: InboxSettings::default(),
-                    kept: Vec::new(),
+                    retained: Vec::new(),
                 });
-                Ok(Answer::Registered { registration: id })
+                Ok(Response::Registered { registration: id })
             }
             Command::Deregister { name, registration, .. } => {
                 let held = self.named(name).map(|client| client.id);
                 let ended = match (registration, held) {
-                    (None, None) => return Err(Refusal::NotRegistered),
+                    (None, None) => return Err(ErrorCode::NotRegistered),
                     (None, Some(held)) => held,
                     (Some(asked), held) if Some(asked) == held => asked,
                     (Some(asked), _) if self.clients.iter().all(|client| client.id != asked) => {
-                        return Ok(Answer::Deregistered);
+                        return Ok(Response::Deregistered);
                     }
-                    _ => return Err(Refusal::Malformed("that registration is another name's".into())),
+                    _ => return Err(ErrorCode::Malformed("the registration belongs to a different name".into())),
                 };
-                let mut streams: Vec<_> = self.streams.iter().filter(|s| s.owner == ended).map(|s| s.id).collect();
-                streams.sort_unstable();
-                streams.into_iter().for_each(|stream| self.close(stream, told));
+                let mut producers: Vec<_> = self.producers.iter().filter(|s| s.owner == ended).map(|s| s.id).collect();
+                producers.sort_unstable();
+                producers.into_iter().for_each(|producer| self.close(producer, effects));
                 let at = self.clients.iter().position(|client| client.id == ended).expect("it is held");
                 let client = self.clients.remove(at);
-                told.push(Effect::Fenced { registration: ended, epoch: Epoch(client.epoch), by: None });
-                self.channels.iter_mut().for_each(|channel| {
-                    channel.members.remove(&ended);
+                effects.push(Effect::Fenced { registration: ended, epoch: Epoch(client.epoch), by: None });
+                self.topics.iter_mut().for_each(|topic| {
+                    topic.subscribers.remove(&ended);
                 });
-                let waiting: Vec<Id> = client.waiting().iter().map(|(_, mail)| mail.id).collect();
-                self.settle(&waiting, false, told);
-                Ok(Answer::Deregistered)
+                let backlog: Vec<Id> = client.backlog().iter().map(|(_, message)| message.id).collect();
+                self.settle(&backlog, false, effects);
+                Ok(Response::Deregistered)
             }
-            Command::OpenStream { nonce, name } => {
-                let owner = self.named(name).ok_or(Refusal::NotRegistered)?.id;
-                let open: Vec<_> = self.streams.iter().filter(|s| s.owner == owner).collect();
-                if let Some(known) = open.iter().find(|s| s.nonce == nonce) {
-                    return Ok(Answer::StreamOpened { stream: known.id, registration: owner });
+            Command::OpenProducer { request_id, name } => {
+                let owner = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                let open: Vec<_> = self.producers.iter().filter(|s| s.owner == owner).collect();
+                if let Some(known) = open.iter().find(|s| s.request_id == request_id) {
+                    return Ok(Response::ProducerOpened { producer: known.id, registration: owner });
                 }
-                if open.len() as u64 >= u64::from(self.quotas.streams_per_client) {
-                    return Err(Refusal::TooManyStreams { quota: self.quotas.streams_per_client });
+                if open.len() as u64 >= u64::from(self.quotas.producers_per_client) {
+                    return Err(ErrorCode::TooManyProducers { quota: self.quotas.producers_per_client });
                 }
-                self.streams.push(Stream {
+                self.producers.push(Producer {
                     id,
                     owner,
-                    nonce,
+                    request_id,
                     sends: Vec::new(),
                     receipts: Vec::new(),
                     collected: 0,
                     confirmed: 0,
                     used: time,
                 });
-                Ok(Answer::StreamOpened { stream: id, registration: owner })
+                Ok(Response::ProducerOpened { producer: id, registration: owner })
             }
-            Command::CloseStream { stream, .. } => {
-                self.close(stream, told);
-                Ok(Answer::StreamClosed)
+            Command::CloseProducer { producer, .. } => {
+                self.close(producer, effects);
+                Ok(Response::ProducerClosed)
             }
-            Command::Attach { nonce, name, home, expected, resumes, window } => {
+            Command::Attach { request_id, name, server: home, expected, resumes, prefetch } => {
                 name_is_good(home)?;
-                let reader = (nonce, window, Some(home));
-                let answer = self.attach(reader, name, resumes, expected, resumes.is_some(), told)?;
-                self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").home = home.to_owned();
+                let consumer = (request_id, prefetch, Some(home));
+                let answer = self.attach(consumer, name, resumes, expected, resumes.is_some(), effects)?;
+                self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").server = home.to_owned();
                 Ok(answer)
             }
-            Command::AttachApart { nonce, name, registration, expected, window } => {
-                self.attach((nonce, window, None), name, registration, expected, false, told)
+            Command::AttachSessionless { request_id, name, registration, expected, prefetch } => {
+                self.attach((request_id, prefetch, None), name, registration, expected, false, effects)
             }
-            Command::AcknowledgeApart { name, registration, epoch, up_to, ref ranges, .. } => {
+            Command::AckSessionless { name, registration, epoch, up_to, ref ranges, .. } => {
                 let client = self.client(registration).filter(|client| client.name == name);
-                let client = client.ok_or(Refusal::RegistrationEnded)?;
+                let client = client.ok_or(ErrorCode::RegistrationEnded)?;
                 if client.epoch != epoch.0 {
-                    return Err(Refusal::EpochMoved { current: Epoch(client.epoch) });
+                    return Err(ErrorCode::EpochMismatch { current: Epoch(client.epoch) });
                 }
-                if client.reader.is_some() && client.at.is_some() {
-                    return Err(Refusal::ReadBySession);
+                if client.consumer.is_some() && client.session_server.is_some() {
+                    return Err(ErrorCode::AttachedBySession);
                 }
                 client.last_seen = time;
-                let acknowledged = client.acknowledge((time, bytes_max), up_to, ranges, told);
-                let up_to = Position(client.floor());
-                self.settle(&acknowledged, true, told);
-                Ok(Answer::Acknowledged { registration, epoch, up_to })
+                let acked = client.ack((time, bytes_max), up_to, ranges, effects);
+                let up_to = Offset(client.ack_floor());
+                self.settle(&acked, true, effects);
+                Ok(Response::Acked { registration, epoch, up_to })
             }
-            Command::CreateChannel { nonce, channel } => {
-                if !is_channel(channel) {
-                    return Err(Refusal::Malformed(format!(
-                        "{channel:?} is no channel's name: use 1 to 64 of A-Z a-z 0-9 _ - with . between up to 12 parts"
+            Command::CreateTopic { request_id, topic } => {
+                if !is_topic(topic) {
+                    return Err(ErrorCode::Malformed(format!(
+                        "invalid topic name {topic:?}: use 1 to 64 of A-Z a-z 0-9 _ - in up to 12 \
+                             levels separated by ."
                     )));
                 }
-                match self.channels.iter().find(|known| known.name == channel) {
-                    Some(known) if known.nonce == nonce => {}
-                    Some(_) => return Err(Refusal::ChannelExists),
+                match self.topics.iter().find(|known| known.name == topic) {
+                    Some(known) if known.request_id == request_id => {}
+                    Some(_) => return Err(ErrorCode::TopicExists),
                     None => {
-                        let members = BTreeSet::new();
-                        self.channels.push(Channel { id, name: channel.to_owned(), nonce, members });
+                        let subscribers = BTreeSet::new();
+                        self.topics.push(Topic { id, name: topic.to_owned(), request_id, subscribers });
                     }
                 }
-                Ok(Answer::Done)
+                Ok(Response::Done)
             }
-            Command::DeleteChannel { channel, .. } => {
-                let before = self.channels.len();
-                self.channels.retain(|known| known.name != channel);
-                if self.channels.len() < before { Ok(Answer::Done) } else { Err(Refusal::NoSuchChannel) }
+            Command::DeleteTopic { topic, .. } => {
+                let before = self.topics.len();
+                self.topics.retain(|known| known.name != topic);
+                if self.topics.len() < before { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic) }
             }
-            Command::Enlist { nonce, name, expected, change } => {
-                let id = self.named(name).ok_or(Refusal::NotRegistered)?.id;
+            Command::UpdateClient { request_id, name, expected, change } => {
+                let id = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.clients.iter_mut().find(|client| client.id == id).expect("it is registered");
-                if client.changed_by == nonce && client.changes > id.0 {
-                    return Ok(Answer::Done);
+                if client.changed_by == request_id && client.revision > id.0 {
+                    return Ok(Response::Done);
                 }
-                if client.changes != expected {
-                    return Err(Refusal::EnlistmentsMoved { current: client.changes });
+                if client.revision != expected {
+                    return Err(ErrorCode::RevisionMismatch { current: client.revision });
                 }
-                client.changes += 1;
+                client.revision += 1;
                 client.changed_by = 0;
                 match change {
-                    Enlistment::Join(name) => drop(channel_of(&mut self.channels, name)?.members.insert(id)),
-                    Enlistment::Leave(name) => drop(channel_of(&mut self.channels, name)?.members.remove(&id)),
-                    Enlistment::Subscribe(pattern) if !is_pattern(pattern) => {
-                        return Err(Refusal::Malformed(format!("{pattern:?} is no pattern of channels' names")));
+                    ClientUpdate::Subscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.insert(id)),
+                    ClientUpdate::Unsubscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.remove(&id)),
+                    ClientUpdate::SubscribeFilter(filter) if !is_filter(filter) => {
+                        return Err(ErrorCode::Malformed(format!("invalid topic filter {filter:?}")));
                     }
-                    Enlistment::Subscribe(pattern) => drop(client.patterns.insert(pattern.to_owned())),
-                    Enlistment::Unsubscribe(pattern) => drop(client.patterns.remove(pattern)),
-                    Enlistment::SetInbox(InboxSettings { keep_messages, .. }) if keep_messages > KEPT_MESSAGES_MAX => {
-                        return Err(Refusal::Malformed(format!(
-                            "an inbox keeps at most {KEPT_MESSAGES_MAX} acknowledged messages, not {keep_messages}"
+                    ClientUpdate::SubscribeFilter(filter) => drop(client.filters.insert(filter.to_owned())),
+                    ClientUpdate::UnsubscribeFilter(filter) => drop(client.filters.remove(filter)),
+                    ClientUpdate::SetInbox(InboxSettings { retain_messages: keep_messages, .. })
+                        if keep_messages > RETAINED_MESSAGES_MAX =>
+                    {
+                        return Err(ErrorCode::Malformed(format!(
+                            "an inbox can retain at most {RETAINED_MESSAGES_MAX} acked messages, not \
+                                 {keep_messages}"
                         )));
                     }
-                    Enlistment::SetInbox(settings) => self.set_inbox(id, settings),
+                    ClientUpdate::SetInbox(settings) => self.set_inbox(id, settings),
                 }
-                self.client(id).expect("it is registered").changed_by = nonce;
-                Ok(Answer::Done)
+                self.client(id).expect("it is registered").changed_by = request_id;
+                Ok(Response::Done)
             }
-            Command::SetHome { name, home, instead_of, .. } => {
+            Command::AssignServer { name, server: home, instead_of, .. } => {
                 name_is_good(home)?;
-                let registration = self.named(name).ok_or(Refusal::NotRegistered)?.id;
+                let registration = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.client(registration).expect("it is registered");
-                let current = client.home().to_owned();
+                let current = client.server().to_owned();
                 if instead_of.is_some_and(|expected| expected != current) && current != home {
-                    return Err(Refusal::HomeMoved { home: Name::new(&current).expect("it was checked") });
+                    return Err(ErrorCode::ServerMismatch { server: Name::new(&current).expect("it was checked") });
                 }
                 if let Some(down) = instead_of {
-                    client.lose(down, time, told);
+                    client.lose(down, time, effects);
                 }
                 if client.session().is_none() {
-                    client.home = home.to_owned();
+                    client.server = home.to_owned();
                 }
-                Ok(Answer::HomeSet { registration })
+                Ok(Response::ServerAssigned { registration })
             }
             Command::Detach { registration, epoch, delivered, .. } => {
-                let client = self.client(registration).ok_or(Refusal::RegistrationEnded)?;
+                let client = self.client(registration).ok_or(ErrorCode::RegistrationEnded)?;
                 if client.epoch != epoch.0 || epoch.0 == 0 {
-                    return Err(Refusal::EpochMoved { current: Epoch(client.epoch) });
+                    return Err(ErrorCode::EpochMismatch { current: Epoch(client.epoch) });
                 }
                 match delivered {
                     Some(delivered) => {
-                        client.marked.extend((1..=client.mail.len() as u64).filter(|p| *p <= delivered.0));
-                        client.exposed.clear();
+                        client.redelivered.extend((1..=client.messages.len() as u64).filter(|p| *p <= delivered.0));
+                        client.possibly_seen.clear();
                     }
-                    None => client.expose_window(),
+                    None => client.record_possibly_seen(),
                 }
-                client.reader = None;
-                client.at = None;
+                client.consumer = None;
+                client.session_server = None;
                 client.present = false;
                 client.last_seen = time;
-                Ok(Answer::Detached)
+                Ok(Response::Detached)
             }
-            Command::Enroll { server, address, disk } => {
+            Command::Join { server, address, disk } => {
                 name_is_good(server)?;
                 address_is_good(address)?;
-                if self.retired.contains(&origin.incarnation) {
-                    return Err(Refusal::NoLeader);
+                if self.retired.contains(&origin.replica_id) {
+                    return Err(ErrorCode::NoLeader);
                 }
-                let at = self.servers.iter().position(|known| known.0 == server).ok_or(Refusal::NoSuchServer)?;
+                let at = self.servers.iter().position(|known| known.0 == server).ok_or(ErrorCode::NoSuchServer)?;
                 let before = self.servers[at].2;
-                let incarnation = match self.enrolled.iter().find(|known| known.2 == disk) {
-                    // It says itself where it is.
-                    None if before == Some(origin.incarnation) => origin.incarnation,
+                let replica_id = match self.joined.iter().find(|known| known.2 == disk) {
+                    // A member announcing its own address keeps its replica id.
+                    None if before == Some(origin.replica_id) => origin.replica_id,
                     Some(known) if before == Some(known.1) => known.1,
-                    Some(_) => return Err(Refusal::DiskRetired),
+                    Some(_) => return Err(ErrorCode::DiskRetired),
                     None => {
                         self.retired.extend(before);
-                        self.enrolled.push((server.to_owned(), id.0, disk));
+                        self.joined.push((server.to_owned(), id.0, disk));
                         id.0
                     }
                 };
-                self.servers[at] = (server.to_owned(), address.to_owned(), Some(incarnation));
-                Ok(Answer::Enrolled { incarnation })
+                self.servers[at] = (server.to_owned(), address.to_owned(), Some(replica_id));
+                Ok(Response::Joined { replica_id })
             }
-            Command::AddServer { nonce, server, address } => {
+            Command::AddServer { request_id, server, address } => {
                 name_is_good(server)?;
                 address_is_good(address)?;
-                if self.added_by.get(server) == Some(&nonce) {
-                    return Ok(Answer::ServerAdded);
+                if self.added_by.get(server) == Some(&request_id) {
+                    return Ok(Response::ServerAdded);
                 }
                 if let Some((_, known, _)) = self.servers.iter().find(|known| known.0 == server) {
-                    let elsewhere = Refusal::ServerElsewhere { address: known.clone() };
-                    return if known == address { Ok(Answer::ServerAdded) } else { Err(elsewhere) };
+                    let elsewhere = ErrorCode::AddressMismatch { address: known.clone() };
+                    return if known == address { Ok(Response::ServerAdded) } else { Err(elsewhere) };
                 }
                 let mut others: Vec<_> = self.servers.iter().filter(|known| known.1 == address).collect();
                 others.sort();
                 if let Some((other, ..)) = others.first() {
-                    return Err(Refusal::AddressTaken { server: Name::new(other).expect("a name") });
+                    return Err(ErrorCode::AddressTaken { server: Name::new(other).expect("a name") });
                 }
                 self.removed.remove(server);
-                self.added_by.insert(server.to_owned(), nonce);
+                self.added_by.insert(server.to_owned(), request_id);
                 self.servers.push((server.to_owned(), address.to_owned(), None));
-                Ok(Answer::ServerAdded)
+                Ok(Response::ServerAdded)
             }
-            Command::RemoveServer { nonce, server } => {
-                if self.removed.contains(server) || self.removed_by.get(server) == Some(&nonce) {
-                    return Ok(Answer::ServerRemoved);
+            Command::RemoveServer { request_id, server } => {
+                if self.removed.contains(server) || self.removed_by.get(server) == Some(&request_id) {
+                    return Ok(Response::ServerRemoved);
                 }
-                let at = self.servers.iter().position(|known| known.0 == server).ok_or(Refusal::NoSuchServer)?;
+                let at = self.servers.iter().position(|known| known.0 == server).ok_or(ErrorCode::NoSuchServer)?;
                 if self.servers.len() == 1 {
-                    return Err(Refusal::LastServer);
+                    return Err(ErrorCode::LastServer);
                 }
-                self.somebody_else_serves(server)?;
+                self.check_other_server_is_active(server)?;
                 self.drained.remove(server);
                 self.retired.extend(self.servers.remove(at).2);
                 self.removed.insert(server.to_owned());
-                self.removed_by.insert(server.to_owned(), nonce);
-                Ok(Answer::ServerRemoved)
+                self.removed_by.insert(server.to_owned(), request_id);
+                Ok(Response::ServerRemoved)
             }
-            Command::SetDrained { nonce, server, drained } => {
+            Command::SetDrained { request_id, server, drained } => {
                 if !self.servers.iter().any(|known| known.0 == server) {
-                    return Err(Refusal::NoSuchServer);
+                    return Err(ErrorCode::NoSuchServer);
                 }
                 let request = (server.to_owned(), drained);
-                if self.drained_by.get(&request) == Some(&nonce) || self.drained.contains(server) == drained {
-                    return Ok(Answer::ServerDrained);
+                if self.drained_by.get(&request) == Some(&request_id) || self.drained.contains(server) == drained {
+                    return Ok(Response::ServerDrained);
                 }
                 if drained {
-                    self.somebody_else_serves(server)?;
+                    self.check_other_server_is_active(server)?;
                     self.drained.insert(server.to_owned());
                 } else {
                     self.drained.remove(server);
                 }
-                self.drained_by.insert(request, nonce);
-                Ok(Answer::ServerDrained)
+                self.drained_by.insert(request, request_id);
+                Ok(Response::ServerDrained)
             }
-            _ => unreachable!("commands without a nonce are done elsewhere"),
+            _ => unreachable!("commands without a request id are handled elsewhere"),
         }
     }
 
-    fn somebody_else_serves(&self, server: &str) -> Result<(), Refusal> {
+    fn check_other_server_is_active(&self, server: &str) -> Result<(), ErrorCode> {
         let others: Vec<_> = self.servers.iter().filter(|known| known.0 != server).collect();
         let drained = others.iter().filter(|known| self.drained.contains(&known.0)).count() as u64;
         let others = others.len() as u64;
-        if drained == others { Err(Refusal::NobodyElseServes { others, drained, ready: 0 }) } else { Ok(()) }
+        if drained == others { Err(ErrorCode::NoOtherServer { others, drained, ready: 0 }) } else { Ok(()) }
     }
 }
 
-fn address_is_good(address: &str) -> Result<(), Refusal> {
+fn address_is_good(address: &str) -> Result<(), ErrorCode> {
     if address.is_empty() || address.len() > limits::ADDRESS_BYTES_MAX {
-        return Err(Refusal::Malformed("an address has 1 to 255 bytes".into()));
+        return Err(ErrorCode::Malformed("an address must have 1 to 255 bytes".into()));
     }
     Ok(())
 }
 
-fn channel_of<'a>(channels: &'a mut [Channel], name: &str) -> Result<&'a mut Channel, Refusal> {
-    channels.iter_mut().find(|known| known.name == name).ok_or(Refusal::NoSuchChannel)
+fn topic_of<'a>(topics: &'a mut [Topic], name: &str) -> Result<&'a mut Topic, ErrorCode> {
+    topics.iter_mut().find(|known| known.name == name).ok_or(ErrorCode::NoSuchTopic)
 }

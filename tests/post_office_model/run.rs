@@ -1,61 +1,62 @@
-//! A post office and a model that are given the same history: every effect and everything that can be read must be the
-//! same after every entry, whatever is flushed, lost, released, restarted in between.
+//! Runs a history on both the state machine and the model. All effects and queries must agree after every step, across
+//! flushes, failed flushes, evictions and restarts.
 
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{PresenceChange, PresenceEvent};
-use restante_proto::{Id, Name, Number, Origin, Position, Time, frame};
+use restante_proto::{Id, Name, Offset, Origin, Sequence, Time, frame};
 use restante_state::{
-    Answer, BatchVerdict, Change, Content, Effect, PostOffice, Reading, Waiting, content_key, content_of,
+    BatchOutcome, Change, ConsumerKind, Content, Effect, PendingMessage, Response, StateMachine, content_key,
+    content_of,
 };
 
-use super::model::{Mail, Model, Told};
-use super::operation::{self, Ever, NAMES, Operation, Step, resolve};
+use super::model::{Effects, Message, Model};
+use super::operation::{self, NAMES, Operation, SeenIds, Step, resolve};
 
-/// Both, and what surrounds them: the log, the checkpoint on the disk, the flush that is under way.
+/// The state machine and the model, with the log, the checkpoint and any flush in progress.
 #[derive(Default)]
 struct Run {
-    office: PostOffice,
+    state: StateMachine,
     model: Model,
-    ever: Ever,
+    seen_ids: SeenIds,
     log: Vec<(u64, Bytes)>,
     disk: BTreeMap<Vec<u8>, Bytes>,
     flushing: Option<Vec<Change>>,
-    /// Who is where, and whether online, as the changes of presence tell it.
+    /// Each client's server and online status, reconstructed from presence events.
     present: BTreeMap<Id, (Name, bool)>,
 }
 
 impl Run {
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Entry { later, batches } => self.entry(*later, batches),
-            Step::Take => self.flushing = Some(self.office.take_changes()),
+            Step::Entry { elapsed_ms: later, batches } => self.entry(*later, batches),
+            Step::Take => self.flushing = Some(self.state.take_changes()),
             Step::Finish { durable, effective } => {
                 let Some(changes) = self.flushing.take() else { return };
                 if *effective {
                     self.store(changes);
                 }
-                if *durable { self.office.changes_durable() } else { self.office.changes_lost() }
+                if *durable { self.state.changes_durable() } else { self.state.changes_lost() }
             }
-            Step::Release { keep } => {
-                let digest = self.office.digest();
-                self.office.release_contents(*keep);
-                assert_eq!(self.office.digest(), digest);
+            Step::Release { max_bytes: keep } => {
+                let digest = self.state.digest();
+                self.state.release_contents(*keep);
+                assert_eq!(self.state.digest(), digest);
             }
             Step::Restart => {
                 self.flushing = None;
                 let records = self.disk.iter().map(|(key, value)| (key.clone(), value.clone()));
-                let mut office = PostOffice::load(records).expect("a checkpoint of our own");
+                let mut state = StateMachine::load(records).expect("a checkpoint of our own");
                 for (index, entry) in
-                    self.log.iter().filter(|(index, _)| *index > office.applied()).cloned().collect::<Vec<_>>()
+                    self.log.iter().filter(|(index, _)| *index > state.applied()).cloned().collect::<Vec<_>>()
                 {
-                    office.apply_entry(index, &entry, &mut |_| {}).expect("an entry of our own");
+                    state.apply_entry(index, &entry, &mut |_| {}).expect("an entry of our own");
                 }
-                assert_eq!(office.digest(), self.office.digest(), "after a restart");
-                assert_eq!(office.next_due(), self.office.next_due(), "after a restart");
-                self.office = office;
+                assert_eq!(state.digest(), self.state.digest(), "after a restart");
+                assert_eq!(state.next_due(), self.state.next_due(), "after a restart");
+                self.state = state;
             }
         }
         self.compare();
@@ -75,36 +76,36 @@ impl Run {
     }
 
     fn entry(&mut self, later: u64, batches: &[operation::Batch]) {
-        let index = self.office.applied() + 1;
+        let index = self.state.applied() + 1;
         let time = self.model.time + later;
         self.model.time = time;
-        let mut expected = Told::new();
+        let mut expected = Effects::new();
         self.model.deliver_due(&mut expected);
         self.model.expire(&mut expected);
         let mut encoded = Vec::new();
         let mut place = 0u16;
         for batch in batches {
-            let operation::Batch { incarnation, boot_ahead, sequence_ahead, operations } = batch;
-            let (boot, last) = self.model.boots.get(incarnation).copied().unwrap_or((3, 0));
+            let operation::Batch { replica_id, boot_ahead, sequence_ahead, operations } = batch;
+            let (boot, last) = self.model.boots.get(replica_id).copied().unwrap_or((3, 0));
             let boot = boot.saturating_add_signed(*boot_ahead);
             let last = if *boot_ahead > 0 { 0 } else { last };
             let sequence = (last + 1).saturating_add_signed(*sequence_ahead);
-            let origin = Origin { incarnation: *incarnation, boot };
+            let origin = Origin { replica_id: *replica_id, boot };
             let verdict = self.model.batch(origin, sequence);
-            expected.push(Effect::Batch { origin, sequence, verdict });
+            expected.push(Effect::Batch { origin, sequence, outcome: verdict });
             let mut frames = BytesMut::new();
             for operation in operations {
                 let id = Id::at(index, place);
                 place += 1;
-                let told = self.operation(operation, &mut frames, verdict, origin, id);
-                expected.extend(told);
+                let effects = self.operation(operation, &mut frames, verdict, origin, id);
+                expected.extend(effects);
             }
             let (bytes, commands) = (frames.len() as u32, operations.len() as u32);
             encoded.push(Batch { header: BatchHeader { origin, sequence, bytes, commands }, frames: frames.freeze() });
         }
         let entry = encode_entry(Time(time), &encoded);
-        let mut seen = Told::new();
-        self.office.apply_entry(index, &entry, &mut |effect| seen.push(owned(&effect))).expect("an entry of our own");
+        let mut seen = Effects::new();
+        self.state.apply_entry(index, &entry, &mut |effect| seen.push(owned(&effect))).expect("an entry of our own");
         self.log.push((index, entry));
         seen.retain(|effect| match effect {
             Effect::Presence(event) => {
@@ -116,11 +117,11 @@ impl Run {
         assert_eq!(in_order(seen), in_order(expected));
     }
 
-    /// Whoever follows the changes of presence knows who is there.
+    /// Applies a presence event to `present` and checks that it is consistent with earlier ones.
     fn follow(&mut self, index: u64, event: &PresenceEvent) {
         assert_eq!(event.index, index);
         let row = &event.client;
-        let now = (row.home.clone(), row.online);
+        let now = (row.server.clone(), row.online);
         let before = match event.change {
             PresenceChange::Deregistered => self.present.remove(&row.registration),
             _ => self.present.insert(row.registration, now.clone()),
@@ -130,209 +131,210 @@ impl Run {
             PresenceChange::Deregistered => assert_eq!(before, Some(now)),
             PresenceChange::Online => assert!(row.online),
             PresenceChange::Offline => assert!(!row.online && before.is_some_and(|(_, online)| online)),
-            PresenceChange::Moved { from } => assert_ne!(*from, row.home),
+            PresenceChange::Moved { from } => assert_ne!(*from, row.server),
         }
     }
 
-    /// Encodes an operation's command and carries it out on the model, if its batch is applied.
+    /// Encodes an operation's command, and runs it on the model if its batch is applied.
     fn operation(
         &mut self,
         operation: &Operation,
         frames: &mut BytesMut,
-        verdict: BatchVerdict,
+        verdict: BatchOutcome,
         origin: Origin,
         id: Id,
-    ) -> Told {
-        let mut told = Told::new();
-        let command = resolve(operation, &self.model, &self.ever);
+    ) -> Effects {
+        let mut effects = Effects::new();
+        let command = resolve(operation, &self.model, &self.seen_ids);
         match (&command, operation) {
             (Some((command, content)), _) => command.put(frames, content),
             (None, Operation::Garbage(garbage)) => frame::put(frames, 99, garbage, b""),
             (None, _) => unreachable!("only garbage is no command"),
         }
-        if verdict != BatchVerdict::Applied {
-            return told;
+        if verdict != BatchOutcome::Applied {
+            return effects;
         }
         let Some((command, content)) = command else {
             self.model.malformed += 1;
             return vec![Effect::Skipped { origin, reason: "" }];
         };
-        self.model.command(origin, id, &command, content, &mut told);
-        for effect in &told {
+        self.model.command(origin, id, &command, content, &mut effects);
+        for effect in &effects {
             match effect {
-                Effect::Answered { answer: Answer::Registered { registration }, .. } if *registration == id => {
-                    self.ever.registrations.push(id);
+                Effect::Responded { response: Response::Registered { registration }, .. } if *registration == id => {
+                    self.seen_ids.registrations.push(id);
                 }
-                Effect::Answered { answer: Answer::StreamOpened { stream, .. }, .. } if *stream == id => {
-                    self.ever.streams.push(id);
+                Effect::Responded { response: Response::ProducerOpened { producer, .. }, .. } if *producer == id => {
+                    self.seen_ids.producers.push(id);
                 }
                 _ => {}
             }
         }
-        told
+        effects
     }
 
     fn compare(&self) {
-        let (office, model) = (&self.office, &self.model);
-        assert_eq!((office.time().0, office.quotas()), (model.time, &model.quotas));
-        for (incarnation, (boot, last)) in &model.boots {
-            assert_eq!(office.last_sequence(Origin { incarnation: *incarnation, boot: *boot }), *last);
-            assert_eq!(office.last_sequence(Origin { incarnation: *incarnation, boot: boot + 1 }), 0);
+        let (state, model) = (&self.state, &self.model);
+        assert_eq!((state.time().0, state.quotas()), (model.time, &model.quotas));
+        for (replica_id, (boot, last)) in &model.boots {
+            assert_eq!(state.last_sequence(Origin { replica_id: *replica_id, boot: *boot }), *last);
+            assert_eq!(state.last_sequence(Origin { replica_id: *replica_id, boot: boot + 1 }), 0);
         }
-        let totals = office.totals();
-        assert_eq!((totals.clients, totals.streams), (model.clients.len() as u64, model.streams.len() as u64));
-        assert_eq!(totals.waiting, model.clients.iter().map(|c| c.waiting().len() as u64).sum::<u64>());
-        assert_eq!(totals.waiting_bytes, model.clients.iter().map(|c| c.waiting_bytes()).sum::<u64>());
+        let totals = state.totals();
+        assert_eq!((totals.clients, totals.producers), (model.clients.len() as u64, model.producers.len() as u64));
+        assert_eq!(totals.backlog, model.clients.iter().map(|c| c.backlog().len() as u64).sum::<u64>());
+        assert_eq!(totals.backlog_bytes, model.clients.iter().map(|c| c.backlog_bytes()).sum::<u64>());
         assert_eq!(totals.malformed, model.malformed);
         let due = model.due();
-        assert_eq!(office.next_due().is_some(), due.is_some());
-        assert!(office.next_due().map(|time| time.0) <= due, "never later than something is due");
+        assert_eq!(state.next_due().is_some(), due.is_some());
+        assert!(state.next_due().map(|time| time.0) <= due, "never later than something is due");
         let mut servers = model.servers.clone();
         servers.sort();
-        let known = office.servers().map(|(name, s)| (name.to_string(), s.address.clone(), s.incarnation));
+        let known = state.servers().map(|(name, s)| (name.to_string(), s.address.clone(), s.replica_id));
         assert_eq!(known.collect::<Vec<_>>(), servers);
-        let drained = office.servers().filter(|(_, server)| server.drained).map(|(name, _)| name.to_string());
-        assert!(drained.eq(model.drained.iter().cloned()), "others are drained");
-        for (_, incarnation, _) in &model.enrolled {
-            assert_eq!(office.is_retired(*incarnation), model.retired.contains(incarnation));
+        let drained = state.servers().filter(|(_, server)| server.drained).map(|(name, _)| name.to_string());
+        assert!(drained.eq(model.drained.iter().cloned()), "the drained servers differ");
+        for (_, replica_id, _) in &model.joined {
+            assert_eq!(state.is_retired(*replica_id), model.retired.contains(replica_id));
         }
-        assert_eq!((totals.channels, totals.tracked), (model.channels.len() as u64, model.tracked.len() as u64));
-        assert_eq!(totals.scheduled, model.later.len() as u64);
-        assert_eq!((totals.messages, totals.expiring, totals.keeping), model.messages());
+        assert_eq!((totals.topics, totals.tracked), (model.topics.len() as u64, model.tracked.len() as u64));
+        assert_eq!(totals.scheduled, model.delayed.len() as u64);
+        assert_eq!((totals.messages, totals.expiring, totals.retained_with_ttl), model.messages());
         self.compare_clients();
-        self.compare_channels();
-        self.compare_homes();
+        self.compare_topics();
+        self.compare_servers();
         self.compare_inboxes();
-        self.compare_streams();
+        self.compare_producers();
     }
 
     fn compare_clients(&self) {
-        let (office, model) = (&self.office, &self.model);
+        let (state, model) = (&self.state, &self.model);
         let mut clients: Vec<_> = model.clients.iter().collect();
         clients.sort_by(|a, b| a.name.cmp(&b.name));
         let rows = clients.iter().map(|client| {
-            let streams = model.streams.iter().filter(|s| s.owner == client.id).count() as u32;
+            let producers = model.producers.iter().filter(|s| s.owner == client.id).count() as u32;
             let online = client.session().is_some();
-            let waiting = (client.waiting().len() as u64, client.waiting_bytes());
-            (client.name.clone(), client.id, client.home().to_owned(), online, client.last_seen, waiting, streams)
+            let backlog = (client.backlog().len() as u64, client.backlog_bytes());
+            (client.name.clone(), client.id, client.server().to_owned(), online, client.last_seen, backlog, producers)
         });
-        let (seen, more) = office.who(None, 99);
+        let (seen, more) = state.list_clients(None, 99);
         let seen = seen.into_iter().map(|r| {
-            let waiting = (r.waiting, r.waiting_bytes);
-            (r.name.to_string(), r.registration, r.home.to_string(), r.online, r.last_seen.0, waiting, r.streams)
+            let backlog = (r.backlog, r.backlog_bytes);
+            (r.name.to_string(), r.registration, r.server.to_string(), r.online, r.last_seen.0, backlog, r.producers)
         });
         assert_eq!(seen.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
         assert!(!more);
-        let rows = office.who(None, 99).0;
-        let present = rows.into_iter().map(|row| (row.registration, (row.home, row.online)));
+        let rows = state.list_clients(None, 99).0;
+        let present = rows.into_iter().map(|row| (row.registration, (row.server, row.online)));
         assert_eq!(present.collect::<BTreeMap<_, _>>(), self.present);
         for name in NAMES {
-            let held = office.registration(name);
+            let held = state.registration(name);
             assert_eq!(held.as_ref().map(|r| r.registration), model.named(name).map(|client| client.id));
             if let (Some(held), Some(client)) = (held, model.named(name)) {
                 assert_eq!((held.epoch.0, held.attached), (client.epoch, client.present));
             }
             let Ok(name) = Name::new(name) else { continue };
             let after = clients.iter().filter(|client| *client.name > *name).count();
-            let (rows, more) = office.who(Some(&name), 1);
+            let (rows, more) = state.list_clients(Some(&name), 1);
             assert_eq!((rows.len(), more), (after.min(1), after > 1));
         }
     }
 
-    fn compare_channels(&self) {
-        let mut channels: Vec<_> = self.model.channels.iter().collect();
-        channels.sort_by(|a, b| a.name.cmp(&b.name));
-        let (seen, more) = self.office.channels(None, 99);
-        let seen = seen.iter().map(|row| (&*row.name, row.members));
+    fn compare_topics(&self) {
+        let mut topics: Vec<_> = self.model.topics.iter().collect();
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        let (seen, more) = self.state.list_topics(None, 99);
+        let seen = seen.iter().map(|row| (&*row.name, row.subscribers));
         assert_eq!(
             seen.collect::<Vec<_>>(),
-            channels.iter().map(|known| (&*known.name, known.members.len() as u64)).collect::<Vec<_>>()
+            topics.iter().map(|known| (&*known.name, known.subscribers.len() as u64)).collect::<Vec<_>>()
         );
         assert!(!more);
-        for name in operation::CHANNELS {
-            let known = channels.iter().find(|known| known.name == name);
+        for name in operation::TOPICS {
+            let known = topics.iter().find(|known| known.name == name);
             let Some(known) = known else {
-                assert_eq!(self.office.members(name, None, 99), None);
+                assert_eq!(self.state.list_subscribers(name, None, 99), None);
                 continue;
             };
-            let (members, more) = self.office.members(name, None, 99).expect("a channel");
-            assert!(members.iter().map(|member| &member.registration).eq(&known.members) && !more);
+            let (subscribers, more) = self.state.list_subscribers(name, None, 99).expect("the topic exists");
+            assert!(subscribers.iter().map(|member| &member.registration).eq(&known.subscribers) && !more);
         }
     }
 
-    fn compare_homes(&self) {
-        let mut homes: Vec<&str> = self.model.clients.iter().map(|client| &*client.home).collect();
-        homes.sort_unstable();
-        homes.dedup();
-        assert_eq!(self.office.homes().map(|home| &**home).collect::<Vec<_>>(), homes);
+    fn compare_servers(&self) {
+        let mut servers: Vec<&str> = self.model.clients.iter().map(|client| &*client.server).collect();
+        servers.sort_unstable();
+        servers.dedup();
+        assert_eq!(self.state.assigned_servers().map(|server| &**server).collect::<Vec<_>>(), servers);
     }
 
     fn compare_inboxes(&self) {
-        let (office, model) = (&self.office, &self.model);
-        for id in &self.ever.registrations {
+        let (state, model) = (&self.state, &self.model);
+        for id in &self.seen_ids.registrations {
             let Some(client) = model.clients.iter().find(|client| client.id == *id) else {
-                assert_eq!(office.reader(*id), None);
-                assert_eq!(office.waiting(*id, Position(0), 9, 9), []);
+                assert_eq!(state.consumer(*id), None);
+                assert_eq!(state.backlog(*id, Offset(0), 9, 9), []);
                 continue;
             };
-            let reader = office.reader(*id).expect("a registration that holds");
-            assert_eq!((reader.epoch.0, reader.acknowledged.0), (client.epoch, client.floor()));
-            assert_eq!((reader.end.0, &*reader.home), (client.mail.len() as u64, client.home()));
-            assert_eq!(reader.attached, client.present);
-            let reading = match (&client.reader, &client.at) {
-                (None, _) => Reading::Nobody,
-                (Some(_), None) => Reading::Apart,
-                (Some(_), Some(_)) => Reading::Session,
+            let consumer = state.consumer(*id).expect("the client is registered");
+            assert_eq!((consumer.epoch.0, consumer.acked.0), (client.epoch, client.ack_floor()));
+            assert_eq!((consumer.end.0, &*consumer.server), (client.messages.len() as u64, client.server()));
+            assert_eq!(consumer.attached, client.present);
+            let reading = match (&client.consumer, &client.session_server) {
+                (None, _) => ConsumerKind::None,
+                (Some(_), None) => ConsumerKind::Sessionless,
+                (Some(_), Some(_)) => ConsumerKind::Session,
             };
-            assert_eq!(reader.reading, reading);
-            assert_eq!(reader.window, client.reader.map_or(0, |(_, window)| window));
-            let seen = office.waiting(*id, Position(0), usize::MAX, usize::MAX);
-            let waiting = client.waiting();
-            assert_eq!(seen.len(), waiting.len());
-            for (seen, (position, mail)) in seen.iter().zip(&waiting) {
+            assert_eq!(consumer.kind, reading);
+            assert_eq!(consumer.prefetch, client.consumer.map_or(0, |(_, prefetch)| prefetch));
+            let seen = state.backlog(*id, Offset(0), usize::MAX, usize::MAX);
+            let backlog = client.backlog();
+            assert_eq!(seen.len(), backlog.len());
+            for (seen, (offset, message)) in seen.iter().zip(&backlog) {
                 let d = &seen.delivery;
-                assert_eq!((d.position.0, d.message, d.stream), (*position, mail.id, mail.stream));
-                assert_eq!((d.number.0, d.time.0, &*d.from), (mail.number, mail.time, &*mail.from));
-                assert_eq!(d.redelivered, client.marked.contains(position), "position {position}");
-                assert_eq!(d.redelivered, d.position < reader.redelivered_below);
-                assert_eq!((d.channel.as_deref(), d.notice), (mail.channel.as_deref(), mail.notice));
-                self.compare_content(seen, mail);
+                assert_eq!((d.offset.0, d.message, d.producer), (*offset, message.id, message.producer));
+                assert_eq!((d.sequence.0, d.time.0, &*d.from), (message.sequence, message.time, &*message.from));
+                assert_eq!(d.redelivered, client.redelivered.contains(offset), "position {offset}");
+                assert_eq!(d.redelivered, d.offset < consumer.redelivered_below);
+                assert_eq!((d.topic.as_deref(), d.receipt), (message.topic.as_deref(), message.receipt));
+                self.compare_content(seen, message);
             }
             let (registration, seen, more) =
-                office.history(&client.name, Position(0), usize::MAX, usize::MAX).expect("a registration that holds");
-            assert_eq!((registration, seen.len(), more), (*id, client.kept.len(), false));
-            for (seen, (position, mail, _)) in seen.iter().zip(&client.kept) {
-                assert_eq!((seen.delivery.position.0, seen.delivery.message), (*position, mail.id));
-                self.compare_content(seen, mail);
+                state.retained(&client.name, Offset(0), usize::MAX, usize::MAX).expect("the client is registered");
+            assert_eq!((registration, seen.len(), more), (*id, client.retained.len(), false));
+            for (seen, (offset, message, _)) in seen.iter().zip(&client.retained) {
+                assert_eq!((seen.delivery.offset.0, seen.delivery.message), (*offset, message.id));
+                self.compare_content(seen, message);
             }
-            if let Some((position, ..)) = client.kept.get(1) {
-                let (_, seen, more) = office.history(&client.name, Position(*position), 1, 99).expect("it holds");
-                assert_eq!((seen[0].delivery.position.0, more), (*position, client.kept.len() > 2));
+            if let Some((offset, ..)) = client.retained.get(1) {
+                let (_, seen, more) =
+                    state.retained(&client.name, Offset(*offset), 1, 99).expect("the client is registered");
+                assert_eq!((seen[0].delivery.offset.0, more), (*offset, client.retained.len() > 2));
             }
-            assert_eq!(office.inbox_settings_of(&client.name), Some((client.settings, client.kept.len() as u64)));
-            assert_eq!(office.enlisted(&client.name).map(|(changes, ..)| changes), Some(client.changes));
-            for (from, to) in [(0, 99), (2, 3), (client.floor() + 1, client.mail.len() as u64), (3, 2)] {
-                let expected = waiting.iter().filter(|(p, _)| from <= *p && *p <= to).count() as u64;
-                assert_eq!(office.unacknowledged(*id, Position(from), Position(to)), expected);
+            assert_eq!(state.inbox_settings_of(&client.name), Some((client.settings, client.retained.len() as u64)));
+            assert_eq!(state.subscriptions(&client.name).map(|(changes, ..)| changes), Some(client.revision));
+            for (from, to) in [(0, 99), (2, 3), (client.ack_floor() + 1, client.messages.len() as u64), (3, 2)] {
+                let expected = backlog.iter().filter(|(p, _)| from <= *p && *p <= to).count() as u64;
+                assert_eq!(state.unacked(*id, Offset(from), Offset(to)), expected);
             }
-            let some = office.waiting(*id, Position(2), 2, 14);
+            let some = state.backlog(*id, Offset(2), 2, 14);
             let mut bytes = 0;
-            let expected: Vec<u64> = waiting
+            let expected: Vec<u64> = backlog
                 .iter()
                 .filter(|(p, _)| *p >= 2)
                 .take(2)
                 .enumerate()
-                .take_while(|(i, (_, mail))| {
-                    bytes += mail.content.len();
+                .take_while(|(i, (_, message))| {
+                    bytes += message.content.len();
                     *i == 0 || bytes <= 14
                 })
                 .map(|(_, (p, _))| *p)
                 .collect();
-            assert_eq!(some.iter().map(|w| w.delivery.position.0).collect::<Vec<_>>(), expected);
+            assert_eq!(some.iter().map(|w| w.delivery.offset.0).collect::<Vec<_>>(), expected);
         }
     }
 
-    fn compare_content(&self, seen: &Waiting, mail: &Mail) {
+    fn compare_content(&self, seen: &PendingMessage, mail: &Message) {
         assert_eq!(seen.delivery.content_bytes as usize, mail.content.len());
         let content = match &seen.content {
             Content::Memory(content) => content.clone(),
@@ -341,66 +343,70 @@ impl Run {
         assert_eq!(content, mail.content);
     }
 
-    fn compare_streams(&self) {
-        for id in &self.ever.streams {
-            let seen = self.office.stream_owner(*id);
-            let Some(stream) = self.model.streams.iter().find(|s| s.id == *id) else {
+    fn compare_producers(&self) {
+        for id in &self.seen_ids.producers {
+            let seen = self.state.producer(*id);
+            let Some(producer) = self.model.producers.iter().find(|s| s.id == *id) else {
                 assert_eq!(seen, None);
                 continue;
             };
-            let seen = seen.expect("an open stream");
-            let owner = self.model.clients.iter().find(|client| client.id == stream.owner).expect("its owner");
+            let seen = seen.expect("the producer is open");
+            let owner = self.model.clients.iter().find(|client| client.id == producer.owner).expect("its owner");
             assert_eq!((seen.registration, &*seen.name), (owner.id, &*owner.name));
-            assert_eq!((seen.last.0, seen.confirmed.0), (stream.sends.len() as u64, stream.confirmed));
-            assert_eq!(seen.used.0, stream.used);
-            for number in 0..=seen.last.0 + 1 {
-                let kept = number > stream.confirmed && number <= seen.last.0;
-                let expected = kept.then(|| stream.sends[number as usize - 1].2);
-                assert_eq!(self.office.outcome(*id, Number(number)), expected);
+            assert_eq!((seen.last.0, seen.confirmed.0), (producer.sends.len() as u64, producer.confirmed));
+            assert_eq!(seen.last_used.0, producer.used);
+            for sequence in 0..=seen.last.0 + 1 {
+                let retained = sequence > producer.confirmed && sequence <= seen.last.0;
+                let expected = retained.then(|| producer.sends[sequence as usize - 1].2);
+                assert_eq!(self.state.outcome(*id, Sequence(sequence)), expected);
             }
         }
     }
 }
 
-/// Streams that one tick closes come in any order.
-fn in_order(mut told: Told) -> Told {
-    let closed = |effect: &Effect<'_>| matches!(effect, Effect::StreamClosed { .. });
-    for run in told.chunk_by_mut(|a, b| closed(a) && closed(b)) {
+/// Sorts the producers closed by one tick, whose order is unspecified.
+fn in_order(mut effects: Effects) -> Effects {
+    let closed = |effect: &Effect<'_>| matches!(effect, Effect::ProducerClosed { .. });
+    for run in effects.chunk_by_mut(|a, b| closed(a) && closed(b)) {
         run.sort_by_key(|effect| match effect {
-            Effect::StreamClosed { stream } => *stream,
+            Effect::ProducerClosed { producer } => *producer,
             _ => Id(0),
         });
     }
-    told
+    effects
 }
 
-/// The same effect, with nothing borrowed; why a command is malformed is not compared.
+/// Converts an effect to one that borrows nothing. The reason for a skipped command is not compared.
 fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
-        Effect::Batch { origin, sequence, verdict } => Effect::Batch { origin, sequence, verdict },
-        Effect::Sent { origin, stream, number, result, repeated } => {
-            Effect::Sent { origin, stream, number, result, repeated }
+        Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
+        Effect::Sent { origin, producer, sequence: number, result, duplicate: repeated } => {
+            Effect::Sent { origin, producer, sequence: number, result, duplicate: repeated }
         }
-        Effect::Answered { origin, nonce, answer } => Effect::Answered { origin, nonce, answer },
-        Effect::Arrived { registration, position } => Effect::Arrived { registration, position },
-        Effect::Acknowledged { registration, epoch, up_to } => Effect::Acknowledged { registration, epoch, up_to },
+        Effect::Responded { origin, request_id, response: answer } => {
+            Effect::Responded { origin, request_id, response: answer }
+        }
+        Effect::Appended { registration, offset } => Effect::Appended { registration, offset },
+        Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
-        Effect::Left { registration, epoch, home } => Effect::Left { registration, epoch, home },
-        Effect::StreamClosed { stream } => Effect::StreamClosed { stream },
-        Effect::Withdrawn { registration, position, dropped } => Effect::Withdrawn { registration, position, dropped },
-        Effect::Delivered { stream, sequence, number, fate } => Effect::Delivered { stream, sequence, number, fate },
+        Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
+        Effect::ProducerClosed { producer } => Effect::ProducerClosed { producer },
+        Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
+        Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome } => {
+            Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome }
+        }
         Effect::Presence(event) => Effect::Presence(event),
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
     }
 }
 
-/// Carries out a history. Panics where the two differ.
+/// Runs a history. Panics if the state machine and the model disagree.
 pub fn check(steps: &[Step]) {
     let mut run = Run::default();
     steps.iter().for_each(|step| run.step(step));
-    // Whatever came before, a last flush and a restart bring the same state back.
-    [Step::Take, Step::Finish { durable: true, effective: true }, Step::Release { keep: 0 }, Step::Restart]
+    // A final flush and restart must reproduce the state.
+    [Step::Take, Step::Finish { durable: true, effective: true }, Step::Release { max_bytes: 0 }, Step::Restart]
         .iter()
         .for_each(|step| run.step(step));
-    assert_eq!(run.office.totals().content_bytes_in_memory, 0);
+    assert_eq!(run.state.totals().content_bytes_in_memory, 0);
 }

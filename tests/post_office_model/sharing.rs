@@ -1,151 +1,155 @@
-//! The model's sends to many and on terms of their own: what waits for its time, expires, makes room, is kept.
+//! The model's handling of fan-out, delays, TTLs, overflow, retention and delivery receipts.
 
 use std::collections::BTreeSet;
 
-use restante_proto::sharing::{Fate, InboxSettings, Notice, Overflow, Target, Terms, Unreached, fits};
-use restante_proto::{Id, Number, Origin, Position, RegistrationId, SendOutcome, SendRefusal, StreamId};
+use restante_proto::sharing::{
+    DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, SendOptions, Target, Unreached, matches_filter,
+};
+use restante_proto::{Id, Offset, Origin, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence};
 use restante_state::Effect;
 
-use super::model::{Client, Mail, Model, Told, Tracked};
+use super::model::{Client, Effects, Message, Model, Tracked};
 
-/// A message whose time is to come.
+/// A delayed message that is not due yet.
 #[derive(Debug, Clone)]
-pub struct Later {
+pub struct Delayed {
     pub due: u64,
-    pub mail: Mail,
-    pub to: Addressees,
+    pub message: Message,
+    pub to: DelayedDestination,
 }
 
 #[derive(Debug, Clone)]
-pub enum Addressees {
+pub enum DelayedDestination {
     Clients(Vec<RegistrationId>),
-    /// Its id and its name.
-    Channel(Id, String),
-    Everybody,
+    /// The topic's id and name.
+    Topic(Id, String),
+    Broadcast,
 }
 
-impl Later {
+impl Delayed {
     pub fn is_for(&self, client: RegistrationId) -> bool {
-        matches!(&self.to, Addressees::Clients(clients) if clients.contains(&client))
+        matches!(&self.to, DelayedDestination::Clients(clients) if clients.contains(&client))
     }
 }
 
 impl Client {
-    /// Keeps what was acknowledged, as its settings say.
-    pub fn keep(&mut self, position: u64, mail: Mail, time: u64) {
-        let until = (self.settings.keep_ms > 0).then_some(time + self.settings.keep_ms);
-        self.kept.push((position, mail, until));
-        self.kept.sort_by_key(|(position, ..)| *position);
+    /// Retains an acked message according to the inbox's settings.
+    pub fn retain(&mut self, offset: u64, message: Message, time: u64) {
+        let until = (self.settings.retain_ms > 0).then_some(time + self.settings.retain_ms);
+        self.retained.push((offset, message, until));
+        self.retained.sort_by_key(|(offset, ..)| *offset);
     }
 
     pub fn trim(&mut self, bytes_max: u64) {
-        let bytes = |client: &Self| client.kept.iter().map(|(_, mail, _)| mail.content.len() as u64).sum::<u64>();
-        while self.kept.len() > self.settings.keep_messages as usize || bytes(self) > bytes_max {
-            self.kept.remove(0);
+        let bytes =
+            |client: &Self| client.retained.iter().map(|(_, message, _)| message.content.len() as u64).sum::<u64>();
+        while self.retained.len() > self.settings.retain_messages as usize || bytes(self) > bytes_max {
+            self.retained.remove(0);
         }
     }
 }
 
 impl Model {
-    /// When something is to be done by the clock, if ever.
+    /// The earliest timer, if any.
     pub fn due(&self) -> Option<u64> {
-        let idle = self.quotas.stream_idle_ms;
-        let silent = self.streams.iter().map(|stream| stream.used.saturating_add(idle));
-        let waiting = self.clients.iter().flat_map(|client| &client.mail).filter(|mail| !mail.acknowledged);
-        let kept = self.clients.iter().flat_map(|client| &client.kept).filter_map(|(.., until)| *until);
-        let later = self.later.iter().map(|later| later.due);
-        silent.chain(waiting.filter_map(|mail| mail.expires)).chain(later).chain(kept).min()
+        let idle = self.quotas.producer_idle_ms;
+        let silent = self.producers.iter().map(|producer| producer.used.saturating_add(idle));
+        let backlog = self.clients.iter().flat_map(|client| &client.messages).filter(|message| !message.acked);
+        let retained = self.clients.iter().flat_map(|client| &client.retained).filter_map(|(.., until)| *until);
+        let later = self.delayed.iter().map(|later| later.due);
+        silent.chain(backlog.filter_map(|message| message.expires)).chain(later).chain(retained).min()
     }
 
-    /// Messages that wait, are kept or are for later; those of them that wait and expire; and places at which one is kept for a time.
+    /// Counts all live messages, pending messages with a TTL, and retained copies with a time limit.
     pub fn messages(&self) -> (u64, u64, u64) {
-        let waiting = || self.clients.iter().flat_map(|client| &client.mail).filter(|mail| !mail.acknowledged);
-        let kept = || self.clients.iter().flat_map(|client| &client.kept);
-        let later = self.later.iter().map(|later| &later.mail);
-        let all = waiting().chain(kept().map(|(_, mail, _)| mail)).chain(later);
-        let all: BTreeSet<Id> = all.map(|mail| mail.id).collect();
-        let expiring: BTreeSet<Id> = waiting().filter(|mail| mail.expires.is_some()).map(|mail| mail.id).collect();
-        let keeping = kept().filter(|(.., until)| until.is_some()).count();
-        (all.len() as u64, expiring.len() as u64, keeping as u64)
+        let backlog = || self.clients.iter().flat_map(|client| &client.messages).filter(|message| !message.acked);
+        let retained = || self.clients.iter().flat_map(|client| &client.retained);
+        let later = self.delayed.iter().map(|later| &later.message);
+        let all = backlog().chain(retained().map(|(_, message, _)| message)).chain(later);
+        let all: BTreeSet<Id> = all.map(|message| message.id).collect();
+        let expiring: BTreeSet<Id> =
+            backlog().filter(|message| message.expires.is_some()).map(|message| message.id).collect();
+        let retention_timers = retained().filter(|(.., until)| until.is_some()).count();
+        (all.len() as u64, expiring.len() as u64, retention_timers as u64)
     }
 
-    /// Who gets what is sent to a channel.
-    fn in_channel(&self, channel: Id, name: &str) -> Vec<RegistrationId> {
-        let Some(known) = self.channels.iter().find(|known| known.id == channel) else { return Vec::new() };
-        let fits = |client: &&Client| client.patterns.iter().any(|pattern| fits(name, pattern));
+    /// A topic's direct and filter subscribers.
+    fn topic_recipients(&self, topic: Id, name: &str) -> Vec<RegistrationId> {
+        let Some(known) = self.topics.iter().find(|known| known.id == topic) else { return Vec::new() };
+        let fits = |client: &&Client| client.filters.iter().any(|filter| matches_filter(name, filter));
         let subscribed = self.clients.iter().filter(fits).map(|client| client.id);
-        known.members.iter().copied().chain(subscribed).collect::<BTreeSet<_>>().into_iter().collect()
+        known.subscribers.iter().copied().chain(subscribed).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    fn everybody(&self) -> Vec<RegistrationId> {
+    fn all_clients(&self) -> Vec<RegistrationId> {
         self.clients.iter().map(|client| client.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Places and bytes of an inbox that cannot be dropped.
+    /// The slots and bytes reserved in an inbox, which overflow cannot drop.
     fn reserved(&self, client: RegistrationId) -> (u64, u64) {
-        let kept = self.streams.iter().filter(|s| s.owner == client);
-        let later: Vec<_> = self.later.iter().filter(|later| later.is_for(client)).collect();
+        let retained = self.producers.iter().filter(|s| s.owner == client);
+        let later: Vec<_> = self.delayed.iter().filter(|later| later.is_for(client)).collect();
         let places = self.tracked.iter().filter(|t| t.sender == client).count() as u64
-            + kept.map(|s| s.receipts.len() as u64 - s.collected).sum::<u64>()
+            + retained.map(|s| s.receipts.len() as u64 - s.collected).sum::<u64>()
             + later.len() as u64;
-        (places, later.iter().map(|later| later.mail.content.len() as u64).sum())
+        (places, later.iter().map(|later| later.message.content.len() as u64).sum())
     }
 
-    fn lacks_room(&self, client: RegistrationId, bytes: usize, besides: u64) -> bool {
+    fn lacks_capacity(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
         let known = self.clients.iter().find(|known| known.id == client).expect("a client");
         let (places, reserved_bytes) = self.reserved(client);
-        known.waiting().len() as u64 + places + besides >= self.quotas.inbox_messages
-            || known.waiting_bytes() + reserved_bytes + bytes as u64 > self.quotas.inbox_bytes
+        known.backlog().len() as u64 + places + extra_slots >= self.quotas.inbox_messages
+            || known.backlog_bytes() + reserved_bytes + bytes as u64 > self.quotas.inbox_bytes
     }
 
-    /// Whether it lacks room and can make none.
-    pub fn is_full(&self, client: RegistrationId, bytes: usize, besides: u64) -> bool {
+    /// Whether an inbox cannot take the message even by dropping older ones.
+    pub fn is_full(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
         let known = self.clients.iter().find(|known| known.id == client).expect("a client");
         let (places, reserved_bytes) = self.reserved(client);
         let drops = known.settings.overflow == Overflow::DropOldest
-            && places + besides < self.quotas.inbox_messages
+            && places + extra_slots < self.quotas.inbox_messages
             && reserved_bytes + bytes as u64 <= self.quotas.inbox_bytes;
-        self.lacks_room(client, bytes, besides) && !drops
+        self.lacks_capacity(client, bytes, extra_slots) && !drops
     }
 
-    pub fn make_room(&mut self, client: RegistrationId, bytes: usize, besides: u64, told: &mut Told) {
-        while self.lacks_room(client, bytes, besides) {
+    pub fn free_capacity(&mut self, client: RegistrationId, bytes: usize, extra_slots: u64, effects: &mut Effects) {
+        while self.lacks_capacity(client, bytes, extra_slots) {
             let known = self.client(client).expect("a client");
-            let (position, id) = known.waiting().first().map(|(position, mail)| (*position, mail.id)).expect("some");
-            known.mail[position as usize - 1].acknowledged = true;
-            told.push(Effect::Withdrawn { registration: client, position: Position(position), dropped: true });
-            self.settle_as(&[id], |fate| &mut fate.dropped, told);
+            let (offset, id) = known.backlog().first().map(|(offset, message)| (*offset, message.id)).expect("some");
+            known.messages[offset as usize - 1].acked = true;
+            effects.push(Effect::Withdrawn { registration: client, offset: Offset(offset), dropped: true });
+            self.settle_as(&[id], |outcome| &mut outcome.dropped, effects);
         }
     }
 
-    pub fn post(
+    pub fn send_with_options(
         &mut self,
         (origin, id): (Origin, Id),
-        (stream, number, confirmed): (StreamId, Number, Number),
+        (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
         to: &Target<'_>,
-        terms: Terms,
+        options: SendOptions,
         content: &[u8],
-        told: &mut Told,
+        effects: &mut Effects,
     ) {
-        let key = format!("post {to:?} {terms:?}");
-        let (at, from) = match self.admit(stream, number, confirmed, &key, content) {
+        let key = format!("send {to:?} {options:?}");
+        let (at, from) = match self.admit(producer, sequence, confirmed, &key, content) {
             Ok(admitted) => admitted,
             Err(result) => {
                 let repeated = result.is_ok();
-                return told.push(Effect::Sent { origin, stream, number, result, repeated });
+                return effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: repeated });
             }
         };
-        let sender = self.streams[at].owner;
+        let sender = self.producers[at].owner;
         let mut reached: Vec<RegistrationId> = Vec::new();
         let mut unreached = Unreached::default();
-        let besides = |client: RegistrationId| u64::from(terms.receipt && client == sender);
-        let mut refused = None;
-        let mut channel = None;
+        let extra_slots = |client: RegistrationId| u64::from(options.receipt && client == sender);
+        let mut rejected = None;
+        let mut topic = None;
         match to {
             Target::Client(name) => match self.named(name) {
-                None => refused = Some(SendRefusal::NoSuchClient),
-                Some(client) if self.is_full(client.id, content.len(), besides(client.id)) => {
-                    refused = Some(SendRefusal::InboxFull);
+                None => rejected = Some(SendRejection::NoSuchClient),
+                Some(client) if self.is_full(client.id, content.len(), extra_slots(client.id)) => {
+                    rejected = Some(SendRejection::InboxFull);
                 }
                 Some(client) => reached.push(client.id),
             },
@@ -153,109 +157,116 @@ impl Model {
                 for (place, name) in names.iter().enumerate() {
                     match self.named(name) {
                         None => unreached.unknown |= 1 << place,
-                        Some(client) if self.is_full(client.id, content.len(), besides(client.id)) => {
+                        Some(client) if self.is_full(client.id, content.len(), extra_slots(client.id)) => {
                             unreached.full |= 1 << place;
                         }
                         Some(client) => reached.push(client.id),
                     }
                 }
-                refused = (!unreached.is_empty()).then_some(SendRefusal::Recipients(unreached));
+                rejected = (!unreached.is_empty()).then_some(SendRejection::Recipients(unreached));
             }
-            Target::Channel(name) => match self.channels.iter().find(|known| known.name == *name) {
-                None => refused = Some(SendRefusal::NoSuchChannel),
+            Target::Topic(name) => match self.topics.iter().find(|known| known.name == *name) {
+                None => rejected = Some(SendRejection::NoSuchTopic),
                 Some(known) => {
-                    channel = Some((known.id, (*name).to_owned()));
-                    reached = self.in_channel(known.id, name);
+                    topic = Some((known.id, (*name).to_owned()));
+                    reached = self.topic_recipients(known.id, name);
                 }
             },
-            Target::Everybody => reached = self.everybody(),
+            Target::Broadcast => reached = self.all_clients(),
         }
-        if terms.receipt {
+        if options.receipt {
             let known = self.clients.iter().find(|client| client.id == sender).expect("the owner");
-            if known.waiting().len() as u64 + self.reserved(sender).0 >= self.quotas.inbox_messages {
-                refused = Some(SendRefusal::NoRoomForReceipt);
+            if known.backlog().len() as u64 + self.reserved(sender).0 >= self.quotas.inbox_messages {
+                rejected = Some(SendRejection::NoCapacityForReceipt);
             }
         }
         reached.sort_unstable();
         reached.dedup();
         let all = reached.len();
         let is_named = matches!(to, Target::Client(_) | Target::Clients(_));
-        if terms.delay_ms > 0 && !is_named {
+        if options.delay_ms > 0 && !is_named {
             reached.clear();
         }
-        reached.retain(|client| !self.is_full(*client, content.len(), besides(*client)));
+        reached.retain(|client| !self.is_full(*client, content.len(), extra_slots(*client)));
         let full = (all - reached.len()) as u32;
-        if refused.is_some() {
+        if rejected.is_some() {
             reached.clear();
         }
         for client in &reached {
-            self.make_room(*client, content.len(), besides(*client), told);
+            self.free_capacity(*client, content.len(), extra_slots(*client), effects);
         }
-        let due = self.time + terms.delay_ms;
-        let mail = Mail {
+        let due = self.time + options.delay_ms;
+        let message = Message {
             id,
-            stream,
-            number: number.0,
+            producer,
+            sequence: sequence.0,
             time: self.time,
             from,
             content: content.to_vec(),
-            acknowledged: false,
-            channel: channel.as_ref().map(|(_, name)| name.clone()),
-            notice: None,
-            expires: (terms.expires_ms > 0).then_some(due + terms.expires_ms),
+            acked: false,
+            topic: topic.as_ref().map(|(_, name)| name.clone()),
+            receipt: None,
+            expires: (options.ttl_ms > 0).then_some(due + options.ttl_ms),
         };
-        let is_later = terms.delay_ms > 0 && refused.is_none();
+        let is_delayed = options.delay_ms > 0 && rejected.is_none();
         let mut arrived = Vec::new();
-        if !is_later {
-            self.put_all(&reached, &mail, &mut arrived);
+        if !is_delayed {
+            self.put_all(&reached, &message, &mut arrived);
         }
-        let outcome = match (refused, to, arrived.first()) {
-            (Some(refusal), ..) => SendOutcome::Refused(refusal),
-            _ if is_later => SendOutcome::Scheduled(restante_proto::Time(due)),
-            (None, Target::Client(_), Some(Effect::Arrived { position, .. })) => SendOutcome::Accepted(*position),
+        let outcome = match (rejected, to, arrived.first()) {
+            (Some(rejection), ..) => SendOutcome::Rejected(rejection),
+            _ if is_delayed => SendOutcome::Scheduled(restante_proto::Time(due)),
+            (None, Target::Client(_), Some(Effect::Appended { offset, .. })) => SendOutcome::Accepted(*offset),
             _ => SendOutcome::Reached { inboxes: reached.len() as u32, full },
         };
-        self.streams[at].sends.push((key, content.to_vec(), outcome));
-        told.push(Effect::Sent { origin, stream, number, result: Ok(outcome), repeated: false });
-        told.append(&mut arrived);
-        if terms.receipt && refused.is_none() {
-            let left = if is_later { 0 } else { reached.len() as u32 };
-            self.tracked.push(Tracked { message: id, sender, stream, number: number.0, fate: Fate::default(), left });
-            if left == 0 && !is_later {
-                self.conclude(id, told);
+        self.producers[at].sends.push((key, content.to_vec(), outcome));
+        effects.push(Effect::Sent { origin, producer, sequence, result: Ok(outcome), duplicate: false });
+        effects.append(&mut arrived);
+        if options.receipt && rejected.is_none() {
+            let left = if is_delayed { 0 } else { reached.len() as u32 };
+            self.tracked.push(Tracked {
+                message: id,
+                sender,
+                producer,
+                sequence: sequence.0,
+                outcome: DeliveryOutcome::default(),
+                left,
+            });
+            if left == 0 && !is_delayed {
+                self.issue_receipt(id, effects);
             }
         }
-        if is_later {
-            let to = match (to, channel) {
-                (Target::Channel(_), Some((id, name))) => Addressees::Channel(id, name),
-                (Target::Everybody, _) => Addressees::Everybody,
-                _ => Addressees::Clients(reached),
+        if is_delayed {
+            let to = match (to, topic) {
+                (Target::Topic(_), Some((id, name))) => DelayedDestination::Topic(id, name),
+                (Target::Broadcast, _) => DelayedDestination::Broadcast,
+                _ => DelayedDestination::Clients(reached),
             };
-            self.later.push(Later { due, mail, to });
+            self.delayed.push(Delayed { due, message, to });
         }
     }
 
-    fn put_all(&mut self, reached: &[RegistrationId], mail: &Mail, told: &mut Told) {
+    fn put_all(&mut self, reached: &[RegistrationId], message: &Message, effects: &mut Effects) {
         for registration in reached {
             let client = self.client(*registration).expect("a recipient");
-            client.mail.push(mail.clone());
-            let position = Position(client.mail.len() as u64);
-            told.push(Effect::Arrived { registration: *registration, position });
+            client.messages.push(message.clone());
+            let offset = Offset(client.messages.len() as u64);
+            effects.push(Effect::Appended { registration: *registration, offset });
         }
     }
 
-    /// What is due by now comes before anything else of an entry.
-    pub fn deliver_due(&mut self, told: &mut Told) {
+    /// Delivers the delayed messages that are due. Runs first in every entry.
+    pub fn deliver_due(&mut self, effects: &mut Effects) {
         let now = self.time;
-        let mut due: Vec<Later> = self.later.iter().filter(|later| later.due <= now).cloned().collect();
-        due.sort_by_key(|later| (later.due, later.mail.id));
-        for Later { mail, to, .. } in due {
-            self.later.retain(|later| later.mail.id != mail.id);
-            let bytes = mail.content.len();
+        let mut due: Vec<Delayed> = self.delayed.iter().filter(|later| later.due <= now).cloned().collect();
+        due.sort_by_key(|later| (later.due, later.message.id));
+        for Delayed { message, to, .. } in due {
+            self.delayed.retain(|later| later.message.id != message.id);
+            let bytes = message.content.len();
             let (mut reached, is_named) = match to {
-                Addressees::Clients(clients) => (clients, true),
-                Addressees::Channel(id, name) => (self.in_channel(id, &name), false),
-                Addressees::Everybody => (self.everybody(), false),
+                DelayedDestination::Clients(clients) => (clients, true),
+                DelayedDestination::Topic(id, name) => (self.topic_recipients(id, &name), false),
+                DelayedDestination::Broadcast => (self.all_clients(), false),
             };
             let all = reached.len();
             if is_named {
@@ -263,54 +274,54 @@ impl Model {
             } else {
                 reached.retain(|client| !self.is_full(*client, bytes, 0));
                 for client in &reached {
-                    self.make_room(*client, bytes, 0, told);
+                    self.free_capacity(*client, bytes, 0, effects);
                 }
             }
-            let id = mail.id;
+            let id = message.id;
             let ended = if is_named { (all - reached.len()) as u32 } else { 0 };
             let mut is_over = false;
             if let Some(tracked) = self.tracked.iter_mut().find(|t| t.message == id) {
-                tracked.fate.ended += ended;
+                tracked.outcome.ended += ended;
                 tracked.left = reached.len() as u32;
                 is_over = tracked.left == 0;
             }
-            self.put_all(&reached, &mail, told);
+            self.put_all(&reached, &message, effects);
             if is_over {
-                self.conclude(id, told);
+                self.issue_receipt(id, effects);
             }
         }
     }
 
-    /// What is due by now is done before the commands of an entry.
-    pub fn expire(&mut self, told: &mut Told) {
+    /// Expires pending and retained messages. Runs before an entry's commands.
+    pub fn expire(&mut self, effects: &mut Effects) {
         let now = self.time;
-        let is_due = |mail: &Mail| !mail.acknowledged && mail.expires.is_some_and(|expires| expires <= now);
+        let is_due = |message: &Message| !message.acked && message.expires.is_some_and(|expires| expires <= now);
         let due: BTreeSet<(Option<u64>, Id)> = self
             .clients
             .iter()
-            .flat_map(|client| &client.mail)
-            .filter(|mail| is_due(mail))
-            .map(|mail| (mail.expires, mail.id))
+            .flat_map(|client| &client.messages)
+            .filter(|message| is_due(message))
+            .map(|message| (message.expires, message.id))
             .collect();
         for (_, id) in due {
             let mut cleared = Vec::new();
-            for registration in self.everybody() {
+            for registration in self.all_clients() {
                 let client = self.client(registration).expect("a client");
-                let places = (1u64..).zip(&mut client.mail);
-                for (position, mail) in places.filter(|(_, mail)| mail.id == id && !mail.acknowledged) {
-                    mail.acknowledged = true;
+                let places = (1u64..).zip(&mut client.messages);
+                for (offset, message) in places.filter(|(_, message)| message.id == id && !message.acked) {
+                    message.acked = true;
                     cleared.push(id);
-                    told.push(Effect::Withdrawn { registration, position: Position(position), dropped: false });
+                    effects.push(Effect::Withdrawn { registration, offset: Offset(offset), dropped: false });
                 }
             }
-            self.settle_as(&cleared, |fate| &mut fate.expired, told);
+            self.settle_as(&cleared, |outcome| &mut outcome.expired, effects);
         }
         for client in &mut self.clients {
-            client.kept.retain(|(.., until)| until.is_none_or(|until| until > now));
+            client.retained.retain(|(.., until)| until.is_none_or(|until| until > now));
         }
     }
 
-    /// Changes what the owner of an inbox has set for it.
+    /// Replaces an inbox's settings.
     pub fn set_inbox(&mut self, id: RegistrationId, settings: InboxSettings) {
         let bytes_max = self.quotas.inbox_bytes;
         let client = self.client(id).expect("a client");
@@ -318,54 +329,70 @@ impl Model {
         client.trim(bytes_max);
     }
 
-    pub fn settle(&mut self, messages: &[Id], acknowledged: bool, told: &mut Told) {
-        self.settle_as(messages, |fate| if acknowledged { &mut fate.acknowledged } else { &mut fate.ended }, told);
+    pub fn settle(&mut self, messages: &[Id], acked: bool, effects: &mut Effects) {
+        self.settle_as(messages, |outcome| if acked { &mut outcome.acked } else { &mut outcome.ended }, effects);
     }
 
-    /// Copies of these messages wait no more.
-    fn settle_as(&mut self, messages: &[Id], count: impl Fn(&mut Fate) -> &mut u32, told: &mut Told) {
+    /// Counts one released copy of each message, and issues the receipts that are complete.
+    fn settle_as(&mut self, messages: &[Id], count: impl Fn(&mut DeliveryOutcome) -> &mut u32, effects: &mut Effects) {
         for message in messages {
             let Some(tracked) = self.tracked.iter_mut().find(|t| t.message == *message) else { continue };
             tracked.left -= 1;
-            *count(&mut tracked.fate) += 1;
+            *count(&mut tracked.outcome) += 1;
             if tracked.left == 0 {
-                self.conclude(*message, told);
+                self.issue_receipt(*message, effects);
             }
         }
     }
 
-    fn conclude(&mut self, message: Id, told: &mut Told) {
+    fn issue_receipt(&mut self, message: Id, effects: &mut Effects) {
         let at = self.tracked.iter().position(|t| t.message == message).expect("it is tracked");
-        let Tracked { sender, stream, number, fate, .. } = self.tracked.remove(at);
+        let Tracked { sender, producer, sequence: number, outcome, .. } = self.tracked.remove(at);
         if self.clients.iter().all(|client| client.id != sender) {
             return;
         }
-        match self.streams.iter_mut().find(|s| s.id == stream) {
+        match self.producers.iter_mut().find(|s| s.id == producer) {
             Some(open) => {
-                open.receipts.push((message, number, fate));
+                open.receipts.push((message, number, outcome));
                 let sequence = open.receipts.len() as u64;
-                told.push(Effect::Delivered { stream, sequence, number: Number(number), fate });
+                effects.push(Effect::DeliveryReceipt {
+                    producer,
+                    receipt_index: sequence,
+                    sequence: Sequence(number),
+                    outcome,
+                });
             }
-            None => self.put_notice(sender, message, Notice { stream, number: Number(number), fate }, told),
+            None => self.enqueue_receipt(
+                sender,
+                message,
+                DeliveryReceipt { producer, sequence: Sequence(number), outcome },
+                effects,
+            ),
         }
     }
 
-    pub fn put_notice(&mut self, sender: RegistrationId, message: Id, notice: Notice, told: &mut Told) {
+    pub fn enqueue_receipt(
+        &mut self,
+        sender: RegistrationId,
+        message: Id,
+        receipt: DeliveryReceipt,
+        effects: &mut Effects,
+    ) {
         let time = self.time;
         let client = self.client(sender).expect("a sender");
         let from = client.name.clone();
-        client.mail.push(Mail {
+        client.messages.push(Message {
             id: Id(message.0 | 0x8000),
-            stream: notice.stream,
-            number: notice.number.0,
+            producer: receipt.producer,
+            sequence: receipt.sequence.0,
             time,
             from,
             content: Vec::new(),
-            acknowledged: false,
-            channel: None,
-            notice: Some(notice),
+            acked: false,
+            topic: None,
+            receipt: Some(receipt),
             expires: None,
         });
-        told.push(Effect::Arrived { registration: sender, position: Position(client.mail.len() as u64) });
+        effects.push(Effect::Appended { registration: sender, offset: Offset(client.messages.len() as u64) });
     }
 }

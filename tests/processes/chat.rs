@@ -1,19 +1,19 @@
-//! `restante chat`, without a terminal: lines in and lines out.
+//! `restante chat` with piped input and output.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::support::{Cluster, PATIENCE, run, wait_for};
+use crate::support::{Cluster, TIMEOUT, run, wait_for};
 
-/// A chat that goes on.
-struct Going {
+/// A running `restante chat`.
+struct ChatProcess {
     child: Child,
     input: Option<ChildStdin>,
     lines: Receiver<String>,
 }
 
-impl Going {
+impl ChatProcess {
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
         let mut command = cluster.restante(&[&["chat"], arguments].concat());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -26,66 +26,66 @@ impl Going {
         Self { child, input, lines }
     }
 
-    fn types(&mut self, line: &str) {
-        writeln!(self.input.as_mut().expect("it is open"), "{line}").expect("it reads");
+    fn type_line(&mut self, line: &str) {
+        writeln!(self.input.as_mut().expect("stdin is open"), "{line}").expect("write to stdin");
     }
 
     fn next(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("a line")
+        self.lines.recv_timeout(TIMEOUT).expect("a line")
     }
 
-    /// Ends the input; how the chat ended and what it said on the standard error.
+    /// Closes stdin, and returns the exit code and stderr.
     fn leave(mut self) -> (Option<i32>, String) {
         drop(self.input.take());
-        let status = wait_for("the chat to end", || self.child.try_wait().expect("it can be waited for"));
-        let mut told = String::new();
-        self.child.stderr.take().expect("a pipe").read_to_string(&mut told).expect("a text");
-        (status.code(), told)
+        let status = wait_for("the chat to end", || self.child.try_wait().expect("try_wait"));
+        let mut stderr = String::new();
+        self.child.stderr.take().expect("a pipe").read_to_string(&mut stderr).expect("UTF-8 output");
+        (status.code(), stderr)
     }
 }
 
 #[test]
-fn two_chat_while_a_server_dies() {
+fn chat_survives_server_failures() {
     let mut cluster = Cluster::start(3);
     for name in ["alice", "bob"] {
         cluster.run(&["register", name]).ok();
     }
-    run(cluster.restante(&["chat", "nobody"]).stdin(Stdio::null())).fails(3, "cannot chat as nobody");
-    let mut alice = Going::start(&cluster, &["alice", "--to", "bob"]);
-    let mut bob = Going::start(&cluster, &["bob"]);
-    alice.types("hello");
+    run(cluster.restante(&["chat", "unknown"]).stdin(Stdio::null())).fails(3, "cannot chat as unknown");
+    let mut alice = ChatProcess::start(&cluster, &["alice", "--to", "bob"]);
+    let mut bob = ChatProcess::start(&cluster, &["bob"]);
+    alice.type_line("hello");
     assert_eq!(bob.next(), "     1  alice: hello");
-    bob.types("/to alice");
-    bob.types("//hi");
+    bob.type_line("/to alice");
+    bob.type_line("//hi");
     assert_eq!(alice.next(), "     1  bob: /hi");
-    for number in 0..3 {
-        cluster.kill(number);
-        alice.types(&format!("{number} was killed"));
-        assert_eq!(bob.next(), format!("{:>6}  alice: {number} was killed", number + 2));
-        cluster.start_server(number);
+    for index in 0..3 {
+        cluster.kill(index);
+        alice.type_line(&format!("{index} was killed"));
+        assert_eq!(bob.next(), format!("{:>6}  alice: {index} was killed", index + 2));
+        cluster.start_server(index);
         cluster.wait_for_leader();
     }
-    let told = [alice.leave(), bob.leave()];
-    assert!(told.iter().all(|(code, _)| *code == Some(0)), "{told:?}");
-    assert!(told.iter().any(|(_, told)| told.contains("went on at server")), "{told:?}");
-    // What was printed was acknowledged.
-    let who = cluster.run(&["who", "--json"]).json();
-    assert!(who["clients"].as_array().expect("clients").iter().all(|row| row["waiting"] == 0), "{who:#}");
+    let stderr = [alice.leave(), bob.leave()];
+    assert!(stderr.iter().all(|(code, _)| *code == Some(0)), "{stderr:?}");
+    assert!(stderr.iter().any(|(_, stderr)| stderr.contains("reconnected to server")), "{stderr:?}");
+    // Every printed message was acked.
+    let clients = cluster.run(&["who", "--json"]).json();
+    assert!(clients["clients"].as_array().expect("clients").iter().all(|row| row["backlog"] == 0), "{clients:#}");
 }
 
 #[test]
-fn what_is_typed_before_the_end_is_sent_and_nonsense_is_refused() {
+fn chat_flushes_input_on_exit_and_rejects_missing_recipient() {
     let cluster = Cluster::start(1);
     for name in ["alice", "bob"] {
         cluster.run(&["register", name]).ok();
     }
-    let mut alice = Going::start(&cluster, &["alice", "--to", "bob"]);
-    (1..=500).for_each(|n| alice.types(&format!("line {n}")));
+    let mut alice = ChatProcess::start(&cluster, &["alice", "--to", "bob"]);
+    (1..=500).for_each(|n| alice.type_line(&format!("line {n}")));
     assert_eq!(alice.leave().0, Some(0));
-    let got = cluster.run(&["listen", "bob", "--count", "500"]).ok();
+    let got = cluster.run(&["consume", "bob", "--count", "500"]).ok();
     assert!(got.lines().eq((1..=500).map(|n| format!("{n:>6}  alice: line {n}"))), "{got}");
-    let mut bob = Going::start(&cluster, &["bob"]);
-    bob.types("to nobody in particular");
-    let (code, told) = bob.leave();
-    assert!(code == Some(2) && told.contains("/to NAME"), "{code:?} {told}");
+    let mut bob = ChatProcess::start(&cluster, &["bob"]);
+    bob.type_line("no recipient is set");
+    let (code, stderr) = bob.leave();
+    assert!(code == Some(2) && stderr.contains("/to NAME"), "{code:?} {stderr}");
 }

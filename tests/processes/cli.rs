@@ -1,4 +1,4 @@
-//! The `restante` command from outside: what needs no cluster that works.
+//! CLI behavior that needs no working cluster: help, argument errors, configuration and process management.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
-use crate::support::{Ran, free_ports, lives, restante, run, run_briefly, signal, wait_for};
+use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
 const COMMANDS: [&str; 19] = [
     "serve",
@@ -16,7 +16,7 @@ const COMMANDS: [&str; 19] = [
     "send",
     "listen",
     "peek",
-    "channel",
+    "topic",
     "request",
     "reply",
     "chat",
@@ -30,13 +30,13 @@ const COMMANDS: [&str; 19] = [
     "bench",
 ];
 
-fn ran(arguments: &[&str]) -> Ran {
+fn run_args(arguments: &[&str]) -> Ran {
     run(restante().args(arguments))
 }
 
 #[test]
 fn help_names_every_command_and_the_exit_codes() {
-    let help = ran(&["--help"]).ok();
+    let help = run_args(&["--help"]).ok();
     for command in COMMANDS {
         assert!(help.contains(&format!("\n  {command} ")), "{command} is not in {help}");
     }
@@ -45,37 +45,46 @@ fn help_names_every_command_and_the_exit_codes() {
 }
 
 #[test]
-fn every_command_teaches_by_example() {
+fn every_command_has_an_example() {
     for command in COMMANDS {
-        let help = ran(&[command, "--help"]).ok();
+        let help = run_args(&[command, "--help"]).ok();
         assert!(help.contains("Example"), "no example in {help}");
         assert!(help.contains(&format!("  restante {command}")), "no example of {command} in {help}");
     }
 }
 
 #[test]
-fn whatever_prints_for_programs_has_json() {
+fn commands_with_output_accept_json() {
     for command in ["register", "deregister", "send", "listen", "peek", "chat", "who", "status", "demo", "bench"] {
-        assert!(ran(&[command, "--help"]).ok().contains("--json"), "{command}");
+        assert!(run_args(&[command, "--help"]).ok().contains("--json"), "{command}");
     }
-    for command in ["create", "delete", "join", "leave", "subscribe", "unsubscribe", "list", "members"] {
-        assert!(ran(&["channel", command, "--help"]).ok().contains("--json"), "channel {command}");
+    for command in [
+        "create",
+        "delete",
+        "subscribe-filter",
+        "unsubscribe-filter",
+        "subscribe",
+        "unsubscribe",
+        "list",
+        "subscribers",
+    ] {
+        assert!(run_args(&["topic", command, "--help"]).ok().contains("--json"), "topic {command}");
     }
     for command in ["list", "add", "remove", "transfer", "drain", "undrain"] {
-        assert!(ran(&["server", command, "--help"]).ok().contains("--json"), "{command}");
+        assert!(run_args(&["server", command, "--help"]).ok().contains("--json"), "{command}");
     }
     for command in [["config", "check"], ["config", "show"], ["cluster", "restart"]] {
-        assert!(ran(&[command[0], command[1], "--help"]).ok().contains("--json"), "{command:?}");
+        assert!(run_args(&[command[0], command[1], "--help"]).ok().contains("--json"), "{command:?}");
     }
 }
 
 #[test]
-fn the_hidden_flag_stays_hidden() {
-    assert!(!ran(&["serve", "--help"]).ok().contains("die-with-parent"));
+fn die_with_parent_is_hidden() {
+    assert!(!run_args(&["serve", "--help"]).ok().contains("die-with-parent"));
 }
 
 #[test]
-fn wrong_arguments_are_refused_with_2_and_say_why() {
+fn invalid_arguments_exit_with_2_and_a_reason() {
     let long = "n".repeat(65);
     let cases: &[(&[&str], &str)] = &[
         (&[], "Usage"),
@@ -111,10 +120,10 @@ fn wrong_arguments_are_refused_with_2_and_say_why() {
             &["serve", "--name", "a", "--data", "d", "--cluster", "a=localhost:1", "--heartbeat", "140ms"],
             "must be shorter than half the shortest election timeout",
         ),
-        (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--body-memory", "much"], "not a size"),
+        (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--payload-cache", "much"], "not a size"),
     ];
     for (arguments, text) in cases {
-        ran(arguments).fails(2, text);
+        run_args(arguments).fails(2, text);
     }
 }
 
@@ -127,7 +136,7 @@ fn settings_are_taken_from_the_environment() {
 }
 
 #[test]
-fn a_server_stays_on_this_machine_unless_told_otherwise() {
+fn non_loopback_address_requires_insecure() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     for listen in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "example.org:1"] {
@@ -135,12 +144,12 @@ fn a_server_stays_on_this_machine_unless_told_otherwise() {
         serve.args(["serve", "--name", "a", "--cluster", "a=127.0.0.1:1", "--listen", listen, "--data"]).arg(&data);
         run(&mut serve).fails(2, "--insecure");
     }
-    assert!(!data.exists(), "nothing is made before the arguments are right");
+    assert!(!data.exists(), "invalid arguments must not create the data directory");
 }
 
 #[test]
-fn insecure_lets_a_server_listen_beyond_this_machine() {
-    // The address belongs to nobody here, so that the server gets as far as trying to listen and no further.
+fn insecure_allows_non_loopback_address() {
+    // 192.0.2.1 is not a local address, so the server passes validation and then fails to bind.
     let directory = tempfile::tempdir().unwrap();
     let mut serve = restante();
     serve.args(["serve", "--name", "a", "--cluster", "a=192.0.2.1:9", "--insecure", "--data"]).arg(directory.path());
@@ -148,7 +157,7 @@ fn insecure_lets_a_server_listen_beyond_this_machine() {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn port_in_use_is_reported() {
     let [taken, other, third] = free_ports(3)[..] else { unreachable!() };
     let _holder = TcpListener::bind(("127.0.0.1", taken)).unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -171,7 +180,7 @@ fn a_port_in_use_is_named() {
 }
 
 #[test]
-fn a_data_directory_in_use_is_named() {
+fn data_directory_in_use_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let lock = File::create(directory.path().join("lock")).unwrap();
     lock.try_lock().unwrap();
@@ -182,7 +191,7 @@ fn a_data_directory_in_use_is_named() {
 }
 
 #[test]
-fn the_demo_wants_an_empty_directory() {
+fn demo_requires_an_empty_directory() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("old"), "data").unwrap();
     let ports: Vec<String> = free_ports(3).iter().map(ToString::to_string).collect();
@@ -193,7 +202,7 @@ fn the_demo_wants_an_empty_directory() {
 }
 
 #[test]
-fn without_a_server_client_commands_give_up_in_time() {
+fn client_commands_time_out_without_a_server() {
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     for arguments in [
         &["who"][..],
@@ -207,40 +216,40 @@ fn without_a_server_client_commands_give_up_in_time() {
         &["send", "--from", "a", "--to", "b", "--", "--lines"],
     ] {
         let mut command = restante();
-        // Whoever went by this one would still try when the test gives up.
+        // `--timeout` must override this variable, or the command outlasts the test's own timeout.
         command.env("RESTANTE_TIMEOUT", "60s").args(["--servers", &address, "--timeout", "300ms"]).args(arguments);
-        let ran = run_briefly(&mut command).fails(4, "answers");
+        let ran = run_briefly(&mut command).fails(4, "reachable");
         assert_eq!(ran.stdout, "");
     }
 }
 
 #[test]
-fn what_cannot_be_sent_is_found_before_a_server_is() {
+fn send_validates_input_before_connecting() {
     let directory = tempfile::tempdir().unwrap();
     let large = directory.path().join("large");
     fs::write(&large, vec![b'x'; (1 << 20) + 1]).unwrap();
-    let send = |file: &str| ran(&["send", "--from", "a", "--to", "b", "--servers", "127.0.0.1:1", "--file", file]);
+    let send = |file: &str| run_args(&["send", "--from", "a", "--to", "b", "--servers", "127.0.0.1:1", "--file", file]);
     send(large.to_str().unwrap()).fails(2, "larger than 1.0 MiB");
     send("/no/such/file").fails(1, "/no/such/file");
 }
 
 #[test]
-fn a_server_does_not_start_for_a_parent_that_is_gone() {
+fn server_does_not_start_if_parent_has_exited() {
     let directory = tempfile::tempdir().unwrap();
     let mut serve = restante();
     serve.args(["serve", "--name", "a", "--cluster", "a=127.0.0.1:1", "--die-with-parent", "1", "--data"]);
-    run(serve.arg(directory.path())).fails(1, "is gone");
+    run(serve.arg(directory.path())).fails(1, "has already exited");
 }
 
-/// A running `restante cluster`, its servers' process ids, and its further output.
-struct Running {
+/// A running `restante cluster`, with its servers' pids and its remaining output.
+struct ClusterProcess {
     child: Child,
     servers: Vec<u32>,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
     _directory: tempfile::TempDir,
 }
 
-impl Running {
+impl ClusterProcess {
     fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ports: Vec<String> = free_ports(3).iter().map(ToString::to_string).collect();
@@ -254,9 +263,9 @@ impl Running {
             let pid = line.split("(pid ").nth(1).and_then(|rest| rest.split(')').next());
             running.servers.push(pid.unwrap().parse().unwrap());
         }
-        running.line_with("Ctrl-C stops all");
+        running.line_with("press Ctrl-C to stop all servers");
         for pid in &running.servers {
-            // Until its own name is on it, the process still is a copy of its parent.
+            // Wait for `exec`: until then, the child is still a copy of its parent.
             wait_for("a server's process", || {
                 let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
                 line.contains("\0serve\0").then_some(())
@@ -275,15 +284,15 @@ impl Running {
             }
             before.push(line);
         }
-        panic!("no line with {text:?} came, but {before:#?}");
+        panic!("no line contains {text:?}; output: {before:#?}");
     }
 
-    fn all_gone(&self) {
-        wait_for("all servers to be gone", || self.servers.iter().all(|pid| !lives(*pid)).then_some(()));
+    fn wait_until_servers_exit(&self) {
+        wait_for("all servers to be gone", || self.servers.iter().all(|pid| !is_alive(*pid)).then_some(()));
     }
 }
 
-impl Drop for Running {
+impl Drop for ClusterProcess {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
@@ -292,18 +301,18 @@ impl Drop for Running {
 
 #[test]
 fn ctrl_c_stops_the_whole_cluster() {
-    let mut cluster = Running::start();
-    // The signals come after the servers took them over, or the first would end one before it could say so.
+    let mut cluster = ClusterProcess::start();
+    // `restante cluster` has installed its signal handlers by now, so SIGINT starts a graceful shutdown.
     signal(cluster.child.id(), "INT");
     cluster.line_with("stopping all");
     let status = cluster.child.wait().unwrap();
     assert!(status.success(), "{status}");
-    cluster.all_gone();
+    cluster.wait_until_servers_exit();
 }
 
 #[test]
-fn a_second_cluster_keeps_off_the_directory_of_the_first() {
-    let cluster = Running::start();
+fn second_cluster_cannot_use_the_same_directory() {
+    let cluster = ClusterProcess::start();
     let data = cluster._directory.path();
     let asked = || UnixStream::connect(data.join("control")).ok();
     wait_for("its socket", asked);
@@ -311,25 +320,24 @@ fn a_second_cluster_keeps_off_the_directory_of_the_first() {
     let mut second = restante();
     second.args(["cluster", "--ports", &ports.join(","), "--data"]).arg(data);
     run_briefly(&mut second).fails(6, "another `restante cluster`");
-    assert!(asked().is_some(), "the first one can still be asked to restart");
+    assert!(asked().is_some(), "the first cluster keeps its control socket");
 }
 
 #[test]
-fn a_server_that_dies_is_reported_and_the_others_go_on() {
-    let mut cluster = Running::start();
+fn killed_server_is_reported_and_others_keep_running() {
+    let mut cluster = ClusterProcess::start();
     signal(cluster.servers[1], "KILL");
     let line = cluster.line_with("was killed by signal 9");
     assert!(line.contains("b was killed"), "{line}");
-    assert!(line.contains("2 of 3 are left"), "{line}");
-    assert!(lives(cluster.servers[0]) && lives(cluster.servers[2]));
+    assert!(line.contains("2 of 3 are running"), "{line}");
+    assert!(is_alive(cluster.servers[0]) && is_alive(cluster.servers[2]));
     assert!(cluster.child.try_wait().unwrap().is_none());
 }
 
 #[test]
 fn no_server_outlives_a_cluster_command_that_was_killed() {
-    let mut cluster = Running::start();
-    // A server asks for its death as the first thing it does, but it must have got that far: it has when it logs its
-    // end, or, as here, when it holds its lock.
+    let mut cluster = ClusterProcess::start();
+    // Wait until each server holds its directory lock, which proves that it has already set its parent-death signal.
     for name in ["a", "b", "c"] {
         let lock = cluster._directory.path().join(name).join("lock");
         wait_for("a server's lock", || {
@@ -339,10 +347,10 @@ fn no_server_outlives_a_cluster_command_that_was_killed() {
     }
     cluster.child.kill().unwrap();
     cluster.child.wait().unwrap();
-    cluster.all_gone();
+    cluster.wait_until_servers_exit();
 }
 
-/// A file of settings in a directory of its own.
+/// Writes a config file into a temporary directory and returns its path.
 fn config(text: &str) -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("restante.toml");
@@ -352,7 +360,7 @@ fn config(text: &str) -> (tempfile::TempDir, String) {
 }
 
 #[test]
-fn options_go_before_the_environment_and_that_before_the_file_and_that_before_the_defaults() {
+fn precedence_is_flags_environment_file_defaults() {
     let (_directory, file) = config("servers = [\"127.0.0.1:1\"]\ntimeout = \"50ms\"\n");
     let tried = |arguments: &[&str], variable: Option<&str>| {
         let mut command = restante();
@@ -360,7 +368,7 @@ fn options_go_before_the_environment_and_that_before_the_file_and_that_before_th
         if let Some(servers) = variable {
             command.env("RESTANTE_SERVERS", servers);
         }
-        run(&mut command).fails(4, "no server answers").stderr
+        run(&mut command).fails(4, "no server is reachable").stderr
     };
     assert!(tried(&["--config", &file], None).contains("127.0.0.1:1:"));
     assert!(tried(&[&format!("--config={file}")], Some("127.0.0.1:2")).contains("127.0.0.1:2:"));
@@ -371,60 +379,60 @@ fn options_go_before_the_environment_and_that_before_the_file_and_that_before_th
 }
 
 #[test]
-fn a_server_can_be_told_everything_by_a_file() {
+fn server_can_be_configured_by_file_alone() {
     let text = "name = \"a\"\ndata = \"/dev/null/x\"\n[cluster]\na = \"127.0.0.1:1\"\n";
     let (_directory, file) = config(text);
-    ran(&["serve", "--config", &file]).fails(1, "/dev/null/x");
-    ran(&["serve", "--config", &file, "--name", "b"]).fails(2, "which lists a");
-    ran(&["serve", "--help", "--config", &file]).ok();
+    run_args(&["serve", "--config", &file]).fails(1, "/dev/null/x");
+    run_args(&["serve", "--config", &file, "--name", "b"]).fails(2, "which lists a");
+    run_args(&["serve", "--help", "--config", &file]).ok();
 }
 
 #[test]
-fn a_file_is_checked_as_a_whole_and_says_what_is_in_force() {
+fn config_check_reports_effective_values_and_all_errors() {
     let (_directory, good) = config("heartbeat = \"30ms\"\n\n[cluster]\na = \"h:1\"\n");
     let shown = run(restante().args(["config", "check", &good, "--json"]).env("RESTANTE_SEGMENT", "64MiB")).json();
     let setting = |name: &str| shown["settings"].as_array().unwrap().iter().find(|s| s["name"] == name).unwrap();
     assert_eq!((&setting("heartbeat")["value"], &setting("heartbeat")["from"]), (&"30ms".into(), &"file".into()));
-    assert!(setting("heartbeat")["place"].as_str().unwrap().ends_with("restante.toml:1"));
+    assert!(setting("heartbeat")["location"].as_str().unwrap().ends_with("restante.toml:1"));
     assert_eq!(setting("cluster")["value"], "a=h:1");
     assert_eq!((&setting("segment")["from"], &setting("segment")["value"]), (&"environment".into(), &"64MiB".into()));
     assert_eq!((&setting("timeout")["from"], &setting("timeout")["value"]), (&"default".into(), &"10s".into()));
     assert!(setting("name")["value"].is_null());
-    assert!(ran(&["config", "check", &good]).ok().contains("restante.toml is good"));
+    assert!(run_args(&["config", "check", &good]).ok().contains("restante.toml is valid"));
 
     let (_directory, bad) = config("hartbeat = \"30ms\"\ntimeout = 3\n");
-    let refused = ran(&["config", "check", &bad]).fails(2, "restante.toml has 2 errors");
-    assert!(refused.stderr.contains("restante.toml:1:1: ") && refused.stderr.contains("did you mean \"heartbeat\"?"));
-    assert!(refused.stderr.contains("restante.toml:2:11: "), "{}", refused.stderr);
-    ran(&["status", "--config", &bad]).fails(2, "has 2 errors");
-    // What helps to mend it works none the less.
+    let rejected = run_args(&["config", "check", &bad]).fails(2, "restante.toml has 2 errors");
+    assert!(rejected.stderr.contains("restante.toml:1:1: ") && rejected.stderr.contains("did you mean \"heartbeat\"?"));
+    assert!(rejected.stderr.contains("restante.toml:2:11: "), "{}", rejected.stderr);
+    run_args(&["status", "--config", &bad]).fails(2, "has 2 errors");
+    // `config check` and `--help` still work when `RESTANTE_CONFIG` names an invalid file.
     run(restante().args(["config", "check", &good]).env("RESTANTE_CONFIG", &bad)).ok();
     run(restante().args(["--help"]).env("RESTANTE_CONFIG", &bad)).ok();
 
     let contradictory = "name = \"a\"\ndata = \"d\"\nheartbeat = \"90ms\"\n[cluster]\na = \"127.0.0.1:1\"\n";
     let (_directory, contradictory) = config(contradictory);
-    ran(&["config", "check", &contradictory]).fails(2, "must be shorter than half");
+    run_args(&["config", "check", &contradictory]).fails(2, "must be shorter than half");
 
-    let example = ran(&["config", "example"]).ok();
+    let example = run_args(&["config", "example"]).ok();
     assert!(example.contains("#: heartbeat = \"40ms\"") && example.contains("RESTANTE_HEARTBEAT"), "{example}");
 }
 
 #[test]
-fn the_file_in_the_help_is_a_good_one() {
-    let help = ran(&["config", "--help"]).ok();
-    let (_, text) = help.split_once("A file, e.g.:\n").expect("an example");
+fn config_example_in_help_is_valid() {
+    let help = run_args(&["config", "--help"]).ok();
+    let (_, text) = help.split_once("Sample file:\n").expect("an example");
     let (_directory, file) = config(text);
-    ran(&["config", "check", &file]).ok();
+    run_args(&["config", "check", &file]).ok();
 }
 
 #[test]
-fn completions_and_man_pages_are_made() {
+fn generates_completions_and_man_pages() {
     for shell in ["bash", "zsh", "fish"] {
-        let script = ran(&["completions", shell]).ok();
+        let script = run_args(&["completions", shell]).ok();
         assert!(script.contains("restante") && script.contains("drain"), "{shell}: {script}");
     }
     let directory = tempfile::tempdir().unwrap();
-    ran(&["man", directory.path().join("man1").to_str().unwrap()]).ok();
+    run_args(&["man", directory.path().join("man1").to_str().unwrap()]).ok();
     let page = |name: &str| fs::read_to_string(directory.path().join("man1").join(name)).unwrap();
     assert!(page("restante-serve.1").contains("heartbeat"));
     assert!(page("restante-server-drain.1").contains("undrain"));

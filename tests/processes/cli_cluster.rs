@@ -1,4 +1,4 @@
-//! The `restante` command with servers that serve.
+//! CLI commands against a running cluster, and the demo.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -7,14 +7,14 @@ use std::process::{Child, ChildStdout, Stdio};
 
 use serde_json::Value;
 
-use crate::support::{Cluster, Ran, free_ports, lives, restante, run, signal, wait_for};
+use crate::support::{Cluster, Ran, free_ports, is_alive, restante, run, signal, wait_for};
 
-/// The lines of a command that prints a JSON object on each.
-fn objects(ran: Ran) -> Vec<Value> {
+/// Parses a successful command's stdout as JSON lines.
+fn json_lines(ran: Ran) -> Vec<Value> {
     ran.ok().lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
 }
 
-/// Runs a command of `cluster` with `input` on its standard input.
+/// Runs a command against `cluster` with `input` on stdin.
 fn run_with_input(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Ran {
     let path = cluster.directory().join("input");
     fs::write(&path, input).unwrap();
@@ -25,66 +25,66 @@ fn run_with_input(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Ran {
 fn client_commands() {
     let cluster = Cluster::start(3);
     cluster.wait_until_equal();
-    a_message_goes_from_one_to_another(&cluster);
-    what_is_refused_says_why(&cluster);
-    a_home_is_chosen_by_name(&cluster);
+    send_then_consume(&cluster);
+    rejections_give_a_reason(&cluster);
+    register_at_named_server(&cluster);
     lines_are_sent_in_order(&cluster);
-    any_bytes_and_headers_arrive_as_they_were_sent(&cluster);
-    what_is_not_acknowledged_stays(&cluster);
-    a_look_disturbs_no_reader(&cluster);
-    a_newer_reader_ends_the_older(&cluster);
-    ctrl_c_detaches_a_listener(&cluster);
-    an_output_that_nobody_reads_is_no_failure(&cluster);
+    binary_payloads_and_headers_round_trip(&cluster);
+    unacked_messages_are_redelivered(&cluster);
+    peek_does_not_fence_consumer(&cluster);
+    new_consumer_fences_old_one(&cluster);
+    ctrl_c_detaches_consumer(&cluster);
+    closed_stdout_is_not_a_failure(&cluster);
 }
 
-fn a_message_goes_from_one_to_another(cluster: &Cluster) {
+fn send_then_consume(cluster: &Cluster) {
     let registered = cluster.run(&["register", "alice", "--json"]).json();
     assert_eq!(registered["name"], "alice");
     assert!(cluster.run(&["register", "bob"]).ok().starts_with("registered bob at server "));
 
     assert_eq!(
         cluster.run(&["send", "--from", "alice", "--to", "bob", "hello"]).ok(),
-        "accepted: position 1 in bob's inbox\n"
+        "accepted: offset 1 in bob's inbox\n"
     );
-    let receipt = cluster.run(&["send", "--from", "alice", "--to", "bob", "-", "--json"]);
-    assert_eq!(receipt.json()["position"], 2, "nothing on the standard input is an empty message");
+    let ack = cluster.run(&["send", "--from", "alice", "--to", "bob", "-", "--json"]);
+    assert_eq!(ack.json()["offset"], 2, "empty stdin sends an empty message");
 
-    let who = cluster.run(&["who", "--json"]).json();
-    let bob = who["clients"].as_array().unwrap().iter().find(|row| row["name"] == "bob").unwrap();
-    assert_eq!((&bob["waiting"], &bob["online"]), (&Value::from(2), &Value::from(false)));
+    let clients = cluster.run(&["who", "--json"]).json();
+    let bob = clients["clients"].as_array().unwrap().iter().find(|row| row["name"] == "bob").unwrap();
+    assert_eq!((&bob["backlog"], &bob["online"]), (&Value::from(2), &Value::from(false)));
     let table = cluster.run(&["who"]).ok();
     assert!(table.contains("CLIENT") && table.contains("alice") && table.contains("bob"), "{table}");
 
     assert_eq!(cluster.run(&["listen", "bob", "--count", "1"]).ok(), "     1  alice: hello\n");
-    let second = objects(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    let second = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
     assert_eq!(second.len(), 1);
-    assert_eq!((&second[0]["position"], &second[0]["body"]), (&Value::from(2), &Value::from("")));
+    assert_eq!((&second[0]["offset"], &second[0]["payload"]), (&Value::from(2), &Value::from("")));
     assert_eq!((&second[0]["from"], &second[0]["redelivered"]), (&Value::from("alice"), &Value::from(false)));
 
     let status = cluster.run(&["status"]).ok();
-    assert!(status.contains(" leads, in term ") && status.contains("2 clients, 0 messages wait"), "{status}");
+    assert!(status.contains(" is the leader in term ") && status.contains("2 clients, 0 pending messages"), "{status}");
 }
 
-fn what_is_refused_says_why(cluster: &Cluster) {
-    cluster.run(&["register", "alice"]).fails(3, "registered already");
-    let both = cluster.run(&["register", "alice", "dave", "--keep"]).ok();
-    assert!(both.starts_with("alice is registered already\nregistered dave at server "), "{both}");
+fn rejections_give_a_reason(cluster: &Cluster) {
+    cluster.run(&["register", "alice"]).fails(3, "already registered");
+    let both = cluster.run(&["register", "alice", "dave", "--if-not-exists"]).ok();
+    assert!(both.starts_with("alice is already registered\nregistered dave at server "), "{both}");
     cluster.run(&["deregister", "dave"]).ok();
-    cluster.run(&["send", "--from", "alice", "--to", "nobody", "hello"]).fails(3, "no client of that name");
-    cluster.run(&["send", "--from", "nobody", "--to", "alice", "hello"]).fails(3, "cannot send as nobody");
-    cluster.run(&["listen", "nobody"]).fails(3, "cannot listen as nobody");
-    cluster.run(&["peek", "nobody"]).fails(3, "cannot look into the inbox of nobody");
-    cluster.run(&["deregister", "nobody"]).fails(3, "cannot deregister nobody");
-    cluster.run(&["register", "carol", "--home", "z"]).fails(2, "no server is named z");
+    cluster.run(&["send", "--from", "alice", "--to", "unknown", "hello"]).fails(3, "no client of that name");
+    cluster.run(&["send", "--from", "unknown", "--to", "alice", "hello"]).fails(3, "cannot send as unknown");
+    cluster.run(&["listen", "unknown"]).fails(3, "cannot consume as unknown");
+    cluster.run(&["peek", "unknown"]).fails(3, "cannot peek at the inbox of unknown");
+    cluster.run(&["deregister", "unknown"]).fails(3, "cannot deregister unknown");
+    cluster.run(&["register", "carol", "--server", "z"]).fails(2, "no server is named z");
 }
 
-fn a_home_is_chosen_by_name(cluster: &Cluster) {
-    for number in 0..cluster.len() {
-        let (name, home) = (format!("at-{number}"), cluster.name(number));
-        let registered = cluster.run(&["register", &name, "--home", &home, "--json"]).json();
-        assert_eq!(registered["home"], home.as_str());
-        // Any one server is enough to be told; the answer comes through it.
-        let address = cluster.address(number);
+fn register_at_named_server(cluster: &Cluster) {
+    for index in 0..cluster.len() {
+        let (name, server) = (format!("at-{index}"), cluster.name(index));
+        let registered = cluster.run(&["register", &name, "--server", &server, "--json"]).json();
+        assert_eq!(registered["server"], server.as_str());
+        // A single server address is enough to reach the cluster.
+        let address = cluster.address(index);
         cluster.run(&["deregister", &name, "--servers", &address]).ok();
     }
 }
@@ -92,53 +92,53 @@ fn a_home_is_chosen_by_name(cluster: &Cluster) {
 fn lines_are_sent_in_order(cluster: &Cluster) {
     let lines: String = (1..=5000).map(|n| format!("line {n}\n")).collect();
     let sent = run_with_input(cluster, &["send", "--from", "alice", "--to", "bob", "--lines"], lines.as_bytes()).ok();
-    assert_eq!(sent, "sent 5,000, accepted 5,000: positions 3 to 5,002 in bob's inbox\n");
-    let got = objects(cluster.run(&["listen", "bob", "--count", "5000", "--json"]));
-    let bodies: String = got.iter().map(|delivery| format!("{}\n", delivery["body"].as_str().unwrap())).collect();
-    assert!(bodies == lines, "the lines came otherwise than they were sent");
+    assert_eq!(sent, "sent 5,000, accepted 5,000: offsets 3 to 5,002 in bob's inbox\n");
+    let got = json_lines(cluster.run(&["listen", "bob", "--count", "5000", "--json"]));
+    let payloads: String = got.iter().map(|delivery| format!("{}\n", delivery["payload"].as_str().unwrap())).collect();
+    assert!(payloads == lines, "the consumed lines differ from those sent");
 
-    let sent = run_with_input(cluster, &["send", "--from", "alice", "--to", "nobody", "--lines"], b"one\ntwo\n");
+    let sent = run_with_input(cluster, &["send", "--from", "alice", "--to", "unknown", "--lines"], b"one\ntwo\n");
     let sent = sent.fails(3, "2 of 2 lines were not accepted");
     assert_eq!(sent.stdout, "sent 2, accepted 0\n");
 }
 
-fn any_bytes_and_headers_arrive_as_they_were_sent(cluster: &Cluster) {
+fn binary_payloads_and_headers_round_trip(cluster: &Cluster) {
     let arguments = ["send", "--from", "alice", "--to", "bob", "-", "--header", "kind=raw", "--header", "kind=again"];
     run_with_input(cluster, &arguments, &[0xff, 0, b'\n']).ok();
-    let got = objects(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
-    assert_eq!(got[0]["body_base64"], "/wAK");
+    let got = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    assert_eq!(got[0]["payload_base64"], "/wAK");
     assert_eq!(got[0]["headers"], serde_json::json!([["kind", "raw"], ["kind", "again"]]));
 
-    let file = cluster.directory().join("body");
+    let file = cluster.directory().join("payload");
     fs::write(&file, vec![b'x'; 1 << 20]).unwrap();
     cluster.run(&["send", "--from", "alice", "--to", "bob", "--file", file.to_str().unwrap()]).ok();
-    let got = objects(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
-    assert_eq!(got[0]["body"].as_str().unwrap().len(), 1 << 20);
+    let got = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    assert_eq!(got[0]["payload"].as_str().unwrap().len(), 1 << 20);
 }
 
-fn what_is_not_acknowledged_stays(cluster: &Cluster) {
+fn unacked_messages_are_redelivered(cluster: &Cluster) {
     cluster.run(&["send", "--from", "alice", "--to", "bob", "stay"]).ok();
-    let looked = objects(cluster.run(&["listen", "bob", "--count", "1", "--json", "--no-acknowledge"]));
-    let taken = objects(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
-    assert_eq!((&looked[0]["body"], &looked[0]["position"]), (&taken[0]["body"], &taken[0]["position"]));
-    assert_eq!((&looked[0]["redelivered"], &taken[0]["redelivered"]), (&Value::from(false), &Value::from(true)));
+    let unacked = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json", "--no-ack"]));
+    let taken = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    assert_eq!((&unacked[0]["payload"], &unacked[0]["offset"]), (&taken[0]["payload"], &taken[0]["offset"]));
+    assert_eq!((&unacked[0]["redelivered"], &taken[0]["redelivered"]), (&Value::from(false), &Value::from(true)));
 }
 
-/// A command that goes on, and its output.
-struct Going {
+/// A command running in the background, with its output captured.
+struct Background {
     child: Child,
     lines: std::io::Lines<BufReader<ChildStdout>>,
     seen: Vec<String>,
 }
 
-impl Going {
+impl Background {
     fn start(command: &mut std::process::Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Self { child, lines, seen: Vec::new() }
     }
 
-    /// The next line that contains `text`.
+    /// Returns the next line that contains `text`.
     #[track_caller]
     fn line_with(&mut self, text: &str) -> String {
         for line in self.lines.by_ref() {
@@ -150,11 +150,11 @@ impl Going {
         }
         let mut stderr = String::new();
         drop(std::io::Read::read_to_string(&mut self.child.stderr.take().unwrap(), &mut stderr));
-        panic!("no line with {text:?} came, but {:#?} and {stderr}", self.seen);
+        panic!("no line contains {text:?}; stdout: {:#?}, stderr: {stderr}", self.seen);
     }
 
-    /// Waits for its end.
-    fn end(mut self) -> Ran {
+    /// Waits for the command to exit.
+    fn wait(mut self) -> Ran {
         let rest: Vec<String> = self.lines.by_ref().map_while(Result::ok).collect();
         let mut stderr = String::new();
         std::io::Read::read_to_string(&mut self.child.stderr.take().unwrap(), &mut stderr).unwrap();
@@ -163,47 +163,47 @@ impl Going {
     }
 }
 
-fn a_look_disturbs_no_reader(cluster: &Cluster) {
-    assert_eq!(cluster.run(&["peek", "bob"]).ok(), "nothing waits\n");
-    let mut reader = Going::start(&mut cluster.restante(&["listen", "bob", "--no-acknowledge"]));
+fn peek_does_not_fence_consumer(cluster: &Cluster) {
+    assert_eq!(cluster.run(&["peek", "bob"]).ok(), "no pending messages\n");
+    let mut consumer = Background::start(&mut cluster.restante(&["listen", "bob", "--no-ack"]));
     for text in ["one", "two"] {
         cluster.run(&["send", "--from", "alice", "--to", "bob", text]).ok();
-        reader.line_with(text);
+        consumer.line_with(text);
         assert!(cluster.run(&["peek", "bob"]).ok().ends_with(&format!("alice: {text}\n")));
     }
     let first = cluster.run(&["peek", "bob", "--count", "1", "--json"]);
-    assert!(first.stderr.contains("1 more behind position"), "{first:?}");
-    assert_eq!(first.json()["body"], "one");
-    signal(reader.child.id(), "INT");
-    assert_eq!(reader.end().code, 0);
-    assert_eq!(objects(cluster.run(&["listen", "bob", "--count", "2", "--json"])).len(), 2);
+    assert!(first.stderr.contains("1 more after offset"), "{first:?}");
+    assert_eq!(first.json()["payload"], "one");
+    signal(consumer.child.id(), "INT");
+    assert_eq!(consumer.wait().code, 0);
+    assert_eq!(json_lines(cluster.run(&["listen", "bob", "--count", "2", "--json"])).len(), 2);
 }
 
-fn a_newer_reader_ends_the_older(cluster: &Cluster) {
-    let mut older = Going::start(&mut cluster.restante(&["listen", "bob"]));
+fn new_consumer_fences_old_one(cluster: &Cluster) {
+    let mut older = Background::start(&mut cluster.restante(&["listen", "bob"]));
     cluster.run(&["send", "--from", "alice", "--to", "bob", "to the older"]).ok();
     older.line_with("to the older");
-    let newer = Going::start(&mut cluster.restante(&["listen", "bob", "--count", "1"]));
-    older.end().fails(3, "another reader");
+    let newer = Background::start(&mut cluster.restante(&["listen", "bob", "--count", "1"]));
+    older.wait().fails(3, "another consumer");
     cluster.run(&["send", "--from", "alice", "--to", "bob", "to the newer"]).ok();
-    let newer = newer.end();
+    let newer = newer.wait();
     assert!(newer.stdout.contains("to the newer"), "{newer:?}");
 }
 
-fn ctrl_c_detaches_a_listener(cluster: &Cluster) {
-    let mut listener = Going::start(&mut cluster.restante(&["listen", "bob"]));
+fn ctrl_c_detaches_consumer(cluster: &Cluster) {
+    let mut consumer = Background::start(&mut cluster.restante(&["listen", "bob"]));
     cluster.run(&["send", "--from", "alice", "--to", "bob", "last words"]).ok();
-    listener.line_with("last words");
-    signal(listener.child.id(), "INT");
-    assert_eq!(listener.end().code, 0);
-    let who = cluster.run(&["who", "--json"]).json();
-    let bob = who["clients"].as_array().unwrap().iter().find(|row| row["name"] == "bob").unwrap();
-    assert_eq!((&bob["waiting"], &bob["online"]), (&Value::from(0), &Value::from(false)), "detached, acknowledged");
+    consumer.line_with("last words");
+    signal(consumer.child.id(), "INT");
+    assert_eq!(consumer.wait().code, 0);
+    let clients = cluster.run(&["who", "--json"]).json();
+    let bob = clients["clients"].as_array().unwrap().iter().find(|row| row["name"] == "bob").unwrap();
+    assert_eq!((&bob["backlog"], &bob["online"]), (&Value::from(0), &Value::from(false)), "detached and acked");
 }
 
-fn an_output_that_nobody_reads_is_no_failure(cluster: &Cluster) {
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
+fn closed_stdout_is_not_a_failure(cluster: &Cluster) {
+    let (consumer, writer) = std::io::pipe().unwrap();
+    drop(consumer);
     let ran = run(cluster.restante(&["who"]).stdout(writer));
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
 }
@@ -216,21 +216,21 @@ fn without_a_majority_status_says_why_there_is_no_leader() {
     cluster.kill((leader + 2) % 3);
     let status = cluster.wait_until("the leader to notice", |status| status["leader"].is_null());
     let left = cluster.name(leader);
-    for number in [(leader + 1) % 3, (leader + 2) % 3] {
-        let name = cluster.name(number);
+    for index in [(leader + 1) % 3, (leader + 2) % 3] {
+        let name = cluster.name(index);
         let row = status["servers"].as_array().unwrap().iter().find(|row| row["name"] == name.as_str()).unwrap();
-        assert_eq!(row["answers"], false);
+        assert_eq!(row["reachable"], false);
         let text = cluster.run(&["status"]).fails(4, "no leader").stdout;
-        assert!(text.contains(&format!("{name} does not answer here")), "{text}");
-        assert!(text.contains(&format!("{left} says: no leader: it takes 2 of 3 servers")), "{text}");
+        assert!(text.contains(&format!("{name} is unreachable")), "{text}");
+        assert!(text.contains(&format!("{left} reports: no leader")), "{text}");
     }
 }
 
 #[test]
-fn sigterm_stops_a_server_in_good_order() {
+fn sigterm_stops_server_gracefully() {
     let mut cluster = Cluster::start(3);
-    for number in 0..3 {
-        assert!(cluster.stop(number).success(), "{}", cluster.log(number));
+    for index in 0..3 {
+        assert!(cluster.stop(index).success(), "{}", cluster.log(index));
     }
 }
 
@@ -246,11 +246,11 @@ fn data_of_another_server_or_version_is_not_touched() {
     run(&mut serve).fails(7, "belongs to server a");
 }
 
-/// Asserts that nothing is left of a demo: no directory in `temporary`, and no process.
-fn nothing_is_left(temporary: &Path, pids: &[u32]) {
+/// Asserts that the demo left no files in `temporary` and that all `pids` have exited.
+fn assert_cleaned_up(temporary: &Path, pids: &[u32]) {
     let left: Vec<_> = fs::read_dir(temporary).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(left.is_empty(), "{left:?}");
-    wait_for("the servers to be gone", || pids.iter().all(|pid| !lives(*pid)).then_some(()));
+    wait_for("the servers to be gone", || pids.iter().all(|pid| !is_alive(*pid)).then_some(()));
 }
 
 fn demo(temporary: &Path, arguments: &[&str]) -> std::process::Command {
@@ -268,56 +268,56 @@ fn pid_in(line: &str) -> u32 {
 fn the_demo_ends_with_zeros_and_leaves_nothing() {
     let temporary = tempfile::tempdir().unwrap();
     let ran = run(&mut demo(temporary.path(), &["--json", "--messages", "3000"]));
-    let (story, report) = (ran.stderr.clone(), ran.json());
+    let (narration, report) = (ran.stderr.clone(), ran.json());
     assert_eq!(report["ok"], true, "{report:#}");
     for (what, count) in [("sent", 3006), ("accepted", 3006), ("delivered", 3006)] {
         assert_eq!(report["counts"][what], count, "{report:#}");
     }
-    for what in ["lost", "doubled", "out_of_order", "altered"] {
+    for what in ["lost", "duplicated", "out_of_order", "corrupted"] {
         assert_eq!(report["counts"][what], 0, "{report:#}");
     }
     let digests: Vec<&Value> = report["servers"].as_array().unwrap().iter().map(|server| &server["digest"]).collect();
     assert_eq!(digests.len(), 3);
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{report:#}");
     assert_ne!(report["killed"]["server"], report["killed"]["successor"]);
-    assert!(report["killed"]["clients_moved"].as_u64().unwrap() >= 2, "those at the dead server had to move");
-    assert!(story.contains(&format!("pid {}) with SIGKILL", report["killed"]["pid"])), "{story}");
-    for words in ["1 → 2", "3 → 4", "5 → 6", "moved from", "is started again", "has caught up"] {
-        assert!(story.contains(words), "{words:?} is not in {story}");
+    assert!(report["killed"]["clients_moved"].as_u64().unwrap() >= 2, "the killed server's clients must fail over");
+    assert!(narration.contains(&format!("pid {}) with SIGKILL", report["killed"]["pid"])), "{narration}");
+    for words in ["1 → 2", "3 → 4", "5 → 6", "moved from", "with its existing data", "has caught up"] {
+        assert!(narration.contains(words), "{words:?} is not in {narration}");
     }
-    let pids: Vec<u32> = story.lines().filter(|line| line.contains("(pid ")).map(pid_in).collect();
-    assert!(pids.len() > 3, "three servers, and one that is started again: {story}");
-    nothing_is_left(temporary.path(), &pids);
+    let pids: Vec<u32> = narration.lines().filter(|line| line.contains("(pid ")).map(pid_in).collect();
+    assert!(pids.len() > 3, "three servers and one restart: {narration}");
+    assert_cleaned_up(temporary.path(), &pids);
 }
 
 #[test]
 fn ctrl_c_in_the_middle_of_the_demo_leaves_nothing() {
     let temporary = tempfile::tempdir().unwrap();
-    let mut going = Going::start(&mut demo(temporary.path(), &[]));
-    let pids: Vec<u32> = (0..3).map(|_| pid_in(&going.line_with("(pid "))).collect();
-    going.line_with("everybody sends");
-    signal(going.child.id(), "INT");
-    going.end().fails(130, "interrupted: the servers are stopped, its temporary data removed");
-    nothing_is_left(temporary.path(), &pids);
+    let mut process = Background::start(&mut demo(temporary.path(), &[]));
+    let pids: Vec<u32> = (0..3).map(|_| pid_in(&process.line_with("(pid "))).collect();
+    process.line_with("all clients send");
+    signal(process.child.id(), "INT");
+    process.wait().fails(130, "interrupted: stopped the servers and removed the temporary data");
+    assert_cleaned_up(temporary.path(), &pids);
 }
 
 #[test]
-fn a_server_that_dies_by_itself_ends_the_demo_with_its_reason() {
+fn unexpected_server_exit_fails_the_demo() {
     let temporary = tempfile::tempdir().unwrap();
-    let mut going = Going::start(&mut demo(temporary.path(), &[]));
-    let pids: Vec<u32> = (0..3).map(|_| pid_in(&going.line_with("(pid "))).collect();
+    let mut process = Background::start(&mut demo(temporary.path(), &[]));
+    let pids: Vec<u32> = (0..3).map(|_| pid_in(&process.line_with("(pid "))).collect();
     signal(pids[2], "KILL");
-    going.end().fails(1, "server c was killed by signal 9 by itself");
-    nothing_is_left(temporary.path(), &pids);
+    process.wait().fails(1, "server c was killed by signal 9 unexpectedly");
+    assert_cleaned_up(temporary.path(), &pids);
 }
 
 #[test]
-fn a_demo_with_a_directory_keeps_it() {
+fn demo_keeps_an_explicit_data_directory() {
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");
-    let mut going = Going::start(&mut demo(temporary.path(), &["--data", data.to_str().unwrap()]));
-    going.line_with(" leads, in term ");
-    signal(going.child.id(), "TERM");
-    going.end().fails(130, "interrupted: the servers are stopped");
+    let mut process = Background::start(&mut demo(temporary.path(), &["--data", data.to_str().unwrap()]));
+    process.line_with(" is the leader in term ");
+    signal(process.child.id(), "TERM");
+    process.wait().fails(130, "interrupted: stopped the servers");
     assert!(data.join("a").is_dir() && data.join("a.log").is_file());
 }

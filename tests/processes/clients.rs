@@ -1,4 +1,4 @@
-//! Clients that misbehave, vanish, are slow or ask for too much, against real servers on real ports.
+//! Misbehaving, lost, slow and greedy clients against real servers.
 
 use std::time::Instant;
 
@@ -8,82 +8,82 @@ use restante_proto::client::{REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command, Headers};
 use restante_proto::limits;
 use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSION, ClusterId, Epoch, Number, PEER_MAGIC, Position, Refusal, SendOutcome, SendRefusal,
-    StreamId, frame,
+    CLIENT_MAGIC, CLIENT_VERSION, ClusterId, Epoch, ErrorCode, Offset, PEER_MAGIC, ProducerId, SendOutcome,
+    SendRejection, Sequence, frame,
 };
 
-use super::api::{call, is};
+use super::api::{call, expect_status};
 use crate::support;
-use crate::support::http::hits;
-use crate::support::mail::{alone, registered, take};
+use crate::support::http::limit_hits;
+use crate::support::mail::{registered, single_server, take};
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, wait_for};
 
-fn positions(deliveries: &[Delivery]) -> Vec<u64> {
-    deliveries.iter().map(|delivery| delivery.position.0).collect()
+fn offsets(deliveries: &[Delivery]) -> Vec<u64> {
+    deliveries.iter().map(|delivery| delivery.offset.0).collect()
 }
 
-fn marks(deliveries: &[Delivery]) -> Vec<bool> {
+fn redelivered_flags(deliveries: &[Delivery]) -> Vec<bool> {
     deliveries.iter().map(|delivery| delivery.redelivered).collect()
 }
 
-async fn waiting(client: &Client, whose: &str) -> u64 {
-    let rows = client.who().await.expect("the server answers");
-    rows.iter().find(|row| &*row.name == whose).expect("it is registered").waiting
+async fn backlog(client: &Client, owner: &str) -> u64 {
+    let rows = client.clients().await.expect("the server answers");
+    rows.iter().find(|row| &*row.name == owner).expect("it is registered").backlog
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_send_to_an_unknown_recipient_is_refused_for_good_and_the_stream_goes_on() {
+async fn send_to_unknown_recipient_is_rejected_permanently_and_producer_continues() {
     let cluster = Cluster::start(3);
     let client = registered(&cluster, &["alice", "bob"]).await;
-    let stream = client.open_stream(&name("alice")).await.unwrap();
-    let refused = stream.send(&name("nobody"), "x").await.unwrap();
-    let accepted = stream.send(&name("bob"), "y").await.unwrap();
-    assert_eq!(refused.await, Err(SendError::Refused(SendRefusal::NoSuchClient)));
-    assert_eq!(accepted.await.unwrap().position, Position(1));
-    // The number is used up with that outcome, whoever registers later.
+    let producer = client.open_producer(&name("alice")).await.unwrap();
+    let rejected = producer.send(&name("unknown"), "x").await.unwrap();
+    let accepted = producer.send(&name("bob"), "y").await.unwrap();
+    assert_eq!(rejected.await, Err(SendError::Rejected(SendRejection::NoSuchClient)));
+    assert_eq!(accepted.await.unwrap().offset, Offset(1));
+    // The rejection is stored with the sequence number, so a retry is rejected even after the recipient registers.
     let mut raw = Raw::welcome(&cluster.address(0));
-    let stream = raw.open_stream("alice");
+    let producer = raw.open_producer("alice");
     let outcome = |raw: &mut Raw| {
         raw.until("an outcome", |reply, _| match reply {
-            Reply::Receipts { first: Number(1), outcomes, .. } => Some(outcomes[0]),
+            Reply::PublishAcks { first: Sequence(1), outcomes, .. } => Some(outcomes[0]),
             _ => None,
         })
     };
-    raw.send(stream, 1, "carol", b"hello");
-    assert_eq!(outcome(&mut raw), SendOutcome::Refused(SendRefusal::NoSuchClient));
+    raw.send(producer, 1, "carol", b"hello");
+    assert_eq!(outcome(&mut raw), SendOutcome::Rejected(SendRejection::NoSuchClient));
     client.register(&name("carol")).await.unwrap();
-    raw.send(stream, 1, "carol", b"hello");
-    assert_eq!(outcome(&mut raw), SendOutcome::Refused(SendRefusal::NoSuchClient));
-    raw.send(stream, 2, "carol", b"hello");
-    raw.until("a receipt", |reply, _| match reply {
-        Reply::Receipts { first: Number(2), outcomes, .. } => {
-            assert_eq!(outcomes[..], [SendOutcome::Accepted(Position(1))]);
+    raw.send(producer, 1, "carol", b"hello");
+    assert_eq!(outcome(&mut raw), SendOutcome::Rejected(SendRejection::NoSuchClient));
+    raw.send(producer, 2, "carol", b"hello");
+    raw.until("a ack", |reply, _| match reply {
+        Reply::PublishAcks { first: Sequence(2), outcomes, .. } => {
+            assert_eq!(outcomes[..], [SendOutcome::Accepted(Offset(1))]);
             Some(())
         }
         _ => None,
     });
 }
 
-/// What the server says before it closes the connection: its refusal of all of it, if any.
-fn refusal(raw: &mut Raw) -> Option<Refusal> {
-    let mut refusal = None;
+/// Reads until the server closes the connection, and returns its connection-level error, if any.
+fn connection_error(raw: &mut Raw) -> Option<ErrorCode> {
+    let mut error_code = None;
     while let Some((reply, _)) = raw.reply() {
         match reply {
-            Reply::Refused { nonce: None, refusal: why } => refusal = Some(why),
+            Reply::Rejected { request_id: None, error_code: code } => error_code = Some(code),
             other => panic!("{other:?}"),
         }
     }
-    refusal
+    error_code
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn malformed_frames_are_refused_and_everybody_else_is_served() {
-    let cluster = alone(&[]);
+async fn malformed_frames_are_rejected_without_affecting_other_clients() {
+    let cluster = single_server(&[]);
     let address = cluster.address(0);
     let healthy = registered(&cluster, &["alice", "bob"]).await;
-    let stream = healthy.open_stream(&name("alice")).await.unwrap();
+    let producer = healthy.open_producer(&name("alice")).await.unwrap();
 
     let length = |bytes: u32| bytes.to_le_bytes().to_vec();
     let command = |command: &Command<'_>, content: &[u8]| {
@@ -91,9 +91,10 @@ async fn malformed_frames_are_refused_and_everybody_else_is_served() {
         frame::put(&mut bytes, command::KIND, command, content);
         bytes.to_vec()
     };
-    let send = Command::Send { stream: StreamId::default(), number: Number(1), confirmed: Number(0), to: "bob" };
-    let long = command::encode_content(&Headers::new(), &vec![0; limits::BODY_BYTES_MAX + 1]);
-    let bad_name = Command::OpenStream { nonce: 1, name: "no such/name" };
+    let send =
+        Command::Send { producer: ProducerId::default(), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
+    let long = command::encode_content(&Headers::new(), &vec![0; limits::PAYLOAD_BYTES_MAX + 1]);
+    let bad_name = Command::OpenProducer { request_id: 1, name: "no such/name" };
     let mut request = BytesMut::new();
     let hello = Request::Hello { version: CLIENT_VERSION, cluster: None, agent: String::new() };
     frame::put(&mut request, REQUEST_KIND, &hello, &[]);
@@ -105,34 +106,37 @@ async fn malformed_frames_are_refused_and_everybody_else_is_served() {
         ("a command that is noise", [length(5), vec![command::KIND, 0xff, 0xff, 0xff, 0xff]].concat()),
         ("a request that is noise", [length(3), vec![REQUEST_KIND, 0xff, 0xff]].concat()),
         ("a second hello", request.to_vec()),
-        ("a body that is too long", command(&send, &long)),
+        ("an oversized payload", command(&send, &long)),
         ("a content without headers", command(&send, &[])),
         ("a bad name", command(&bad_name, &[])),
-        ("bytes behind a command", command(&Command::CloseStream { nonce: 1, stream: StreamId::default() }, b"x")),
+        (
+            "bytes behind a command",
+            command(&Command::CloseProducer { request_id: 1, producer: ProducerId::default() }, b"x"),
+        ),
         ("a command of servers only", command(&Command::Tick, &[])),
-        ("an enrolment", command(&Command::Enroll { server: "a", address: "x:1", disk: 1 }, &[])),
+        ("a server's join command", command(&Command::Join { server: "a", address: "x:1", disk: 1 }, &[])),
     ];
     for (what, bytes) in cases {
         let mut raw = Raw::welcome(&address);
         raw.write(&bytes);
-        let refusal = refusal(&mut raw);
-        assert!(matches!(refusal, Some(Refusal::Malformed(_))), "{what}: {refusal:?}");
-        assert!(stream.send(&name("bob"), what).await.unwrap().await.is_ok(), "after {what}");
+        let error_code = connection_error(&mut raw);
+        assert!(matches!(error_code, Some(ErrorCode::Malformed(_))), "{what}: {error_code:?}");
+        assert!(producer.send(&name("bob"), what).await.unwrap().await.is_ok(), "after {what}");
     }
-    assert!(hits(&address, "frames") > 0);
-    // A frame that is cut off by the end of the connection concerns nobody.
+    assert!(limit_hits(&address, "frames") > 0);
+    // A frame truncated by the end of the connection causes no error.
     for cut in [1, 4, 5, 20] {
         let mut raw = Raw::welcome(&address);
         raw.write(&command(&bad_name, &[0; 100])[..cut]);
         raw.half_close();
-        assert_eq!(refusal(&mut raw), None);
-        assert!(stream.send(&name("bob"), "cut").await.unwrap().await.is_ok());
+        assert_eq!(connection_error(&mut raw), None);
+        assert!(producer.send(&name("bob"), "cut").await.unwrap().await.is_ok());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_that_begin_wrongly_are_refused_or_closed() {
-    let cluster = alone(&[]);
+async fn bad_handshakes_are_rejected_or_closed() {
+    let cluster = single_server(&[]);
     let address = cluster.address(0);
     for garbage in [&[0; 64][..], b"\x16\x03\x01\x00", b"RST\x01", b"R", b""] {
         let mut raw = Raw::silent(&address);
@@ -140,7 +144,7 @@ async fn connections_that_begin_wrongly_are_refused_or_closed() {
         raw.half_close();
         assert_eq!(raw.reply(), None, "{garbage:?}");
     }
-    // Noise for the servers' protocol, and a frame of it that is announced as larger than any.
+    // Garbage on the peer protocol, and a peer frame with an oversized length.
     for noise in [&[5, 0, 0, 0, 1, 2, 3, 4, 5][..], &[0xff; 12]] {
         let mut raw = Raw::silent(&address);
         raw.write(&[&PEER_MAGIC, noise].concat());
@@ -153,121 +157,124 @@ async fn connections_that_begin_wrongly_are_refused_or_closed() {
         request.into_iter().for_each(|request| raw.request(request));
         raw.write(bytes);
         raw.half_close();
-        refusal(&mut raw)
+        connection_error(&mut raw)
     };
     let hello = |version, cluster| Request::Hello { version, cluster, agent: "test".to_owned() };
-    assert_eq!(greeted(Some(&hello(99, None)), &[]), Some(Refusal::Version { speaks: CLIENT_VERSION, asked: 99 }));
+    assert_eq!(
+        greeted(Some(&hello(99, None)), &[]),
+        Some(ErrorCode::Version { supported: CLIENT_VERSION, requested: 99 })
+    );
     let other = ClusterId(7);
-    let refused = greeted(Some(&hello(CLIENT_VERSION, Some(other))), &[]);
-    assert!(matches!(refused, Some(Refusal::WrongCluster { expected, .. }) if expected == other), "{refused:?}");
-    assert!(matches!(greeted(Some(&Request::Ping(1)), &[]), Some(Refusal::Malformed(_))));
-    assert!(matches!(greeted(None, &[1, 0, 0, 0, 9]), Some(Refusal::Malformed(_))));
+    let rejected = greeted(Some(&hello(CLIENT_VERSION, Some(other))), &[]);
+    assert!(matches!(rejected, Some(ErrorCode::WrongCluster { expected, .. }) if expected == other), "{rejected:?}");
+    assert!(matches!(greeted(Some(&Request::Ping(1)), &[]), Some(ErrorCode::Malformed(_))));
+    assert!(matches!(greeted(None, &[1, 0, 0, 0, 9]), Some(ErrorCode::Malformed(_))));
     Raw::welcome(&address);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_that_is_fenced_learns_so_and_its_acknowledgements_count_for_nothing() {
+async fn fenced_consumer_is_notified_and_its_acks_are_ignored() {
     let cluster = Cluster::start(3);
     let sender = registered(&cluster, &["alice", "bob"]).await;
-    let stream = sender.open_stream(&name("alice")).await.unwrap();
+    let producer = sender.open_producer(&name("alice")).await.unwrap();
     for n in 0..5 {
-        stream.send(&name("bob"), format!("{n}")).await.unwrap().await.unwrap();
+        producer.send(&name("bob"), format!("{n}")).await.unwrap().await.unwrap();
     }
-    // Two processes at two servers.
+    // Two clients on different servers.
     let old = client(&cluster.addresses(), Some(name("a"))).await;
     let new = client(&cluster.addresses(), Some(name("b"))).await;
-    let mut fenced = old.listen(&name("bob"), 4).await.unwrap();
+    let mut fenced = old.consume(&name("bob"), 4).await.unwrap();
     let taken = take(&mut fenced, 4).await;
-    assert_eq!(marks(&taken), [false; 4]);
-    fenced.acknowledge(Position(1));
+    assert_eq!(redelivered_flags(&taken), [false; 4]);
+    fenced.ack_up_to(Offset(1));
     fenced.flush().await.unwrap();
-    let mut inbox = new.listen(&name("bob"), 100).await.unwrap();
-    fenced.acknowledge(Position(4));
-    let mut end = within("the end of the old reader", fenced.next()).await;
+    let mut consumer = new.consume(&name("bob"), 100).await.unwrap();
+    fenced.ack_up_to(Offset(4));
+    let mut end = within("the end of the old consumer", fenced.next()).await;
     while let Some(Ok(_)) = end {
-        // The fifth fitted into its window when the first was acknowledged.
-        end = within("the end of the old reader", fenced.next()).await;
+        // Acking the first message made space in the prefetch for the fifth.
+        end = within("the end of the old consumer", fenced.next()).await;
     }
     let Some(Err(Error::Fenced { by, .. })) = end else { panic!("{end:?}") };
     assert_eq!(by, Some(Epoch(2)));
     assert!(within("its end", fenced.next()).await.is_none());
-    let taken = take(&mut inbox, 4).await;
-    assert_eq!(positions(&taken), [2, 3, 4, 5]);
-    // The old one's window was four wide: it may have seen the fifth.
-    assert_eq!(marks(&taken), [true; 4]);
-    stream.send(&name("bob"), "new").await.unwrap().await.unwrap();
-    assert_eq!(marks(&take(&mut inbox, 1).await), [false]);
-    assert_eq!(waiting(&sender, "bob").await, 5);
+    let taken = take(&mut consumer, 4).await;
+    assert_eq!(offsets(&taken), [2, 3, 4, 5]);
+    // With a prefetch of four, the old consumer may have seen the fifth message.
+    assert_eq!(redelivered_flags(&taken), [true; 4]);
+    producer.send(&name("bob"), "new").await.unwrap().await.unwrap();
+    assert_eq!(redelivered_flags(&take(&mut consumer, 1).await), [false]);
+    assert_eq!(backlog(&sender, "bob").await, 5);
 
-    // The same frame by frame: an acknowledgement of the old epoch that comes late.
+    // At the frame level: a late ack with the old epoch is ignored.
     let mut raw = Raw::welcome(&cluster.address(0));
-    let (registration, epoch, acknowledged) = raw.attach("bob", "a", Epoch(2), 10);
-    assert_eq!((epoch, acknowledged), (Epoch(3), Position(1)));
-    let late = Command::Acknowledge { registration, epoch: Epoch(2), up_to: Position(6), ranges: Vec::new() };
+    let (registration, epoch, acked) = raw.attach("bob", "a", Epoch(2), 10);
+    assert_eq!((epoch, acked), (Epoch(3), Offset(1)));
+    let late = Command::Ack { registration, epoch: Epoch(2), up_to: Offset(6), ranges: Vec::new() };
     raw.command(&late, &[]);
-    // What is applied behind it shows that it was applied.
-    raw.open_stream("alice");
-    assert_eq!(waiting(&sender, "bob").await, 5);
-    let good = Command::Acknowledge { registration, epoch, up_to: Position(6), ranges: Vec::new() };
+    // The reply to a later command proves that the ack has been applied.
+    raw.open_producer("alice");
+    assert_eq!(backlog(&sender, "bob").await, 5);
+    let good = Command::Ack { registration, epoch, up_to: Offset(6), ranges: Vec::new() };
     raw.command(&good, &[]);
-    raw.open_stream("alice");
-    assert_eq!(waiting(&sender, "bob").await, 0);
+    raw.open_producer("alice");
+    assert_eq!(backlog(&sender, "bob").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gap_a_repeat_and_a_repeat_with_another_content() {
-    let cluster = alone(&[]);
+async fn sequence_gaps_duplicates_and_conflicts_are_detected() {
+    let cluster = single_server(&[]);
     let observer = registered(&cluster, &["alice", "bob"]).await;
     let mut raw = Raw::welcome(&cluster.address(0));
-    let stream = raw.open_stream("alice");
+    let producer = raw.open_producer("alice");
     let mut asked = 0;
     let mut answer = |raw: &mut Raw| {
         asked += 1;
         raw.until(&format!("answer {asked}"), |reply, _| match reply {
-            Reply::Receipts { first, outcomes, .. } => Some(Ok((first.0, outcomes.clone()))),
-            Reply::SendFailed { number, reason, .. } => Some(Err((number.0, reason.clone()))),
+            Reply::PublishAcks { first, outcomes, .. } => Some(Ok((first.0, outcomes.clone()))),
+            Reply::SendFailed { sequence, reason, .. } => Some(Err((sequence.0, reason.clone()))),
             _ => None,
         })
     };
-    let accepted = |number, position| Ok((number, vec![SendOutcome::Accepted(Position(position))]));
-    raw.send(stream, 2, "bob", b"two");
-    assert_eq!(answer(&mut raw), Err((2, SendFailure::Gap { expected: Number(1) })));
-    raw.send(stream, 1, "bob", b"one");
+    let accepted = |sequence, offset| Ok((sequence, vec![SendOutcome::Accepted(Offset(offset))]));
+    raw.send(producer, 2, "bob", b"two");
+    assert_eq!(answer(&mut raw), Err((2, SendFailure::Gap { expected: Sequence(1) })));
+    raw.send(producer, 1, "bob", b"one");
     assert_eq!(answer(&mut raw), accepted(1, 1));
-    raw.send(stream, 2, "bob", b"two");
+    raw.send(producer, 2, "bob", b"two");
     assert_eq!(answer(&mut raw), accepted(2, 2));
-    // Asked again, also over another connection: the same answers, and nothing more in the inbox.
-    raw.send(stream, 1, "bob", b"one");
+    // Retries, even on another connection, get the same outcome and store nothing.
+    raw.send(producer, 1, "bob", b"one");
     assert_eq!(answer(&mut raw), accepted(1, 1));
     let mut raw = Raw::welcome(&cluster.address(0));
-    raw.send(stream, 2, "bob", b"two");
+    raw.send(producer, 2, "bob", b"two");
     assert_eq!(answer(&mut raw), accepted(2, 2));
-    assert_eq!(waiting(&observer, "bob").await, 2);
-    // Another body, and another recipient: neither is taken for new, nor for the old one.
-    raw.send(stream, 1, "bob", b"eins");
-    assert_eq!(answer(&mut raw), Err((1, SendFailure::OtherContent)));
-    raw.send(stream, 1, "alice", b"one");
-    assert_eq!(answer(&mut raw), Err((1, SendFailure::OtherContent)));
-    raw.send(stream, 0, "bob", b"none");
-    assert!(answer(&mut raw).is_err(), "there is no number 0");
-    raw.command(&Command::Confirm { stream, confirmed: Number(1) }, &[]);
-    raw.send(stream, 1, "bob", b"one");
-    assert_eq!(answer(&mut raw), Err((1, SendFailure::AlreadyAnswered)));
-    let nonce = raw.nonce();
-    raw.command(&Command::CloseStream { nonce, stream }, &[]);
-    raw.send(stream, 3, "bob", b"three");
-    assert_eq!(answer(&mut raw), Err((3, SendFailure::StreamClosed)));
-    assert_eq!(waiting(&observer, "bob").await, 2);
-    assert_eq!(waiting(&observer, "alice").await, 0);
+    assert_eq!(backlog(&observer, "bob").await, 2);
+    // Reusing a sequence number with a different payload or recipient is an error.
+    raw.send(producer, 1, "bob", b"eins");
+    assert_eq!(answer(&mut raw), Err((1, SendFailure::ContentMismatch)));
+    raw.send(producer, 1, "alice", b"one");
+    assert_eq!(answer(&mut raw), Err((1, SendFailure::ContentMismatch)));
+    raw.send(producer, 0, "bob", b"none");
+    assert!(answer(&mut raw).is_err(), "sequence numbers start at 1");
+    raw.command(&Command::Confirm { producer, confirmed: Sequence(1) }, &[]);
+    raw.send(producer, 1, "bob", b"one");
+    assert_eq!(answer(&mut raw), Err((1, SendFailure::AlreadyConfirmed)));
+    let request_id = raw.request_id();
+    raw.command(&Command::CloseProducer { request_id, producer }, &[]);
+    raw.send(producer, 3, "bob", b"three");
+    assert_eq!(answer(&mut raw), Err((3, SendFailure::ProducerClosed)));
+    assert_eq!(backlog(&observer, "bob").await, 2);
+    assert_eq!(backlog(&observer, "alice").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_vanishes_is_shown_as_offline_and_the_next_one_reads_on() {
+async fn lost_consumer_goes_offline_and_its_successor_resumes() {
     let cluster = Cluster::start(3);
     let sender = registered(&cluster, &["alice", "bob"]).await;
-    let stream = sender.open_stream(&name("alice")).await.unwrap();
+    let producer = sender.open_producer(&name("alice")).await.unwrap();
     for n in 0..5 {
-        stream.send(&name("bob"), format!("{n}")).await.unwrap().await.unwrap();
+        producer.send(&name("bob"), format!("{n}")).await.unwrap().await.unwrap();
     }
     let mut raw = Raw::welcome(&cluster.address(1));
     let (registration, epoch, _) = raw.attach("bob", "b", Epoch(0), 2);
@@ -278,33 +285,35 @@ async fn a_client_that_vanishes_is_shown_as_offline_and_the_next_one_reads_on() 
             _ => None,
         });
     }
-    raw.command(&Command::Acknowledge { registration, epoch, up_to: Position(1), ranges: Vec::new() }, &[]);
-    raw.until("the acknowledgement", |reply, _| matches!(reply, Reply::Acknowledged { .. }).then_some(()));
+    raw.command(&Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new() }, &[]);
+    raw.until("the ack", |reply, _| matches!(reply, Reply::Acked { .. }).then_some(()));
     let online = async || {
-        let rows = sender.who().await.unwrap();
+        let rows = sender.clients().await.unwrap();
         let row = rows.into_iter().find(|row| &*row.name == "bob").unwrap();
-        (row.online, row.home.to_string(), row.waiting)
+        (row.online, row.server.to_string(), row.backlog)
     };
     assert_eq!(online().await, (true, "b".to_owned(), 4));
     drop(raw);
-    let deadline = Instant::now() + support::PATIENCE;
+    let deadline = Instant::now() + support::TIMEOUT;
     while online().await.0 {
         assert!(Instant::now() < deadline, "it stays online for ever");
     }
     assert_eq!(online().await, (false, "b".to_owned(), 4));
     let address = cluster.address(2);
-    let row = tokio::task::spawn_blocking(move || is(&call(&address, "GET", "/clients/bob", None), 200)).await.unwrap();
+    let row = tokio::task::spawn_blocking(move || expect_status(&call(&address, "GET", "/clients/bob", None), 200))
+        .await
+        .unwrap();
     assert_eq!(row["online"], false);
-    let mut inbox = sender.listen(&name("bob"), 100).await.unwrap();
-    let taken = take(&mut inbox, 4).await;
-    assert_eq!(positions(&taken), [2, 3, 4, 5]);
-    // Its window of two held 2 and 3 when it vanished.
-    assert_eq!(marks(&taken), [true, true, false, false]);
+    let mut consumer = sender.consume(&name("bob"), 100).await.unwrap();
+    let taken = take(&mut consumer, 4).await;
+    assert_eq!(offsets(&taken), [2, 3, 4, 5]);
+    // With a prefetch of two, the lost consumer may have seen offsets 2 and 3.
+    assert_eq!(redelivered_flags(&taken), [true, true, false, false]);
     assert!(online().await.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_that_goes_down_with_its_server_is_shown_as_offline_after_that_has_come_back() {
+async fn consumer_of_crashed_server_is_offline_after_restart() {
     let mut cluster = Cluster::start(1);
     registered(&cluster, &["bob"]).await.close().await;
     let mut raw = Raw::welcome(&cluster.address(0));
@@ -314,61 +323,65 @@ async fn a_reader_that_goes_down_with_its_server_is_shown_as_offline_after_that_
     cluster.start_server(0);
     cluster.wait_for_leader();
     let observer = client(&cluster.addresses(), None).await;
-    let deadline = Instant::now() + support::PATIENCE;
-    while observer.who().await.unwrap()[0].online {
+    let deadline = Instant::now() + support::TIMEOUT;
+    while observer.clients().await.unwrap()[0].online {
         assert!(Instant::now() < deadline, "it stays online for ever");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_reads_at_another_server_than_the_one_that_it_is_connected_to() {
+async fn attach_naming_another_server_is_rejected() {
     let cluster = Cluster::start(3);
     let observer = registered(&cluster, &["bob"]).await;
     let mut raw = Raw::welcome(&cluster.address(0));
-    let nonce = raw.nonce();
-    let elsewhere = Command::Attach { nonce, name: "bob", home: "b", expected: Epoch(0), resumes: None, window: 2 };
+    let request_id = raw.request_id();
+    let elsewhere =
+        Command::Attach { request_id, name: "bob", server: "b", expected: Epoch(0), resumes: None, prefetch: 2 };
     raw.command(&elsewhere, &[]);
-    let refusal = raw.until("a refusal", |reply, _| match reply {
-        Reply::Refused { refusal, .. } => Some(refusal.clone()),
+    let error_code = raw.until("a rejection", |reply, _| match reply {
+        Reply::Rejected { error_code, .. } => Some(error_code.clone()),
         _ => None,
     });
-    assert!(matches!(&refusal, Refusal::Malformed(why) if why.contains("which is a, and not at b")), "{refusal}");
-    assert!(!observer.who().await.unwrap()[0].online);
+    assert!(
+        matches!(&error_code, ErrorCode::Malformed(code) if code.contains("which is a, and not at b")),
+        "{error_code}"
+    );
+    assert!(!observer.clients().await.unwrap()[0].online);
 }
 
-/// Memory that a process has in use, in bytes.
+/// A process's resident memory in bytes.
 fn memory(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process lives");
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
     line.trim().trim_end_matches(" kB").trim().parse::<u64>().expect("a number") << 10
 }
 
-/// Sends messages of so many bytes; returns when all are accepted. Each body is made of its number.
+/// Sends `messages` payloads of `bytes` each, derived from their sequence numbers, and waits for the publish acks.
 async fn fill(client: &Client, from: &str, to: &str, messages: u64, bytes: usize) {
-    let stream = client.open_stream(&name(from)).await.unwrap();
+    let producer = client.open_producer(&name(from)).await.unwrap();
     let mut pending = Vec::new();
-    for number in 1..=messages {
-        pending.push(stream.send(&name(to), body(number, bytes)).await.unwrap());
+    for sequence in 1..=messages {
+        pending.push(producer.send(&name(to), payload(sequence, bytes)).await.unwrap());
     }
-    for receipt in pending {
-        within("a receipt", receipt).await.unwrap();
+    for ack in pending {
+        within("a ack", ack).await.unwrap();
     }
-    stream.close().await.unwrap();
+    producer.close().await.unwrap();
 }
 
-fn body(number: u64, bytes: usize) -> Vec<u8> {
-    number.to_le_bytes().into_iter().cycle().take(bytes).collect()
+fn payload(sequence: u64, bytes: usize) -> Vec<u8> {
+    sequence.to_le_bytes().into_iter().cycle().take(bytes).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_reader_gets_no_more_than_its_window_and_slows_nobody_down() {
+async fn slow_consumer_is_limited_to_prefetch_and_blocks_no_others() {
     const MESSAGES: u64 = 1000;
     const BYTES: usize = 48 << 10;
-    let cluster = alone(&[]);
+    let cluster = single_server(&[]);
     let sender = registered(&cluster, &["alice", "slow", "fast"]).await;
     fill(&sender, "alice", "slow", MESSAGES, BYTES).await;
 
-    // One that reads, but acknowledges nothing: its window, and not one more.
+    // A consumer that never acks receives exactly its prefetch.
     let mut raw = Raw::welcome(&cluster.address(0));
     let (_, epoch, _) = raw.attach("slow", "a", Epoch(0), 16);
     let mut got = 0;
@@ -379,33 +392,33 @@ async fn a_slow_reader_gets_no_more_than_its_window_and_slows_nobody_down() {
                 got += deliveries.len();
                 None
             }
-            Reply::Pong(number) if *number == until => Some(got),
+            Reply::Pong(sequence) if *sequence == until => Some(got),
             _ => None,
         })
     };
-    // What is put into the log, and answered, has been through all of the server's books.
+    // A round trip through the log ensures that the server has processed everything earlier.
     let mut other = Raw::welcome(&cluster.address(0));
-    other.open_stream("slow");
-    wait_for("its window", || (counted(&mut raw, 1) >= 16).then_some(()));
-    other.open_stream("slow");
+    other.open_producer("slow");
+    wait_for("a full prefetch", || (counted(&mut raw, 1) >= 16).then_some(()));
+    other.open_producer("slow");
     assert_eq!(counted(&mut raw, 2), 16);
 
-    // One with a wide window that does not even read: what waits for its socket is bounded.
+    // For a consumer with a large prefetch that never reads its socket, the server buffers a bounded amount.
     let pid = cluster.pid(0);
     let before = memory(pid);
     let mut stuck = Raw::welcome(&cluster.address(0));
-    stuck.attach("slow", "a", epoch, limits::READER_WINDOW_MAX);
-    // The fast ones go on beside it.
-    let mut inbox = sender.listen(&name("fast"), 100).await.unwrap();
-    let stream = sender.open_stream(&name("alice")).await.unwrap();
+    stuck.attach("slow", "a", epoch, limits::PREFETCH_MAX);
+    // Other consumers are unaffected.
+    let mut consumer = sender.consume(&name("fast"), 100).await.unwrap();
+    let producer = sender.open_producer(&name("alice")).await.unwrap();
     for n in 0..200 {
-        stream.send(&name("fast"), format!("{n}")).await.unwrap().await.unwrap();
-        let taken = take(&mut inbox, 1).await;
-        inbox.acknowledge(taken[0].position);
+        producer.send(&name("fast"), format!("{n}")).await.unwrap().await.unwrap();
+        let taken = take(&mut consumer, 1).await;
+        consumer.ack_up_to(taken[0].offset);
     }
     let grown = memory(pid).saturating_sub(before);
     assert!(grown < 24 << 20, "the server grew by {grown} bytes for {} that wait", MESSAGES * BYTES as u64);
-    // When it reads at last, everything is there.
+    // Once the stuck consumer reads, it gets every message.
     let mut got = 0;
     while got < MESSAGES {
         got += stuck.until("deliveries", |reply, _| match reply {
@@ -415,26 +428,26 @@ async fn a_slow_reader_gets_no_more_than_its_window_and_slows_nobody_down() {
     }
 }
 
-/// A connection that is welcomed, unless the server has too many.
-fn try_welcome(address: &str) -> Result<Raw, Refusal> {
+/// Connects and completes the handshake, or returns the server's rejection.
+fn try_welcome(address: &str) -> Result<Raw, ErrorCode> {
     let mut raw = Raw::silent(address);
     raw.write(&CLIENT_MAGIC);
     raw.request(&Request::Hello { version: CLIENT_VERSION, cluster: None, agent: "raw".to_owned() });
     match raw.reply() {
         Some((Reply::Welcome { .. }, _)) => Ok(raw),
-        Some((Reply::Refused { nonce: None, refusal }, _)) => Err(refusal),
+        Some((Reply::Rejected { request_id: None, error_code }, _)) => Err(error_code),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn too_many_connections_are_refused_and_a_place_that_is_left_can_be_taken() {
-    let cluster = alone(&["--connections", "4"]);
+fn connection_limit_is_enforced_and_slots_are_reused() {
+    let cluster = single_server(&["--connections", "4"]);
     let address = cluster.address(0);
-    // Those that waited for the leader may not be quite gone.
+    // Retry, because connections from waiting for the leader may still be open.
     let mut held: Vec<Raw> = (0..4).map(|_| wait_for("a connection", || try_welcome(&address).ok())).collect();
     for _ in 0..10 {
-        assert_eq!(try_welcome(&address).err(), Some(Refusal::TooManyConnections { limit: 4 }));
+        assert_eq!(try_welcome(&address).err(), Some(ErrorCode::TooManyConnections { limit: 4 }));
     }
     held[0].register("alice", "a");
     drop(held.pop());
@@ -444,65 +457,74 @@ fn too_many_connections_are_refused_and_a_place_that_is_left_can_be_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_inbox_refuses_and_works_again_after_acknowledgements() {
-    let cluster = alone(&["--inbox-messages", "10", "--inbox-bytes", "10000"]);
+async fn full_inbox_rejects_sends_until_messages_are_acked() {
+    let cluster = single_server(&["--inbox-messages", "10", "--inbox-bytes", "10000"]);
     let client = registered(&cluster, &["alice", "bob", "carol"]).await;
-    let stream = client.open_stream(&name("alice")).await.unwrap();
-    let send = async |to: &str, bytes: usize| stream.send(&name(to), vec![0; bytes]).await.unwrap().await;
-    let full = Err(SendError::Refused(SendRefusal::InboxFull));
+    let producer = client.open_producer(&name("alice")).await.unwrap();
+    let send = async |to: &str, bytes: usize| producer.send(&name(to), vec![0; bytes]).await.unwrap().await;
+    let full = Err(SendError::Rejected(SendRejection::InboxFull));
     for n in 1..=10 {
-        assert_eq!(send("bob", 10).await.unwrap().position, Position(n));
+        assert_eq!(send("bob", 10).await.unwrap().offset, Offset(n));
     }
     assert_eq!(send("bob", 10).await, full);
-    // By bytes, too; a shorter one still fits.
+    // The byte quota applies too, and a smaller message still fits.
     assert!(send("carol", 9000).await.is_ok());
     assert_eq!(send("carol", 2000).await, full);
     assert!(send("carol", 100).await.is_ok());
-    let mut inbox = client.listen(&name("bob"), 100).await.unwrap();
-    let taken = take(&mut inbox, 10).await;
-    inbox.acknowledge(taken[3].position);
-    inbox.flush().await.unwrap();
+    let mut consumer = client.consume(&name("bob"), 100).await.unwrap();
+    let taken = take(&mut consumer, 10).await;
+    consumer.ack_up_to(taken[3].offset);
+    consumer.flush().await.unwrap();
     for n in 11..=14 {
-        assert_eq!(send("bob", 10).await.unwrap().position, Position(n));
+        assert_eq!(send("bob", 10).await.unwrap().offset, Offset(n));
     }
     assert_eq!(send("bob", 10).await, full);
-    assert_eq!(positions(&take(&mut inbox, 4).await), [11, 12, 13, 14]);
+    assert_eq!(offsets(&take(&mut consumer, 4).await), [11, 12, 13, 14]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_inbox_larger_than_memory_is_read_back_right() {
+async fn inbox_larger_than_payload_cache_is_read_back_intact() {
     const MESSAGES: u64 = 4800;
     const BYTES: usize = 50_000;
-    let sizes = ["--body-memory", "1MiB", "--log-cache", "1MiB", "--segment", "16MiB", "--checkpoint-log", "32MiB"];
+    let sizes = [
+        "--payload-cache",
+        "1MiB",
+        "--log-cache",
+        "1MiB",
+        "--segment",
+        "16MiB",
+        "--checkpoint-interval-bytes",
+        "32MiB",
+    ];
     let mut cluster = Cluster::prepare(1).with_arguments(&sizes);
-    // So that the allocator gives back at once what is freed, and the system's numbers tell.
+    // Make the allocator return freed memory immediately, so that RSS is meaningful.
     cluster.set_environment("MALLOC_MMAP_THRESHOLD_", "65536");
     cluster.start_all();
     cluster.wait_for_leader();
     let client = registered(&cluster, &["alice", "bob"]).await;
     fill(&client, "alice", "bob", MESSAGES, BYTES).await;
     let total = MESSAGES * BYTES as u64;
-    // Bodies may leave memory once a checkpoint has them. What stays is the checkpoint's cache, for the most part.
+    // Payloads can be evicted once they are checkpointed. Most of the remaining memory is the checkpoint's cache.
     let in_use = |cluster: &Cluster| memory(cluster.pid(0));
-    wait_for("the bodies to leave memory", || (in_use(&cluster) < total * 2 / 3).then_some(()));
+    wait_for("the payloads to leave memory", || (in_use(&cluster) < total * 2 / 3).then_some(()));
     let read = async |from: u64, to: u64| {
-        let mut inbox = client.listen(&name("bob"), 64).await.unwrap();
-        for number in from..=to {
-            let delivery = &take(&mut inbox, 1).await[0];
-            assert_eq!((delivery.position, delivery.number), (Position(number), Number(number)));
-            assert!(delivery.body == body(number, BYTES), "the body of number {number} is another one");
-            inbox.acknowledge(delivery.position);
+        let mut consumer = client.consume(&name("bob"), 64).await.unwrap();
+        for sequence in from..=to {
+            let delivery = &take(&mut consumer, 1).await[0];
+            assert_eq!((delivery.offset, delivery.sequence), (Offset(sequence), Sequence(sequence)));
+            assert!(delivery.payload == payload(sequence, BYTES), "wrong payload for sequence {sequence}");
+            consumer.ack_up_to(delivery.offset);
         }
-        inbox.flush().await.unwrap();
-        inbox.close().await.unwrap();
+        consumer.flush().await.unwrap();
+        consumer.close().await.unwrap();
     };
     read(1, MESSAGES / 2).await;
-    // After a restart, too, when none of them was ever in this process's memory.
+    // Read the second half after a restart, when no payload is cached.
     cluster.kill(0);
     cluster.start_server(0);
     cluster.wait_for_leader();
-    // The checkpoint's cache, and what the log has behind the last checkpoint.
+    // Memory holds only the checkpoint's cache and the log after the last checkpoint.
     assert!(in_use(&cluster) < total * 2 / 3, "{} bytes are in use", in_use(&cluster));
     read(MESSAGES / 2 + 1, MESSAGES).await;
-    assert_eq!(waiting(&client, "bob").await, 0);
+    assert_eq!(backlog(&client, "bob").await, 0);
 }

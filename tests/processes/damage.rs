@@ -1,9 +1,10 @@
-//! Files that are damaged while a server is down: every kind of file, damaged in every way, on a follower, a leader and on
-//! two of five. Real processes, under traffic whose journals are judged in the end: nothing is lost, doubled or put out of
-//! order. After each damage the server comes back by itself, what was set aside is kept as it was, and another server is
-//! killed, so that the one that came back is needed.
+//! Corrupts each kind of file in each way while its server is down: on a follower, on the leader and on two of five
+//! servers, all under checked traffic.
 //!
-//! `cargo test` runs a selection. All of it, with the table that docs/simulation.md shows:
+//! The damaged server must recover by itself and keep quarantined files unchanged. Another server is then killed, so
+//! that the recovered one is needed for a quorum.
+//!
+//! `cargo test` runs a sample. To run the full matrix and print it as a table:
 //!
 //! ```text
 //! cargo test --test processes damage -- --ignored --nocapture
@@ -13,21 +14,21 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use restante_client::Inbox;
+use restante_client::Consumer;
 
 use crate::support;
 use crate::support::traffic::{Plan, Traffic, client, name, within};
 use crate::support::{Cluster, problems, row, run_briefly};
 
-/// Small, so that a log has several segments soon, and a checkpoint long before it is full.
-const SIZES: [&str; 6] = ["--segment", "16MiB", "--checkpoint-log", "32MiB", "--body-memory", "64KiB"];
+/// Small sizes, so that the WAL soon has several segments and a checkpoint.
+const SIZES: [&str; 6] = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--payload-cache", "64KiB"];
 
-/// What is in a data directory.
+/// The part of a data directory to damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     Manifest,
     Identity,
-    NewestNote,
+    NewestMarker,
     OldSegment,
     CurrentSegment,
     SpareSegment,
@@ -39,55 +40,56 @@ enum Class {
     DataDirectory,
 }
 
-/// What happens to it.
+/// The kind of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// One bit in the middle of what is written; of a checkpoint, one of each page.
+    /// One bit is flipped in the middle of the written data, or in every page of a checkpoint.
     Flipped,
-    /// The second half is gone.
+    /// The second half is removed.
     Truncated,
     Emptied,
     Removed,
-    /// Other bytes, as many.
+    /// Every byte is changed.
     Garbage,
 }
 
-/// What must come of it.
+/// The expected recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expected {
-    /// The data is set aside.
-    SetAside,
-    /// There is nothing to set aside: the server joins anew.
-    JoinsAnew,
-    /// Nothing was lost by it.
+    /// The data is quarantined and the server rejoins.
+    Quarantined,
+    /// No data is left to quarantine, and the server rejoins.
+    Rejoins,
+    /// The server restarts with its data.
     Harmless,
-    /// It depends on how much the log holds: nothing was lost by it, or the data is set aside.
+    /// `Harmless` or `Quarantined`, depending on how much the WAL still holds.
     Either,
 }
 
 use Class::{
     AllLaterSegments, Checkpoint, CheckpointDirectory, CurrentSegment, DataDirectory, Identity, Lock, LogDirectory,
-    Manifest, NewestNote, OldSegment, SpareSegment,
+    Manifest, NewestMarker, OldSegment, SpareSegment,
 };
 use Kind::{Emptied, Flipped, Garbage, Removed, Truncated};
 
-const FILES: [Class; 8] = [Manifest, Identity, NewestNote, OldSegment, CurrentSegment, SpareSegment, Checkpoint, Lock];
+const FILES: [Class; 8] =
+    [Manifest, Identity, NewestMarker, OldSegment, CurrentSegment, SpareSegment, Checkpoint, Lock];
 const KINDS: [Kind; 5] = [Flipped, Truncated, Emptied, Removed, Garbage];
 
 fn expected(class: Class, kind: Kind) -> Expected {
     match (class, kind) {
-        (DataDirectory, _) => Expected::JoinsAnew,
-        // Nothing is read from it.
+        (DataDirectory, _) => Expected::Rejoins,
+        // The lock file's content is never read.
         (Lock, _) => Expected::Harmless,
-        // Nothing was written there yet.
+        // A spare segment holds no data yet.
         (SpareSegment, Flipped) => Expected::Harmless,
-        // As long as the log was never cleaned, it has everything.
+        // A WAL that was never truncated can rebuild the checkpoint.
         (Checkpoint | CheckpointDirectory, Removed | Emptied) => Expected::Either,
-        _ => Expected::SetAside,
+        _ => Expected::Quarantined,
     }
 }
 
-/// All cells of the matrix.
+/// Every combination to test.
 fn all_cells() -> Vec<(Class, Kind)> {
     let files = FILES.into_iter().flat_map(|class| KINDS.map(|kind| (class, kind)));
     let directories = [(AllLaterSegments, Removed), (LogDirectory, Removed), (LogDirectory, Emptied)];
@@ -95,7 +97,7 @@ fn all_cells() -> Vec<(Class, Kind)> {
     files.chain(directories).chain(more).collect()
 }
 
-/// The segments of a server's log, those without anything in them last.
+/// A server's WAL segments, as `(used, spare)`.
 fn segments(data: &Path) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let entries = fs::read_dir(data.join("log")).expect("a log");
     let paths = entries.map(|entry| entry.expect("an entry").path());
@@ -104,13 +106,13 @@ fn segments(data: &Path) -> (Vec<PathBuf>, Vec<PathBuf>) {
     paths.into_iter().partition(|path| fs::read(path).expect("a segment")[512..].iter().any(|byte| *byte != 0))
 }
 
-/// The paths that are damaged.
+/// The paths that belong to `class`.
 fn paths(data: &Path, class: Class) -> Vec<PathBuf> {
     let one = |name: &str| vec![data.join(name)];
     match class {
         Manifest => one("manifest"),
         Identity => one("identity"),
-        NewestNote => one("log/newest"),
+        NewestMarker => one("log/newest"),
         Checkpoint => one("checkpoint/state.redb"),
         Lock => one("lock"),
         LogDirectory => one("log"),
@@ -141,7 +143,7 @@ fn do_damage(path: &Path, kind: Kind) {
         Flipped if path.extension().is_some_and(|e| e == "redb") => {
             bytes.iter_mut().skip(100).step_by(4096).for_each(|byte| *byte ^= 4);
         }
-        // Of a segment without batches: behind its header.
+        // In an empty segment, flip a bit after the header.
         Flipped if bytes.len() > 1 << 20 && used < 512 => bytes[5000] ^= 4,
         Flipped if bytes.is_empty() => bytes.push(4),
         Flipped => bytes[used / 2] ^= 4,
@@ -152,7 +154,7 @@ fn do_damage(path: &Path, kind: Kind) {
     fs::write(path, bytes).expect("it can be written");
 }
 
-/// Every file below `directory` with what is in it.
+/// The contents of all files under `directory`.
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     let Ok(entries) = fs::read_dir(directory) else { return all };
@@ -167,42 +169,42 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-/// The directories in a server's quarantine, oldest first.
+/// A server's quarantine directories, oldest first.
 fn quarantine(data: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(data.join("quarantine")).into_iter().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    let number = |path: &PathBuf| -> u64 {
+    let index = |path: &PathBuf| -> u64 {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        name.split('-').next().and_then(|number| number.parse().ok()).unwrap_or(0)
+        name.split('-').next().and_then(|index| index.parse().ok()).unwrap_or(0)
     };
-    paths.sort_by_key(number);
+    paths.sort_by_key(index);
     paths
 }
 
-fn incarnation(cluster: &Cluster, number: usize) -> u64 {
-    let name = cluster.name(number);
-    let status = cluster.wait_until("its incarnation", |status| row(status, &name)["incarnation"].is_u64());
-    row(&status, &name)["incarnation"].as_u64().expect("it was looked at")
+fn replica_id(cluster: &Cluster, index: usize) -> u64 {
+    let name = cluster.name(index);
+    let status = cluster.wait_until("its replica_id", |status| row(status, &name)["replica_id"].is_u64());
+    row(&status, &name)["replica_id"].as_u64().expect("it was looked at")
 }
 
-/// Waits until all servers answer and vote, and none lacks much.
-fn settled(cluster: &Cluster) {
+/// Waits until all servers respond, vote and have little lag.
+fn wait_until_healthy(cluster: &Cluster) {
     cluster.wait_until("all servers to be back", |status| {
         let good = |server: &serde_json::Value| {
-            // One that is about to join anew still has the row of the disk before it.
+            // Check the role too: a rejoining server still shows the voter row of its previous disk.
             let is_member = server["role"] == "leader" || server["role"] == "follower";
-            is_member && server["voter"] == true && server["answers"] == true && server["lag"].as_u64() < Some(100)
+            is_member && server["voter"] == true && server["reachable"] == true && server["lag"].as_u64() < Some(100)
         };
         let servers = status["servers"].as_array();
         status["leader"].is_string() && servers.is_some_and(|s| s.len() == cluster.len() && s.iter().all(good))
     });
 }
 
-/// Fills the log: long messages from one client to another, which reads them at once.
+/// Fills the WAL with large messages that are consumed immediately.
 struct Ballast {
-    stream: restante_client::SendStream,
-    inbox: Inbox,
-    number: u64,
+    producer: restante_client::Producer,
+    consumer: Consumer,
+    sent: u64,
 }
 
 impl Ballast {
@@ -211,37 +213,38 @@ impl Ballast {
         for who in ["heavy", "strong"] {
             client.register(&name(who)).await.expect("it can register");
         }
-        let stream = client.open_stream(&name("heavy")).await.expect("it can open a stream");
-        let inbox = client.listen(&name("strong"), 100).await.expect("it can listen");
-        Self { stream, inbox, number: 0 }
+        let producer = client.open_producer(&name("heavy")).await.expect("it can open a producer");
+        let consumer = client.consume(&name("strong"), 100).await.expect("it can consume");
+        Self { producer, consumer, sent: 0 }
     }
 
-    /// Sends until the log of the server has more than one segment.
+    /// Sends until the server's WAL has at least two used segments and a spare.
     async fn fill(&mut self, data: &Path) {
         while segments(data).0.len() < 2 || segments(data).1.is_empty() {
-            let mut receipts = Vec::new();
+            let mut acks = Vec::new();
             for _ in 0..40 {
-                let body = vec![self.number as u8 | 1; 200_000];
-                receipts.push(self.stream.send(&name("strong"), body).await.expect("it can be handed in"));
-                self.number += 1;
+                let payload = vec![self.sent as u8 | 1; 200_000];
+                acks.push(self.producer.send(&name("strong"), payload).await.expect("it can be handed in"));
+                self.sent += 1;
             }
-            for receipt in receipts {
-                within("a receipt", receipt).await.expect("a receipt");
-                let delivery = within("a delivery", self.inbox.next()).await.expect("a delivery").expect("a reader");
-                self.inbox.acknowledge(delivery.position);
+            for ack in acks {
+                within("a ack", ack).await.expect("a ack");
+                let delivery =
+                    within("a delivery", self.consumer.next()).await.expect("a delivery").expect("a consumer");
+                self.consumer.ack_up_to(delivery.offset);
             }
         }
     }
 }
 
-/// Who is damaged.
+/// The role of the server to damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum Role {
     Follower,
     Leader,
 }
 
-/// Damages the data of servers of a cluster that works, and says what came of it.
+/// A cluster under traffic, and the outcomes of the damage applied so far.
 struct Matrix {
     cluster: Cluster,
     traffic: Traffic,
@@ -256,18 +259,18 @@ impl Matrix {
         cluster.wait_for_leader();
         let plan = Plan { senders: 3, recipients: 3, messages_each: 1, per_second: 60, ..Plan::default() };
         let traffic = Traffic::start(cluster.addresses(), plan).await;
-        traffic.goes_on(50);
+        traffic.wait_for_progress(50);
         let ballast = Ballast::new(&cluster).await;
         Self { cluster, traffic, ballast, rows: Vec::new() }
     }
 
-    /// Kills the servers, damages what they have, brings them back and looks what came of it.
+    /// Kills the victims, damages their data, restarts them and checks the outcome.
     async fn damage(&mut self, who: &str, victims: &[usize], class: Class, kind: Kind) {
         let cell = format!("{who} · {class:?} · {kind:?}");
         for victim in victims {
             self.ballast.fill(&self.cluster.data(*victim)).await;
         }
-        let before: Vec<u64> = victims.iter().map(|victim| incarnation(&self.cluster, *victim)).collect();
+        let before: Vec<u64> = victims.iter().map(|victim| replica_id(&self.cluster, *victim)).collect();
         let mut kept = Vec::new();
         victims.iter().for_each(|victim| self.cluster.kill(*victim));
         for victim in victims {
@@ -280,70 +283,71 @@ impl Matrix {
             kept.push((files, quarantine(&data).len()));
         }
         victims.iter().for_each(|victim| self.cluster.start_server(*victim));
-        settled(&self.cluster);
+        wait_until_healthy(&self.cluster);
         let mut outcomes = Vec::new();
-        for ((victim, before), (files, aside)) in victims.iter().zip(before).zip(kept) {
-            outcomes.push(self.look(&cell, *victim, (class, kind), before, &files, aside));
+        for ((victim, before), (files, quarantined_before)) in victims.iter().zip(before).zip(kept) {
+            outcomes.push(self.check_outcome(&cell, *victim, (class, kind), before, &files, quarantined_before));
         }
-        // They count: without as many others as may be missing, they are needed for every message.
+        // Kill as many other servers, so that every quorum needs the recovered ones.
         let others: Vec<usize> = (0..self.cluster.len()).filter(|n| !victims.contains(n)).take(victims.len()).collect();
         others.iter().for_each(|other| self.cluster.kill(*other));
-        self.traffic.goes_on(10);
+        self.traffic.wait_for_progress(10);
         others.iter().for_each(|other| self.cluster.start_server(*other));
-        settled(&self.cluster);
+        wait_until_healthy(&self.cluster);
         outcomes.dedup();
         let line = format!("| {class:?} | {kind:?} | {who} | {} |", outcomes.join("; "));
         eprintln!("{line}");
         self.rows.push(line);
     }
 
-    /// What came of it.
-    fn look(
+    /// Checks how a victim recovered and returns a description.
+    fn check_outcome(
         &self,
         cell: &str,
         victim: usize,
         (class, kind): (Class, Kind),
         before: u64,
         files: &BTreeMap<PathBuf, Vec<u8>>,
-        aside: usize,
+        quarantined_before: usize,
     ) -> String {
         let data = self.cluster.data(victim);
-        let is_new = incarnation(&self.cluster, victim) > before;
+        let is_new = replica_id(&self.cluster, victim) > before;
         let expected = expected(class, kind);
         let quarantine = quarantine(&data);
-        let set_aside = quarantine.len() - aside;
+        let added = quarantine.len() - quarantined_before;
         match expected {
-            Expected::SetAside => assert!(is_new && set_aside == 1, "{cell}: {is_new} {quarantine:?}"),
-            Expected::JoinsAnew => assert!(is_new && set_aside == 0, "{cell}: {is_new} {quarantine:?}"),
-            Expected::Harmless => assert!(!is_new && set_aside == 0, "{cell}: {is_new} {quarantine:?}"),
-            Expected::Either => assert_eq!(is_new, set_aside == 1, "{cell}: {quarantine:?}"),
+            Expected::Quarantined => assert!(is_new && added == 1, "{cell}: {is_new} {quarantine:?}"),
+            Expected::Rejoins => assert!(is_new && added == 0, "{cell}: {is_new} {quarantine:?}"),
+            Expected::Harmless => assert!(!is_new && added == 0, "{cell}: {is_new} {quarantine:?}"),
+            Expected::Either => assert_eq!(is_new, added == 1, "{cell}: {quarantine:?}"),
         }
-        if set_aside == 0 {
-            let text = if is_new { "joins anew with an empty disk" } else { "comes back with its data" };
+        if added == 0 {
+            let text = if is_new { "rejoins with an empty disk" } else { "restarts with its data" };
             return text.to_owned();
         }
-        let place = quarantine.last().expect("it was counted");
+        let directory = quarantine.last().expect("it was counted");
         for (path, bytes) in files {
-            let kept = place.join(path.strip_prefix(&data).expect("a path in it"));
-            // The log is looked at before the checkpoint, and while it is opened its tail may be cut.
+            let kept = directory.join(path.strip_prefix(&data).expect("a path in it"));
+            // The WAL is opened before the checkpoint, and opening it may truncate its tail.
             let changes = path.starts_with(data.join("log")) && class != OldSegment && class != CurrentSegment;
             let is_kept = fs::read(&kept).is_ok_and(|kept| changes || kept == *bytes || path.ends_with("state.redb"));
             assert!(is_kept || path.extension().is_some_and(|e| e == "new"), "{cell}: {} is not kept", path.display());
         }
-        let reason = fs::read_to_string(place.join("reason.txt")).expect("a reason");
+        let reason = fs::read_to_string(directory.join("reason.txt")).expect("a reason");
         assert!(!reason.trim().is_empty(), "{cell}");
         let name = self.cluster.name(victim);
-        self.cluster
-            .wait_until("it to be told", |status| problems(status).contains(&format!("{name} says: damaged data")));
-        "set aside; comes back as a new incarnation".to_owned()
+        self.cluster.wait_until("the status to report the damage", |status| {
+            problems(status).contains(&format!("{name} says: damaged data"))
+        });
+        "quarantined; rejoins with a new replica id".to_owned()
     }
 
-    fn victim(&self, who: Who) -> usize {
+    fn victim(&self, who: Role) -> usize {
         let leader = self.cluster.wait_for_leader();
-        if who == Who::Leader { leader } else { (leader + 1) % self.cluster.len() }
+        if who == Role::Leader { leader } else { (leader + 1) % self.cluster.len() }
     }
 
-    /// Judges the journals and prints the table.
+    /// Checks the traffic and prints the table.
     async fn finish(self) {
         self.traffic.finish().await;
         self.cluster.wait_until_equal();
@@ -352,16 +356,16 @@ impl Matrix {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_selection_of_the_damage_matrix() {
+async fn damage_matrix_sample() {
     let mut matrix = Matrix::new(3).await;
     for (who, class, kind) in [
-        (Who::Follower, OldSegment, Flipped),
-        (Who::Leader, Checkpoint, Flipped),
-        (Who::Follower, AllLaterSegments, Removed),
-        (Who::Leader, Identity, Removed),
-        (Who::Follower, LogDirectory, Removed),
-        (Who::Leader, DataDirectory, Removed),
-        (Who::Follower, Lock, Garbage),
+        (Role::Follower, OldSegment, Flipped),
+        (Role::Leader, Checkpoint, Flipped),
+        (Role::Follower, AllLaterSegments, Removed),
+        (Role::Leader, Identity, Removed),
+        (Role::Follower, LogDirectory, Removed),
+        (Role::Leader, DataDirectory, Removed),
+        (Role::Follower, Lock, Garbage),
     ] {
         let victim = matrix.victim(who);
         matrix.damage(&format!("{who:?} of 3"), &[victim], class, kind).await;
@@ -371,8 +375,8 @@ async fn a_selection_of_the_damage_matrix() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "several minutes: every kind of file, damaged in every way"]
-async fn the_damage_matrix_of_three() {
-    for who in [Who::Follower, Who::Leader] {
+async fn damage_matrix_one_of_three() {
+    for who in [Role::Follower, Role::Leader] {
         let mut matrix = Matrix::new(3).await;
         for (class, kind) in all_cells() {
             let victim = matrix.victim(who);
@@ -384,19 +388,18 @@ async fn the_damage_matrix_of_three() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "several minutes: every kind of file, damaged in every way, on two of five servers at once"]
-async fn the_damage_matrix_of_two_of_five() {
+async fn damage_matrix_two_of_five() {
     let mut matrix = Matrix::new(5).await;
     for (turn, (class, kind)) in all_cells().into_iter().enumerate() {
-        // The leader is one of them every other time.
-        let first = matrix.victim(if turn % 2 == 0 { Who::Leader } else { Who::Follower });
+        // Include the leader on every other turn.
+        let first = matrix.victim(if turn % 2 == 0 { Role::Leader } else { Role::Follower });
         let second = (first + 1) % 5;
         matrix.damage("two of 5", &[first, second], class, kind).await;
     }
     matrix.finish().await;
 }
 
-/// Makes the end of a log what a power cut may leave of a batch that was being written: some of its sectors, and not the
-/// first.
+/// Simulates a torn write at the end of the WAL: some sectors of a batch are written, but not its first.
 fn tear(data: &Path, seed: usize) {
     let path = segments(data).0.pop().expect("a segment that is written to");
     let mut bytes = fs::read(&path).expect("a segment");
@@ -413,18 +416,18 @@ fn tear(data: &Path, seed: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_lose_their_power_at_once_and_every_log_has_a_torn_tail() {
+async fn torn_wal_tails_on_all_servers_lose_nothing() {
     let mut cluster = Cluster::start(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
     for round in 0..3 {
-        traffic.goes_on(200);
-        let before: Vec<u64> = (0..3).map(|n| incarnation(&cluster, n)).collect();
+        traffic.wait_for_progress(200);
+        let before: Vec<u64> = (0..3).map(|n| replica_id(&cluster, n)).collect();
         cluster.kill_all();
-        (0..3).for_each(|number| tear(&cluster.data(number), round * 3 + number));
+        (0..3).for_each(|index| tear(&cluster.data(index), round * 3 + index));
         cluster.start_all();
-        traffic.goes_on(50);
-        settled(&cluster);
-        let after: Vec<u64> = (0..3).map(|n| incarnation(&cluster, n)).collect();
+        traffic.wait_for_progress(50);
+        wait_until_healthy(&cluster);
+        let after: Vec<u64> = (0..3).map(|n| replica_id(&cluster, n)).collect();
         assert_eq!(before, after, "a torn tail is no damage");
         assert!((0..3).all(|n| cluster.log(n).matches("never completely written").count() == round + 1));
     }
@@ -433,7 +436,7 @@ async fn all_lose_their_power_at_once_and_every_log_has_a_torn_tail() {
 }
 
 #[test]
-fn a_checkpoint_or_note_from_a_newer_version_is_refused_and_left_alone() {
+fn newer_checkpoint_or_marker_format_is_rejected_and_untouched() {
     let mut cluster = Cluster::start(3);
     cluster.run(&["register", "alice"]).ok();
     cluster.kill_all();
@@ -462,14 +465,14 @@ fn a_checkpoint_or_note_from_a_newer_version_is_refused_and_left_alone() {
     }
     run_briefly(&mut cluster.serve(0)).fails(7, "newer version");
     assert!(!data.join("quarantine").exists() && data.join("checkpoint/state.redb").exists());
-    // The others go on without it.
+    // The other servers still form a quorum.
     cluster.start_server(1);
     cluster.start_server(2);
     cluster.run(&["register", "bob"]).ok();
 }
 
 #[test]
-fn a_server_that_nobody_knows_is_not_taken_in() {
+fn unknown_server_cannot_join() {
     let mut cluster = Cluster::start(3);
     cluster.run(&["register", "alice"]).ok();
     let port = support::free_ports(1)[0];
@@ -488,11 +491,11 @@ fn a_server_that_nobody_knows_is_not_taken_in() {
     ]);
     command.arg("--data").arg(cluster.directory().join("stranger")).stderr(out);
     let mut child = command.spawn().expect("it can be started");
-    let told = support::wait_for("it to be told why", || {
+    let output = support::wait_for("the rejection to be logged", || {
         let text = fs::read_to_string(&log).unwrap_or_default();
         text.contains("does not take this server in").then_some(text)
     });
-    assert!(told.contains("stranger"), "{told}");
+    assert!(output.contains("stranger"), "{output}");
     child.kill().expect("it runs");
     child.wait().expect("it ends");
     cluster.kill(0);

@@ -1,5 +1,5 @@
-//! Disks that hang, fail, fill up or rot while a server uses them: real processes, whose system calls are intercepted
-//! (`support/disk_faults.c`) or whose files are edited.
+//! Disks that hang, fail, fill up or corrupt data under a running server. Faults are injected by intercepting system
+//! calls (`support/disk_faults.c`) or by editing files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::Instant;
 use crate::support::traffic::{Plan, Traffic};
 use crate::support::{Cluster, problems, row, wait_for};
 
-/// The library that intercepts.
+/// Builds the `LD_PRELOAD` library that injects faults.
 fn library() -> &'static Path {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     LIBRARY.get_or_init(|| {
@@ -23,151 +23,151 @@ fn library() -> &'static Path {
     })
 }
 
-fn control(cluster: &Cluster, number: usize) -> PathBuf {
-    cluster.directory().join(format!("{}.faults", cluster.name(number)))
+fn control(cluster: &Cluster, index: usize) -> PathBuf {
+    cluster.directory().join(format!("{}.faults", cluster.name(index)))
 }
 
-/// What the disk of server `number` is to do from now on.
-fn tell(cluster: &Cluster, number: usize, what: &str) {
-    // At once, so that nobody reads a half of it.
+/// Sets the disk fault of server `index`. An empty string clears it.
+fn set_fault(cluster: &Cluster, index: usize, fault: &str) {
+    // Replace the file atomically, so that the server never reads a partial value.
     let new = cluster.directory().join("faults.new");
-    fs::write(&new, what).expect("a file can be written");
-    fs::rename(new, control(cluster, number)).expect("it can be renamed");
+    fs::write(&new, fault).expect("a file can be written");
+    fs::rename(new, control(cluster, index)).expect("it can be renamed");
 }
 
-fn start(cluster: &mut Cluster, number: usize) {
-    tell(cluster, number, "");
-    let control = control(cluster, number);
+fn start(cluster: &mut Cluster, index: usize) {
+    set_fault(cluster, index, "");
+    let control = control(cluster, index);
     cluster.set_environment("LD_PRELOAD", &library().to_string_lossy());
     cluster.set_environment("DISK_FAULTS", &control.to_string_lossy());
-    cluster.start_server(number);
+    cluster.start_server(index);
 }
 
 fn cluster_of(servers: usize) -> Cluster {
     let mut cluster = Cluster::prepare(servers);
-    (0..servers).for_each(|number| start(&mut cluster, number));
+    (0..servers).for_each(|index| start(&mut cluster, index));
     cluster.wait_for_leader();
     cluster
 }
 
-/// A leader that is not `not`, as the others see it.
-fn another_leads(cluster: &Cluster, not: usize) -> usize {
-    let not = cluster.name(not);
-    let is_so = |status: &serde_json::Value| {
-        let leads = |server: &serde_json::Value| server["role"] == "leader" && server["name"] != *not;
+/// Waits for a leader other than `excluded`.
+fn wait_for_other_leader(cluster: &Cluster, excluded: usize) -> usize {
+    let excluded = cluster.name(excluded);
+    let condition = |status: &serde_json::Value| {
+        let leads = |server: &serde_json::Value| server["role"] == "leader" && server["name"] != *excluded;
         status["servers"].as_array().is_some_and(|servers| servers.iter().any(leads))
     };
-    let status = cluster.wait_until("another leader", is_so);
-    let leads =
-        (0..cluster.len()).find(|n| cluster.name(*n) != not && row(&status, &cluster.name(*n))["role"] == "leader");
+    let status = cluster.wait_until("another leader", condition);
+    let leads = (0..cluster.len())
+        .find(|n| cluster.name(*n) != excluded && row(&status, &cluster.name(*n))["role"] == "leader");
     leads.expect("it was there")
 }
 
-/// Waits until all vote and none lacks much.
-fn settled(cluster: &Cluster) {
+/// Waits until all servers respond, vote and have little lag.
+fn wait_until_healthy(cluster: &Cluster) {
     cluster.wait_until("all servers to be back", |status| {
         let good = |server: &serde_json::Value| {
-            // One that is about to join anew still has the row of the disk before it.
+            // Check the role too: a rejoining server still shows the voter row of its previous disk.
             let is_member = server["role"] == "leader" || server["role"] == "follower";
-            is_member && server["voter"] == true && server["answers"] == true && server["lag"].as_u64() < Some(100)
+            is_member && server["voter"] == true && server["reachable"] == true && server["lag"].as_u64() < Some(100)
         };
         status["leader"].is_string()
             && status["servers"].as_array().is_some_and(|s| s.len() == cluster.len() && s.iter().all(good))
     });
 }
 
-fn incarnation(cluster: &Cluster, number: usize) -> u64 {
-    let status = cluster.wait_until("its incarnation", |s| row(s, &cluster.name(number))["incarnation"].is_u64());
-    row(&status, &cluster.name(number))["incarnation"].as_u64().expect("it was looked at")
+fn replica_id(cluster: &Cluster, index: usize) -> u64 {
+    let status = cluster.wait_until("its replica_id", |s| row(s, &cluster.name(index))["replica_id"].is_u64());
+    row(&status, &cluster.name(index))["replica_id"].as_u64().expect("it was looked at")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_hangs_is_the_problem_of_its_server_alone() {
+async fn hung_disk_affects_only_its_server() {
     let cluster = cluster_of(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
-    traffic.goes_on(200);
-    // The leader's first, then a follower's.
+    traffic.wait_for_progress(200);
+    // Hang the leader's disk first, then a follower's.
     let leader = cluster.wait_for_leader();
-    tell(&cluster, leader, "hang");
+    set_fault(&cluster, leader, "hang");
     let hung = Instant::now();
-    let new = another_leads(&cluster, leader);
+    let new = wait_for_other_leader(&cluster, leader);
     eprintln!("another server leads {:?} after the leader's disk hangs", hung.elapsed());
-    traffic.goes_on(200);
-    cluster.wait_until("it to be told", |status| problems(status).contains("does not answer"));
-    tell(&cluster, leader, "");
-    settled(&cluster);
+    traffic.wait_for_progress(200);
+    cluster.wait_until("the status to report the stall", |status| problems(status).contains("does not answer"));
+    set_fault(&cluster, leader, "");
+    wait_until_healthy(&cluster);
     assert!(cluster.log(leader).contains("the disk answers again"));
 
     let follower = (0..3).find(|n| *n != new && *n != leader).expect("a third");
     let leads = cluster.wait_for_leader();
     let follower = if follower == leads { leader } else { follower };
-    tell(&cluster, follower, "hang");
-    traffic.goes_on(400);
-    // The majority is not disturbed, though on a busy machine another of them may lead by now.
+    set_fault(&cluster, follower, "hang");
+    traffic.wait_for_progress(400);
+    // Only check that the hung server does not lead: leadership may change on a busy machine.
     assert_ne!(cluster.wait_for_leader(), follower);
-    tell(&cluster, follower, "");
-    settled(&cluster);
+    set_fault(&cluster, follower, "");
+    wait_until_healthy(&cluster);
     traffic.finish().await;
     cluster.wait_until_equal();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_sync_or_write_stops_the_server_with_9_and_it_comes_back_with_its_data() {
+async fn failed_sync_or_write_exits_with_9_and_server_recovers() {
     let mut cluster = cluster_of(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
     for fault in ["fail-sync", "fail-once", "fail-write"] {
-        traffic.goes_on(50);
+        traffic.wait_for_progress(50);
         let leader = cluster.wait_for_leader();
         let victim = if fault == "fail-once" { leader } else { (leader + 1) % 3 };
-        let before = incarnation(&cluster, victim);
-        tell(&cluster, victim, fault);
-        assert_eq!(cluster.ends(victim).code(), Some(9), "{fault}: {}", cluster.log(victim));
+        let before = replica_id(&cluster, victim);
+        set_fault(&cluster, victim, fault);
+        assert_eq!(cluster.wait_for_exit(victim).code(), Some(9), "{fault}: {}", cluster.log(victim));
         assert!(cluster.log(victim).contains("the disk failed"), "{fault}");
-        traffic.goes_on(50);
+        traffic.wait_for_progress(50);
         start(&mut cluster, victim);
-        settled(&cluster);
-        // A part of a sector that nothing could be done about is damage; anything else was taken out again.
-        let is_new = incarnation(&cluster, victim) > before;
+        wait_until_healthy(&cluster);
+        // A partly written sector that cannot be cleaned up counts as damage. Other failed writes are rolled back.
+        let is_new = replica_id(&cluster, victim) > before;
         assert!(!is_new || fault == "fail-write", "{fault}");
-        eprintln!("{fault}: back {}", if is_new { "as a new incarnation" } else { "with its data" });
+        eprintln!("{fault}: back {}", if is_new { "with a new replica id" } else { "with its data" });
         cluster.kill((victim + 1) % 3);
-        traffic.goes_on(50);
+        traffic.wait_for_progress(50);
         start(&mut cluster, (victim + 1) % 3);
-        settled(&cluster);
+        wait_until_healthy(&cluster);
     }
     traffic.finish().await;
     cluster.wait_until_equal();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_five_disks_the_leaders_may_hang_while_another_one_fails() {
+async fn five_servers_survive_hung_leader_disk_and_a_failed_disk() {
     let mut cluster = cluster_of(5);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
-    traffic.goes_on(100);
+    traffic.wait_for_progress(100);
     let leader = cluster.wait_for_leader();
     let other = (leader + 1) % 5;
-    tell(&cluster, leader, "hang");
-    tell(&cluster, other, "fail-sync");
-    assert_eq!(cluster.ends(other).code(), Some(9), "{}", cluster.log(other));
-    another_leads(&cluster, leader);
-    traffic.goes_on(100);
-    tell(&cluster, leader, "");
+    set_fault(&cluster, leader, "hang");
+    set_fault(&cluster, other, "fail-sync");
+    assert_eq!(cluster.wait_for_exit(other).code(), Some(9), "{}", cluster.log(other));
+    wait_for_other_leader(&cluster, leader);
+    traffic.wait_for_progress(100);
+    set_fault(&cluster, leader, "");
     start(&mut cluster, other);
-    settled(&cluster);
-    // Now nothing goes on without these two.
+    wait_until_healthy(&cluster);
+    // Kill two others, so that the quorum needs both recovered servers.
     let rest = [(leader + 2) % 5, (leader + 3) % 5];
     rest.iter().for_each(|server| cluster.kill(*server));
-    traffic.goes_on(100);
+    traffic.wait_for_progress(100);
     rest.iter().for_each(|server| start(&mut cluster, *server));
     traffic.finish().await;
     cluster.wait_until_equal();
 }
 
-/// What the log says when damage was found.
-const FOUND: &str = "it is set aside when the others can do without this server";
+/// The log message for detected damage.
+const DAMAGE_FOUND: &str = "it is set aside when the others can do without this server";
 
-/// Flips a bit of a file in the middle of what is written there, while it is in use.
-fn rot(path: &Path) {
+/// Flips a bit in the middle of a file's written data, in place.
+fn flip_bit(path: &Path) {
     use std::os::unix::fs::FileExt as _;
     let bytes = fs::read(path).expect("a file");
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("something was written");
@@ -176,49 +176,50 @@ fn rot(path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_scrub_finds_what_rots_while_the_server_runs() {
-    let period = ["--scrub-period", "4s", "--body-memory", "1KiB"];
+async fn scrub_detects_corruption_at_runtime() {
+    let period = ["--scrub-period", "4s", "--payload-cache", "1KiB"];
     let mut cluster = Cluster::prepare(3).with_arguments(&period);
     cluster.start_all();
     let traffic = Traffic::start(cluster.addresses(), Plan { per_second: 30, ..Plan::default() }).await;
-    traffic.goes_on(300);
-    // A value in the middle of the checkpoint may be of no use any more: it is the manifest that stands for other files.
+    traffic.wait_for_progress(300);
+    // The checkpoint is not tested, since a bit in its middle may be in an unused page. The manifest represents the
+    // other small files.
     for (victim, file) in [(0, "manifest"), (1, "log/00000000000000000001.seg"), (2, "log/newest")] {
-        settled(&cluster);
-        let before = incarnation(&cluster, victim);
-        rot(&cluster.data(victim).join(file));
+        wait_until_healthy(&cluster);
+        let before = replica_id(&cluster, victim);
+        flip_bit(&cluster.data(victim).join(file));
         let begin = Instant::now();
         let name = cluster.name(victim);
-        wait_for("the damage to be found", || cluster.log(victim).contains(FOUND).then_some(()));
+        wait_for("the damage to be found", || cluster.log(victim).contains(DAMAGE_FOUND).then_some(()));
         eprintln!("{file}: found after {:?}", begin.elapsed());
-        cluster.wait_until("a new incarnation", |s| {
-            row(s, &name)["incarnation"].as_u64() > Some(before) && row(s, &name)["voter"] == true
+        cluster.wait_until("a new replica_id", |s| {
+            row(s, &name)["replica_id"].as_u64() > Some(before) && row(s, &name)["voter"] == true
         });
-        let aside = fs::read_dir(cluster.data(victim).join("quarantine")).expect("a quarantine");
-        assert_eq!(aside.count(), 1);
+        let quarantined = fs::read_dir(cluster.data(victim).join("quarantine")).expect("a quarantine");
+        assert_eq!(quarantined.count(), 1);
     }
-    // Without the others, it keeps what it has.
-    settled(&cluster);
+    // While the others are down, a damaged server must not quarantine its data.
+    wait_until_healthy(&cluster);
     let (victim, others) = (0, [1, 2]);
-    let before = incarnation(&cluster, victim);
+    let before = replica_id(&cluster, victim);
     others.iter().for_each(|other| cluster.kill(*other));
-    rot(&cluster.data(victim).join("manifest"));
-    wait_for("it to be told", || (cluster.log(victim).matches(FOUND).count() == 2).then_some(()));
+    flip_bit(&cluster.data(victim).join("manifest"));
+    wait_for("the damage to be logged", || (cluster.log(victim).matches(DAMAGE_FOUND).count() == 2).then_some(()));
     assert!(cluster.data(victim).join("identity").exists());
     others.iter().for_each(|other| cluster.start_server(*other));
     let name = cluster.name(victim);
-    cluster.wait_until("a new incarnation", |s| {
-        row(s, &name)["incarnation"].as_u64() > Some(before) && row(s, &name)["voter"] == true
+    cluster.wait_until("a new replica_id", |s| {
+        row(s, &name)["replica_id"].as_u64() > Some(before) && row(s, &name)["voter"] == true
     });
     traffic.finish().await;
     cluster.wait_until_equal();
 }
 
-/// A file system of its own in the place of a server's data, gone with the value.
+/// A small tmpfs mounted at a server's data directory, unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// `None` where one cannot be had: that takes root.
+    /// Returns `None` if mounting fails, as it does without root.
     fn mount(at: PathBuf, size: &str) -> Option<Self> {
         fs::create_dir_all(&at).expect("a directory");
         let mut mount = Command::new("mount");
@@ -234,21 +235,21 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_full_disk_of_three_holds_up_nobody() {
-    let sizes = ["--segment", "16MiB", "--checkpoint-log", "32MiB", "--disk-reserve", "1MiB"];
+async fn one_full_disk_of_three_does_not_block_traffic() {
+    let sizes = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--disk-reserve", "1MiB"];
     let mut cluster = Cluster::prepare(3).with_arguments(&sizes);
     let Some(small) = SmallDisk::mount(cluster.data(2), "36m") else {
         eprintln!("skipped: no file system can be mounted here");
         return;
     };
     cluster.start_all();
-    let plan = Plan { body_bytes_max: 60_000, all_long: true, messages_each: 10, ..Plan::default() };
+    let plan = Plan { payload_bytes_max: 60_000, all_long: true, messages_each: 10, ..Plan::default() };
     let traffic = Traffic::start(cluster.addresses(), plan).await;
     cluster
         .wait_until("a full disk", |status| problems(status).contains("c says: ") && problems(status).contains("full"));
-    // Beyond what the log of the full one has room for.
-    traffic.goes_on(1000);
-    let status = cluster.wait_until("a leader with room", |s| s["leader"].is_string() && s["leader"] != "c");
+    // Send more than fits into the full server's WAL.
+    traffic.wait_for_progress(1000);
+    let status = cluster.wait_until("a leader with free space", |s| s["leader"].is_string() && s["leader"] != "c");
     eprintln!("{}", problems(&status));
     let grown = Command::new("mount").args(["-o", "remount,size=2g"]).arg(&small.0).status();
     assert!(grown.expect("mount can be run").success());

@@ -1,4 +1,4 @@
-//! The examples of `examples/api` are run as they stand.
+//! Runs the programs in `examples/api` unmodified.
 
 use std::process::Command;
 
@@ -6,10 +6,12 @@ use crate::support::browser::Browser;
 use crate::support::http::ask;
 use crate::support::{Cluster, run_briefly, wait_for};
 
-fn serving(servers: usize) -> Cluster {
+fn ready_cluster(servers: usize) -> Cluster {
     let cluster = Cluster::start(servers);
     for address in cluster.addresses() {
-        wait_for("a server that serves", || (ask(&address, "GET", "/health/ready", None).status == 200).then_some(()));
+        wait_for("the server to be ready", || {
+            (ask(&address, "GET", "/health/ready", None).status == 200).then_some(())
+        });
     }
     cluster
 }
@@ -19,13 +21,13 @@ fn example(name: &str) -> String {
 }
 
 #[test]
-fn the_python_example_sends_each_message_once_although_a_server_is_down() {
+fn python_example_sends_each_message_once_with_a_server_down() {
     let has_requests = Command::new("python3").args(["-c", "import requests"]).output();
     if !has_requests.is_ok_and(|output| output.status.success()) {
         eprintln!("python3 with requests is not here: examples/api/chat.py is not run");
         return;
     }
-    let mut cluster = serving(3);
+    let mut cluster = ready_cluster(3);
     let leader = cluster.wait_for_leader();
     cluster.kill((leader + 1) % 3);
     let servers = cluster.addresses().into_iter().map(|address| format!("http://{address}"));
@@ -35,44 +37,40 @@ fn the_python_example_sends_each_message_once_although_a_server_is_down() {
     let mut expected: Vec<String> = (1..=10).map(|n| format!("message {n}")).collect();
     expected.extend(["by key".to_owned(), "AP8=".to_owned()]);
     assert_eq!(texts, expected, "{said}");
-    assert!(said.contains("12 messages, acknowledged up to 12"), "{said}");
+    assert!(said.contains("12 messages, acked up to 12"), "{said}");
 }
 
 #[test]
-fn the_curl_example_sends_reads_and_acknowledges() {
+fn curl_example_sends_reads_and_acks() {
     if Command::new("curl").arg("--version").output().is_err() {
         eprintln!("curl is not here: examples/api/chat.sh is not run");
         return;
     }
-    let cluster = serving(1);
-    let said =
+    let cluster = ready_cluster(1);
+    let output =
         run_briefly(Command::new("bash").args([example("chat.sh"), format!("http://{}", cluster.address(0))])).ok();
-    assert!(said.contains(r#"{"acknowledged":2}"#) && said.contains(r#"{"acknowledged":3}"#), "{said}");
-    let history = said.lines().last().unwrap_or_default();
-    assert!(history.contains("\"channel\":\"sh.news\""), "{said}");
-    assert_eq!(said.matches(r#"{"position":1,"inboxes":1}"#).count(), 2, "{said}");
+    assert!(output.contains(r#"{"acked":2}"#) && output.contains(r#"{"acked":3}"#), "{output}");
+    let retained = output.lines().last().unwrap_or_default();
+    assert!(retained.contains("\"topic\":\"sh.news\""), "{output}");
+    assert_eq!(output.matches(r#"{"offset":1,"inboxes":1}"#).count(), 2, "{output}");
 }
 
 #[test]
-fn the_script_of_the_browser_example_runs_in_a_page_of_the_cluster() {
-    let cluster = serving(3);
+fn browser_example_runs_in_a_cluster_page() {
+    let cluster = ready_cluster(3);
     let Some(mut browser) = Browser::start() else { return };
     let text = std::fs::read_to_string(example("browser.html")).expect("the example");
     let (_, script) = text.split_once("<script>").expect("a script");
     let (script, _) = script.split_once("</script>").expect("its end");
     let page = browser.open(&format!("http://{}/v1/docs", cluster.address(0)), (800, 600), false);
     browser.wait(&page, "the page", "document.querySelectorAll('.operation').length > 30");
-    // At another server than the page came from.
+    // Use a different server than the one that served the page.
     let script = script.replace("location.hash.slice(1)", &format!("'http://{}'", cluster.address(1)));
-    browser.value(&page, "document.body.append(Object.assign(document.createElement('pre'), { id: 'out' })); 0");
-    browser.value(&page, &format!("(() => {{ {script} }})()"));
-    browser.wait(
-        &page,
-        "it to be done",
-        "document.getElementById('out').innerText.includes('done: acknowledged up to 3')",
-    );
-    let out = browser.value(&page, "document.getElementById('out').innerText");
-    let out = out.as_str().expect("a text");
+    browser.evaluate(&page, "document.body.append(Object.assign(document.createElement('pre'), { id: 'out' })); 0");
+    browser.evaluate(&page, &format!("(() => {{ {script} }})()"));
+    browser.wait(&page, "it to be done", "document.getElementById('out').innerText.includes('done: acked up to 3')");
+    let out = browser.evaluate(&page, "document.getElementById('out').innerText");
+    let out = out.as_str().expect("a string");
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines[..3], ["1 js-alice: message 1", "2 js-alice: message 2", "3 js-alice: message 3"], "{out}");
 }

@@ -1,4 +1,4 @@
-//! Disks that are lost, damaged, of another server, cluster or version: real processes on real directories.
+//! Data directories that are lost or damaged, or that belong to another server, cluster or version.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,54 +8,54 @@ use crc32c::{crc32c, crc32c_append};
 use crate::support::traffic::{Plan, Traffic};
 use crate::support::{Cluster, free_ports, problems, restante, row, run_briefly, wait_for};
 
-/// Makes the disk of a server that does not run an empty one.
-fn wipe(cluster: &Cluster, number: usize) {
-    fs::remove_dir_all(cluster.data(number)).expect("it can be removed");
+/// Deletes the data directory of a stopped server.
+fn wipe(cluster: &Cluster, index: usize) {
+    fs::remove_dir_all(cluster.data(index)).expect("it can be removed");
 }
 
-/// Waits until server `number` votes as another incarnation than `before`, and lacks next to nothing.
+/// Waits until server `index` votes with a replica id above `before` and has little lag.
 #[track_caller]
-fn votes_anew(cluster: &Cluster, number: usize, before: u64) {
-    let name = cluster.name(number);
-    cluster.wait_until("a new incarnation that votes", |status| {
+fn wait_for_new_voter(cluster: &Cluster, index: usize, before: u64) {
+    let name = cluster.name(index);
+    cluster.wait_until("a new replica_id that votes", |status| {
         let row = row(status, &name);
-        row["incarnation"].as_u64() > Some(before)
+        row["replica_id"].as_u64() > Some(before)
             && row["voter"] == true
             && row["lag"].as_u64().is_some_and(|lag| lag < 100)
     });
 }
 
 #[track_caller]
-fn incarnation(cluster: &Cluster, number: usize) -> u64 {
-    let name = cluster.name(number);
-    let status = cluster.wait_until("its incarnation", |status| row(status, &name)["incarnation"].is_u64());
-    row(&status, &name)["incarnation"].as_u64().expect("it was looked at")
+fn replica_id(cluster: &Cluster, index: usize) -> u64 {
+    let name = cluster.name(index);
+    let status = cluster.wait_until("its replica_id", |status| row(status, &name)["replica_id"].is_u64());
+    row(&status, &name)["replica_id"].as_u64().expect("it was looked at")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_disk_under_a_known_name_joins_as_a_new_incarnation_and_votes() {
+async fn empty_disk_rejoins_with_new_replica_id_and_votes() {
     let mut cluster = Cluster::start(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
-    traffic.goes_on(100);
+    traffic.wait_for_progress(100);
     let leader = cluster.wait_for_leader();
     let kept = cluster.directory().join("kept");
-    // A follower's disk first, then the leader's.
+    // Replace a follower's disk first, then the leader's.
     for victim in [(leader + 1) % 3, leader] {
-        let before = incarnation(&cluster, victim);
+        let before = replica_id(&cluster, victim);
         cluster.kill(victim);
         drop(fs::remove_dir_all(&kept));
         fs::rename(cluster.data(victim), &kept).unwrap();
         cluster.start_server(victim);
-        votes_anew(&cluster, victim, before);
-        traffic.goes_on(100);
-        // Without a third server, the new disk is needed for the majority.
+        wait_for_new_voter(&cluster, victim, before);
+        traffic.wait_for_progress(100);
+        // With the third server down, the quorum needs the new disk.
         let third = (leader + 2) % 3;
         cluster.kill(third);
-        traffic.goes_on(100);
+        traffic.wait_for_progress(100);
         cluster.start_server(third);
-        traffic.goes_on(100);
+        traffic.wait_for_progress(100);
     }
-    // The disk that was replaced comes back: it is told that it is, and nothing else happens.
+    // A server started on the replaced disk exits with an error and affects nothing else.
     let new = cluster.directory().join("new");
     cluster.kill(leader);
     fs::rename(cluster.data(leader), &new).unwrap();
@@ -69,19 +69,19 @@ async fn an_empty_disk_under_a_known_name_joins_as_a_new_incarnation_and_votes()
 }
 
 #[test]
-fn a_disk_of_before_all_others_were_replaced_hears_that_it_counts_no_more() {
+fn stale_disk_is_rejected_after_all_disks_were_replaced() {
     let mut cluster = Cluster::start(3);
     let [kept, new] = ["kept", "new"].map(|name| cluster.directory().join(name));
-    for number in [2, 1, 0] {
-        let before = incarnation(&cluster, number);
-        cluster.kill(number);
-        if number == 2 {
-            fs::rename(cluster.data(number), &kept).expect("it can be moved away");
+    for index in [2, 1, 0] {
+        let before = replica_id(&cluster, index);
+        cluster.kill(index);
+        if index == 2 {
+            fs::rename(cluster.data(index), &kept).expect("it can be moved away");
         } else {
-            wipe(&cluster, number);
+            wipe(&cluster, index);
         }
-        cluster.start_server(number);
-        votes_anew(&cluster, number, before);
+        cluster.start_server(index);
+        wait_for_new_voter(&cluster, index, before);
     }
     cluster.kill(2);
     fs::rename(cluster.data(2), &new).expect("it can be moved away");
@@ -89,11 +89,11 @@ fn a_disk_of_before_all_others_were_replaced_hears_that_it_counts_no_more() {
     run_briefly(&mut cluster.serve(2)).fails(7, "start with an empty one");
 }
 
-/// Both clusters have the names that everybody uses, and one has a wrong address in its list.
+/// Two clusters use the same server names, and one lists an address of the other by mistake.
 #[test]
-fn another_clusters_server_of_the_same_name_puts_nobody_out() {
+fn same_named_server_of_another_cluster_evicts_no_member() {
     let cluster = Cluster::start(3);
-    let before = incarnation(&cluster, 0);
+    let before = replica_id(&cluster, 0);
     let list = format!("a=127.0.0.1:{},b={}", free_ports(1)[0], cluster.address(1));
     let log = cluster.directory().join("stranger.log");
     let out = fs::File::create(&log).expect("a log file");
@@ -101,18 +101,18 @@ fn another_clusters_server_of_the_same_name_puts_nobody_out() {
     command.args(["serve", "--name", "a", "--cluster", &list, "--die-with-parent", &std::process::id().to_string()]);
     command.arg("--data").arg(cluster.directory().join("stranger")).stderr(out);
     let mut child = command.spawn().expect("it can be started");
-    wait_for("it to be told why", || {
+    wait_for("the rejection to be logged", || {
         let text = fs::read_to_string(&log).unwrap_or_default();
         text.contains("a was up with another disk").then_some(())
     });
     child.kill().expect("it runs");
     child.wait().expect("it ends");
-    assert_eq!(incarnation(&cluster, 0), before);
+    assert_eq!(replica_id(&cluster, 0), before);
     cluster.wait_until_equal();
 }
 
 #[test]
-fn wiped_servers_found_no_second_cluster() {
+fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     let mut cluster = Cluster::start(3);
     cluster.run(&["register", "alice"]).ok();
     let id = cluster.wait_until_equal()["cluster"].clone();
@@ -120,9 +120,9 @@ fn wiped_servers_found_no_second_cluster() {
     cluster.kill_all();
     wipe(&cluster, 0);
     wipe(&cluster, 1);
-    let has_none = |cluster: &Cluster, number: usize| !cluster.data(number).join("identity").exists();
+    let has_none = |cluster: &Cluster, index: usize| !cluster.data(index).join("identity").exists();
 
-    // Alone, it reaches nobody. It is the first of the list, so it is the one that would found.
+    // Server a is first in the list and would bootstrap, but it cannot reach the others.
     cluster.start_server(0);
     let status = cluster.wait_until("a server that says what it waits for", |status| {
         let problems = problems(status);
@@ -130,7 +130,7 @@ fn wiped_servers_found_no_second_cluster() {
     });
     assert!(status["cluster"].is_null() && has_none(&cluster, 0), "{status:#?}");
 
-    // Two that are empty, and one that is not there.
+    // Two empty servers must not bootstrap while the third is unreachable.
     cluster.start_server(1);
     let status = cluster.wait_until("two servers that wait for the third", |status| {
         let problems = problems(status);
@@ -141,7 +141,7 @@ fn wiped_servers_found_no_second_cluster() {
     });
     assert!(status["cluster"].is_null() && has_none(&cluster, 0) && has_none(&cluster, 1), "{status:#?}");
 
-    // The third has the cluster, but no majority to take anybody in.
+    // The third server has the cluster's data, but no quorum to admit the others.
     cluster.start_server(2);
     let status = cluster.wait_until("two servers that are not taken in", |status| {
         let problems = problems(status);
@@ -153,12 +153,12 @@ fn wiped_servers_found_no_second_cluster() {
 }
 
 #[test]
-fn a_server_with_another_clusters_data_disturbs_nobody() {
+fn server_with_data_of_another_cluster_does_not_disrupt() {
     let mut cluster = Cluster::start(3);
     cluster.run(&["register", "alice"]).ok();
     let first = cluster.wait_until_equal()["cluster"].clone();
     cluster.kill_all();
-    // Another cluster with the same names at the same addresses.
+    // Bootstrap a second cluster with the same names and addresses.
     let kept = cluster.directory().join("kept");
     fs::rename(cluster.data(2), &kept).unwrap();
     wipe(&cluster, 0);
@@ -175,7 +175,7 @@ fn a_server_with_another_clusters_data_disturbs_nobody() {
     fs::rename(&kept, cluster.data(2)).unwrap();
     cluster.start_server(2);
     let status = cluster.wait_until("both to say so", |status| {
-        // Which of the two leads may change on a busy machine.
+        // Either a or b may lead.
         let Some(leader) = status["leader"].as_str().filter(|leader| ["a", "b"].contains(leader)) else {
             return false;
         };
@@ -190,10 +190,10 @@ fn a_server_with_another_clusters_data_disturbs_nobody() {
     assert_eq!(row(&status, "c")["leader"], serde_json::Value::Null, "{status:#?}");
     let two = format!("{},{}", cluster.address(0), cluster.address(1));
     cluster.run(&["register", "carol", "--servers", &two]).ok();
-    // A client that is given both at once is told so, or is served by the one it found first.
+    // A client given servers of both clusters uses the first it reaches or reports the mismatch.
     let mixed = cluster.run(&["send", "--from", "bob", "--to", "carol", "hello"]);
     assert!(mixed.code == 0 || mixed.stderr.contains("belongs to cluster"), "{mixed:#?}");
-    let unharmed = row(&status, "c")["incarnation"].clone();
+    let unharmed = row(&status, "c")["replica_id"].clone();
     assert_eq!(unharmed, 3);
 
     cluster.kill(2);
@@ -204,7 +204,7 @@ fn a_server_with_another_clusters_data_disturbs_nobody() {
     assert_eq!((&status["cluster"], &status["clients"]), (&second, &2.into()));
 }
 
-/// All files in a directory with what is in them.
+/// The contents of all files under `directory`.
 fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut all = Vec::new();
     for entry in fs::read_dir(directory).expect("a directory") {
@@ -221,7 +221,7 @@ fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn the_data_of_a_server_with_another_name_is_refused_and_left_alone() {
+fn data_of_another_server_is_rejected_and_untouched() {
     let mut cluster = Cluster::start(3);
     cluster.kill_all();
     wipe(&cluster, 1);
@@ -235,24 +235,24 @@ fn the_data_of_a_server_with_another_name_is_refused_and_left_alone() {
 fn two_processes_cannot_use_one_directory() {
     let mut cluster = Cluster::start(3);
     run_briefly(&mut cluster.serve(0)).fails(6, "in use by another process");
-    // The first one goes on.
+    // The first process is unaffected: it is needed for the quorum here.
     cluster.kill(1);
     cluster.run(&["register", "alice"]).ok();
 }
 
-/// The first segment of a server's log.
-fn segment(cluster: &Cluster, number: usize) -> PathBuf {
-    let entries = fs::read_dir(cluster.data(number).join("log")).expect("a log");
+/// The first segment of a server's WAL.
+fn segment(cluster: &Cluster, index: usize) -> PathBuf {
+    let entries = fs::read_dir(cluster.data(index).join("log")).expect("a log");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     paths.filter(|path| path.extension().is_some_and(|e| e == "seg")).min().expect("a segment")
 }
 
 #[test]
-fn data_from_a_newer_version_is_refused_and_left_alone() {
+fn newer_data_format_is_rejected_and_untouched() {
     let mut cluster = Cluster::start(3);
     cluster.run(&["register", "alice"]).ok();
     cluster.kill_all();
-    // The format is at 8; each file's checksum is over what its own format says.
+    // The format version is at byte 8. Each file type has its own checksum layout.
     let newer_small = |bytes: &mut [u8]| {
         bytes[8..12].copy_from_slice(&99u32.to_le_bytes());
         let crc = crc32c_append(crc32c(&99u32.to_le_bytes()), &bytes[16..]);
@@ -276,7 +276,7 @@ fn data_from_a_newer_version_is_refused_and_left_alone() {
         let before = contents(&data);
         run_briefly(&mut cluster.serve(0)).fails(7, "newer version");
         assert!(contents(&data) == before, "the directory was changed because of {}", path.display());
-        assert!(!data.join("quarantine").exists(), "what is good was set aside because of {}", path.display());
+        assert!(!data.join("quarantine").exists(), "valid data was quarantined because of {}", path.display());
         fs::write(&path, good).unwrap();
     }
     cluster.start_all();
@@ -284,12 +284,12 @@ fn data_from_a_newer_version_is_refused_and_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_in_the_log_is_set_aside_and_the_server_joins_anew() {
+async fn damaged_wal_is_quarantined_and_server_rejoins() {
     let mut cluster = Cluster::start(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
-    traffic.goes_on(300);
+    traffic.wait_for_progress(300);
     let follower = (cluster.wait_for_leader() + 1) % 3;
-    let before = incarnation(&cluster, follower);
+    let before = replica_id(&cluster, follower);
     cluster.kill(follower);
     let path = segment(&cluster, follower);
     let mut bytes = fs::read(&path).unwrap();
@@ -297,24 +297,24 @@ async fn damage_in_the_log_is_set_aside_and_the_server_joins_anew() {
     bytes[used / 2] ^= 1 << 3;
     fs::write(&path, &bytes).unwrap();
     cluster.start_server(follower);
-    votes_anew(&cluster, follower, before);
-    traffic.goes_on(100);
+    wait_for_new_voter(&cluster, follower, before);
+    traffic.wait_for_progress(100);
 
     let quarantine = cluster.data(follower).join("quarantine");
-    let aside: Vec<PathBuf> = fs::read_dir(&quarantine).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(aside.len(), 1, "{aside:?}");
-    let reason = fs::read_to_string(aside[0].join("reason.txt")).unwrap();
+    let quarantined: Vec<PathBuf> = fs::read_dir(&quarantine).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(quarantined.len(), 1, "{quarantined:?}");
+    let reason = fs::read_to_string(quarantined[0].join("reason.txt")).unwrap();
     assert!(reason.contains("checksum") || reason.contains("damage"), "{reason}");
-    let damaged = aside[0].join("log").join(path.file_name().unwrap());
+    let damaged = quarantined[0].join("log").join(path.file_name().unwrap());
     assert!(fs::read(damaged).unwrap() == bytes, "nothing is changed or deleted");
     let name = cluster.name(follower);
     let status = cluster.status().unwrap();
     assert!(problems(&status).contains(&format!("{name} says: damaged data")), "{status:#?}");
     assert!(cluster.log(follower).contains("damaged"));
 
-    // It counts: another server may go.
+    // The rejoined server counts towards the quorum.
     cluster.kill((follower + 1) % 3);
-    traffic.goes_on(100);
+    traffic.wait_for_progress(100);
     cluster.start_server((follower + 1) % 3);
     traffic.finish().await;
     cluster.wait_until_equal();

@@ -1,23 +1,23 @@
-//! Every server's disk is full at once.
+//! All servers run out of disk space at once.
 
 use std::time::Duration;
 
-use restante_client::{Client, ClientSettings, Doubt, SendError};
+use restante_client::{AbortReason, Client, ClientSettings, SendError};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{self, Command, Headers};
-use restante_proto::{Number, Position, Refusal};
+use restante_proto::{ErrorCode, Offset, Sequence};
 use serde_json::json;
 
-use super::api::{call, is, message};
-use crate::support::http::hits;
+use super::api::{call, expect_status, message};
+use crate::support::http::limit_hits;
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, problems, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_sends_serves_reads_and_loses_nothing() {
-    // The smallest log there may be: it takes no long to fill what it has already.
-    let sizes = ["--segment", "16MiB", "--checkpoint-log", "32MiB"];
+async fn full_disk_rejects_sends_serves_reads_and_loses_nothing() {
+    // Use the smallest WAL, so that its preallocated space fills quickly.
+    let sizes = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB"];
     let mut cluster = Cluster::prepare(3).with_arguments(&sizes);
     cluster.start_all();
     cluster.wait_for_leader();
@@ -25,11 +25,12 @@ async fn a_full_disk_refuses_sends_serves_reads_and_loses_nothing() {
     for who in ["alice", "bob", "carol", "dave"] {
         good.register(&name(who)).await.unwrap();
     }
-    let stream = good.open_stream(&name("alice")).await.unwrap();
+    let producer = good.open_producer(&name("alice")).await.unwrap();
     for n in 0..20 {
-        stream.send(&name("bob"), format!("{n}")).await.unwrap().await.unwrap();
+        producer.send(&name("bob"), format!("{n}")).await.unwrap().await.unwrap();
     }
-    // No disk has as much left: what the log has is all there is, and is for what makes room.
+    // An impossible reserve makes every disk count as full. The remaining WAL space is kept for commands that free
+    // space.
     cluster.kill_all();
     cluster.set_arguments(&[&sizes[..], &["--disk-reserve", "100000000GiB"]].concat());
     cluster.start_all();
@@ -42,76 +43,77 @@ async fn a_full_disk_refuses_sends_serves_reads_and_loses_nothing() {
         full("a") && full("b") && full("c")
     };
     cluster.wait_until("full disks, and a leader", |status| all_full(status) && !status["leader"].is_null());
-    let filler = good.open_stream(&name("carol")).await.unwrap();
+    let filler = good.open_producer(&name("carol")).await.unwrap();
     let (mut filling, dave) = (Vec::new(), name("dave"));
     for n in 0..20 {
         filling.push(filler.send(&dave, vec![n; 60_000]).await.unwrap());
     }
 
-    let home = cluster.wait_for_leader();
+    let server = cluster.wait_for_leader();
     let mut raw = wait_for("a server that serves", || {
-        let mut raw = Raw::silent(&cluster.address(home));
-        raw.greet().then_some(raw)
+        let mut raw = Raw::silent(&cluster.address(server));
+        raw.handshake().then_some(raw)
     });
-    let numbered = raw.open_stream("alice");
+    let raw_producer = raw.open_producer("alice");
     let content = command::encode_content(&Headers::new(), b"refused");
-    let send = Command::Send { stream: numbered, number: Number(1), confirmed: Number(0), to: "bob" };
-    let reason = raw.answer("a refusal", &send, &content, |reply| match reply {
+    let send = Command::Send { producer: raw_producer, sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
+    let reason = raw.answer("a rejection", &send, &content, |reply| match reply {
         Reply::SendFailed { reason, .. } => Some(reason.clone()),
         _ => None,
     });
-    assert_eq!(reason, SendFailure::Unavailable(Refusal::DiskFull));
-    // The library goes on trying, and says why when its patience ends.
+    assert_eq!(reason, SendFailure::Unavailable(ErrorCode::DiskFull));
+    // The client keeps retrying, and reports the server's error when the send times out.
     let mut settings = ClientSettings::new(cluster.addresses());
     settings.send_timeout = Some(Duration::from_secs(2));
     let client = Client::connect_with(settings).await.unwrap();
-    let impatient = client.open_stream(&name("alice")).await.unwrap();
-    let pending = impatient.send(&name("bob"), "waits").await.unwrap();
-    let Err(SendError::Unknown(Doubt::TimedOut { trouble, .. })) = within("patience to end", pending).await else {
+    let timed = client.open_producer(&name("alice")).await.unwrap();
+    let pending = timed.send(&name("bob"), "waits").await.unwrap();
+    let Err(SendError::Unknown(AbortReason::TimedOut { last_error, .. })) = within("the send timeout", pending).await
+    else {
         panic!("it was answered")
     };
-    assert!(trouble.contains("disk is full"), "{trouble}");
+    assert!(last_error.contains("disk is full"), "{last_error}");
 
-    // What is there can be read, and be acknowledged.
-    let mut inbox = client.listen(&name("bob"), 100).await.unwrap();
+    // Stored messages can still be consumed and acked.
+    let mut consumer = client.consume(&name("bob"), 100).await.unwrap();
     for n in 0..10 {
-        let delivery = within("a delivery", inbox.next()).await.unwrap().unwrap();
-        assert_eq!(&delivery.body[..], format!("{n}").as_bytes());
-        inbox.acknowledge(delivery.position);
+        let delivery = within("a delivery", consumer.next()).await.unwrap().unwrap();
+        assert_eq!(&delivery.payload[..], format!("{n}").as_bytes());
+        consumer.ack_up_to(delivery.offset);
     }
-    inbox.flush().await.unwrap();
-    assert_eq!(client.who().await.unwrap().len(), 4);
-    let address = cluster.address(home);
+    consumer.flush().await.unwrap();
+    assert_eq!(client.clients().await.unwrap().len(), 4);
+    let address = cluster.address(server);
     tokio::task::spawn_blocking(move || {
-        assert!(hits(&address, "disk_reserve") > 0);
-        is(&call(&address, "GET", "/clients/dave/inbox", None), 200);
-        is(&call(&address, "POST", "/clients/alice/inbox/reader", Some(json!({}))), 200);
-        let refused = call(&address, "POST", "/messages", message("alice", "bob", "x"));
-        assert_eq!(is(&refused, 503)["code"], "disk_full");
+        assert!(limit_hits(&address, "disk_reserve") > 0);
+        expect_status(&call(&address, "GET", "/clients/dave/inbox", None), 200);
+        expect_status(&call(&address, "POST", "/clients/alice/inbox/consumer", Some(json!({}))), 200);
+        let rejected = call(&address, "POST", "/messages", message("alice", "bob", "x"));
+        assert_eq!(expect_status(&rejected, 503)["code"], "disk_full");
     })
     .await
     .unwrap();
 
-    // There is room again: the send that waited gets through by itself, and nothing is lost or doubled.
+    // Once space is available, the pending sends succeed without loss or duplicates.
     cluster.kill_all();
     cluster.set_arguments(&sizes);
     cluster.start_all();
-    for (receipt, position) in filling.into_iter().zip(1..) {
-        assert_eq!(within("a receipt", receipt).await.unwrap().position, Position(position));
+    for (ack, offset) in filling.into_iter().zip(1..) {
+        assert_eq!(within("a ack", ack).await.unwrap().offset, Offset(offset));
     }
-    let receipt = within("a receipt", stream.send(&name("bob"), "after").await.unwrap()).await.unwrap();
-    // Two streams have no order between them.
-    assert!([21, 22].contains(&receipt.position.0), "{receipt:?}");
-    inbox.close().await.unwrap();
-    let mut inbox = client.listen(&name("bob"), 100).await.unwrap();
-    let mut bodies = Vec::new();
-    while bodies.len() < 12 {
-        let delivery = within("a delivery", inbox.next()).await.unwrap().unwrap();
-        bodies.push(String::from_utf8(delivery.body.to_vec()).unwrap());
+    let ack = within("a ack", producer.send(&name("bob"), "after").await.unwrap()).await.unwrap();
+    // There is no ordering between two producers.
+    assert!([21, 22].contains(&ack.offset.0), "{ack:?}");
+    consumer.close().await.unwrap();
+    let mut consumer = client.consume(&name("bob"), 100).await.unwrap();
+    let mut payloads = Vec::new();
+    while payloads.len() < 12 {
+        let delivery = within("a delivery", consumer.next()).await.unwrap().unwrap();
+        payloads.push(String::from_utf8(delivery.payload.to_vec()).unwrap());
     }
-    let late = bodies.split_off(10);
+    let late = payloads.split_off(10);
     let expected: Vec<String> = (10..20).map(|n| n.to_string()).collect();
-    assert_eq!(bodies, expected);
+    assert_eq!(payloads, expected);
     assert!(late == ["waits", "after"] || late == ["after", "waits"], "{late:?}");
     cluster.wait_until_equal();
 }

@@ -1,9 +1,9 @@
-//! The HTTP face over real ports: the contract of `docs/http.md`, by a plain client.
+//! The unversioned routes and HTTP connection handling, tested over real ports with a plain client.
 
 use restante_proto::limits;
 use serde_json::{Value, json};
 
-use crate::support::http::{Http, Response, ask, hits, post};
+use crate::support::http::{Http, Response, ask, limit_hits, post};
 use crate::support::{Cluster, signal, wait_for};
 
 fn port(cluster: &Cluster, number: usize) -> u16 {
@@ -11,21 +11,21 @@ fn port(cluster: &Cluster, number: usize) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("an address has a port")
 }
 
-/// Asks until the answer is another one than that the server cannot serve now.
-fn again(what: &str, mut ask: impl FnMut() -> Option<Response>) -> Response {
+/// Retries until the status is not 503.
+fn retry_unavailable(what: &str, mut ask: impl FnMut() -> Option<Response>) -> Response {
     wait_for(what, || ask().filter(|response| response.status != 503))
 }
 
 #[track_caller]
-fn register(cluster: &Cluster, at: usize, id: &Value, home: usize) -> Response {
-    post(&cluster.address(at), "/register", &json!({ "client_id": id, "port": port(cluster, home) }))
+fn register(cluster: &Cluster, at: usize, id: &Value, server: usize) -> Response {
+    post(&cluster.address(at), "/register", &json!({ "client_id": id, "port": port(cluster, server) }))
 }
 
 #[track_caller]
 fn registered(cluster: &Cluster, names: &[&str]) {
     for name in names {
-        let response = again("a registration", || Some(register(cluster, 0, &json!(name), 0)));
-        response.says(200, &format!("Client {name} registered on port {}", port(cluster, 0)));
+        let response = retry_unavailable("a registration", || Some(register(cluster, 0, &json!(name), 0)));
+        response.expect_message(200, &format!("Client {name} registered on port {}", port(cluster, 0)));
     }
 }
 
@@ -36,24 +36,24 @@ fn share(address: &str, from: &str, to: &str, text: &str) -> Response {
 
 #[track_caller]
 fn inbox(address: &str, query: &str) -> Value {
-    ask(address, "GET", &format!("/inbox/{query}"), None).is(200)
+    ask(address, "GET", &format!("/inbox/{query}"), None).expect_status(200)
 }
 
 fn texts(inbox: &Value) -> Vec<&str> {
     let messages = inbox["messages"].as_array().expect("a list");
-    messages.iter().map(|message| message["message"].as_str().expect("a text")).collect()
+    messages.iter().map(|message| message["message"].as_str().expect("a string")).collect()
 }
 
-/// A cluster of which every server serves: a follower that was not heard of yet answers that it does not.
-fn serving(servers: usize) -> Cluster {
+/// Starts a cluster and waits until every server is ready. A follower responds with 503 until it hears from the leader.
+fn ready_cluster(servers: usize) -> Cluster {
     let cluster = Cluster::start(servers);
     for address in cluster.addresses() {
-        again("a server that serves", || Some(ask(&address, "GET", "/inbox/nobody", None)));
+        retry_unavailable("the server to be ready", || Some(ask(&address, "GET", "/inbox/missing", None)));
     }
     cluster
 }
 
-fn alone(arguments: &[&str]) -> Cluster {
+fn single_server(arguments: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(1).with_arguments(arguments);
     cluster.start_all();
     cluster.wait_for_leader();
@@ -61,14 +61,17 @@ fn alone(arguments: &[&str]) -> Cluster {
 }
 
 #[test]
-fn the_three_servers_clients_find_what_they_know() {
-    let cluster = serving(3);
-    // Any server answers for any client, and an id is a text or a number.
-    register(&cluster, 1, &json!("A"), 0).says(200, &format!("Client A registered on port {}", port(&cluster, 0)));
-    register(&cluster, 2, &json!(7), 1).says(200, &format!("Client 7 registered on port {}", port(&cluster, 1)));
-    // Again is a change of port, and the inbox stays.
-    share(&cluster.address(0), "7", "A", "stays").says(200, "Message from 7 to A: stays");
-    register(&cluster, 0, &json!("A"), 2).says(200, &format!("Client A registered on port {}", port(&cluster, 2)));
+fn legacy_routes_keep_their_responses() {
+    let cluster = ready_cluster(3);
+    // Any server serves any client, and an id is a string or a number.
+    register(&cluster, 1, &json!("A"), 0)
+        .expect_message(200, &format!("Client A registered on port {}", port(&cluster, 0)));
+    register(&cluster, 2, &json!(7), 1)
+        .expect_message(200, &format!("Client 7 registered on port {}", port(&cluster, 1)));
+    // Registering again changes the port and keeps the inbox.
+    share(&cluster.address(0), "7", "A", "stays").expect_message(200, "Message from 7 to A: stays");
+    register(&cluster, 0, &json!("A"), 2)
+        .expect_message(200, &format!("Client A registered on port {}", port(&cluster, 2)));
     assert_eq!(texts(&inbox(&cluster.address(1), "A")), ["stays"]);
     let shared = share(&cluster.address(1), "7", "7", "itself");
     assert_eq!(
@@ -78,7 +81,7 @@ fn the_three_servers_clients_find_what_they_know() {
     for number in 0..3 {
         let text = format!("grüße {number} 😀 \"\\\n");
         let shared = json!({ "sender_id": 7, "receiver_id": "A", "message": text });
-        post(&cluster.address(number), "/share", &shared).says(200, &format!("Message from 7 to A: {text}"));
+        post(&cluster.address(number), "/share", &shared).expect_message(200, &format!("Message from 7 to A: {text}"));
     }
     let seen = inbox(&cluster.address(0), "A");
     assert_eq!(texts(&seen)[1..], [0, 1, 2].map(|n| format!("grüße {n} 😀 \"\\\n")));
@@ -95,254 +98,280 @@ fn the_three_servers_clients_find_what_they_know() {
         ("/share", json!({ "sender_id": "A", "receiver_id": "7" })),
         ("/share", json!({ "sender_id": "A", "message": "x" })),
         ("/share", json!({ "receiver_id": "A", "message": "x" })),
-        ("/share", json!({ "sender_id": "A", "receiver_id": "nobody", "message": "x" })),
-        ("/share", json!({ "sender_id": "nobody", "receiver_id": "A", "message": "x" })),
+        ("/share", json!({ "sender_id": "A", "receiver_id": "missing", "message": "x" })),
+        ("/share", json!({ "sender_id": "missing", "receiver_id": "A", "message": "x" })),
         ("/share", json!([])),
     ] {
-        post(&cluster.address(1), path, &body).says(400, "Invalid data");
+        post(&cluster.address(1), path, &body).expect_message(400, "Invalid data");
     }
     for body in [
         "{",
         r#"{"sender_id": "A", "sender_id": "7", "receiver_id": "A", "message": "twice"}"#,
-        // What would be read as another number is no message.
+        // A number that would lose digits is rejected as a message.
         r#"{"sender_id": "A", "receiver_id": "A", "message": 123456789012345678901234567890}"#,
     ] {
-        ask(&cluster.address(1), "POST", "/share", Some(body)).says(400, "Invalid data");
+        ask(&cluster.address(1), "POST", "/share", Some(body)).expect_message(400, "Invalid data");
     }
     let check = |id: Value| json!({ "client_id": id, "new_port": port(&cluster, 1) });
-    post(&cluster.address(0), "/check_and_move", &check(json!("A"))).says(200, "Port is working");
-    post(&cluster.address(1), "/check_and_move", &check(json!(7))).says(200, "Port is working");
-    post(&cluster.address(0), "/check_and_move", &check(json!("nobody"))).says(400, "Invalid client_id");
-    post(&cluster.address(0), "/check_and_move", &json!({ "new_port": 1 })).says(400, "Invalid client_id");
+    post(&cluster.address(0), "/check_and_move", &check(json!("A"))).expect_message(200, "Port is working");
+    post(&cluster.address(1), "/check_and_move", &check(json!(7))).expect_message(200, "Port is working");
+    post(&cluster.address(0), "/check_and_move", &check(json!("missing"))).expect_message(400, "Invalid client_id");
+    post(&cluster.address(0), "/check_and_move", &json!({ "new_port": 1 })).expect_message(400, "Invalid client_id");
 }
 
 #[test]
-fn a_killed_servers_clients_are_moved_and_lose_nothing() {
-    let mut cluster = serving(3);
+fn clients_of_a_killed_server_are_reassigned_without_loss() {
+    let mut cluster = ready_cluster(3);
     let leader = cluster.wait_for_leader();
     let (dead, here, there) = ((leader + 1) % 3, leader, (leader + 2) % 3);
-    let home = |cluster: &Cluster, name: &str| {
-        let rows = cluster.run(&["who", "--json"]).json();
+    let server = |cluster: &Cluster, name: &str| {
+        let rows = cluster.run(&["clients", "--json"]).json();
         let rows = rows.as_array().cloned().or_else(|| rows["clients"].as_array().cloned()).expect("rows");
-        rows.iter().find(|row| row["client"] == name || row["name"] == name).map(|row| row["home"].clone())
+        rows.iter().find(|row| row["client"] == name || row["name"] == name).map(|row| row["server"].clone())
     };
     for name in ["asks", "waits"] {
-        register(&cluster, here, &json!(name), dead).is(200);
+        register(&cluster, here, &json!(name), dead).expect_status(200);
     }
-    share(&cluster.address(dead), "asks", "waits", "before").is(200);
+    share(&cluster.address(dead), "asks", "waits", "before").expect_status(200);
     cluster.kill(dead);
-    // Not to a server that is down as well, be it the same.
+    // A client is never moved to a server that is down.
     let to_dead = json!({ "client_id": "asks", "new_port": port(&cluster, dead) });
     let answer = post(&cluster.address(here), "/check_and_move", &to_dead);
     match answer.status {
         503 => assert_eq!(answer.json()["outcome"], "nothing was done"),
-        _ => answer.says(200, "Port is working"),
+        _ => answer.expect_message(200, "Port is working"),
     }
-    // It asks as soon as it likes: at once, or after it was moved without asking.
+    // The client may ask before or after the cluster reassigns it automatically.
     let check = json!({ "client_id": "asks", "new_port": port(&cluster, there) });
-    let answer = again("an answer", || Some(post(&cluster.address(there), "/check_and_move", &check)));
-    let message = answer.is(200)["message"].as_str().unwrap_or_default().to_owned();
+    let answer = retry_unavailable("a response", || Some(post(&cluster.address(there), "/check_and_move", &check)));
+    let message = answer.expect_status(200)["message"].as_str().unwrap_or_default().to_owned();
     let moved = format!("Client asks moved to port {}", port(&cluster, there));
     assert!(message == moved || message == "Port is working", "{message}");
-    wait_for("everybody to be moved", || {
+    wait_for("all clients to be reassigned", || {
         let dead = json!(cluster.name(dead));
-        (home(&cluster, "waits")? != dead && home(&cluster, "asks")? != dead).then_some(())
+        (server(&cluster, "waits")? != dead && server(&cluster, "asks")? != dead).then_some(())
     });
-    post(&cluster.address(here), "/check_and_move", &check).says(200, "Port is working");
-    let shared = again("a send", || Some(share(&cluster.address(there), "asks", "waits", "after")));
-    shared.says(200, "Message from asks to waits: after");
+    post(&cluster.address(here), "/check_and_move", &check).expect_message(200, "Port is working");
+    let shared = retry_unavailable("a send", || Some(share(&cluster.address(there), "asks", "waits", "after")));
+    shared.expect_message(200, "Message from asks to waits: after");
     assert_eq!(texts(&inbox(&cluster.address(here), "waits")), ["before", "after"]);
-    // Back again, it takes nobody back.
-    let before = home(&cluster, "waits");
+    // The restarted server does not get its clients back.
+    let before = server(&cluster, "waits");
     cluster.start_server(dead);
     cluster.wait_until_equal();
-    assert_eq!(home(&cluster, "waits"), before);
+    assert_eq!(server(&cluster, "waits"), before);
     assert_eq!(texts(&inbox(&cluster.address(dead), "waits")), ["before", "after"]);
 }
 
 #[test]
-fn without_a_leader_nothing_is_refused_for_good() {
-    let mut cluster = serving(3);
+fn errors_without_a_leader_are_retryable() {
+    let mut cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
     let left = cluster.wait_for_leader();
     (0..3).filter(|number| *number != left).for_each(|number| cluster.kill(number));
     let address = cluster.address(left);
-    // A send that is on its way by then may be unknown; what comes after is refused for now.
-    let refused = wait_for("the server to notice", || {
-        let response = share(&address, "alice", "nobody", "x");
+    // A send already in flight may end as unknown; later ones get 503.
+    let rejected = wait_for("the server to notice", || {
+        let response = share(&address, "alice", "missing", "x");
         assert!(response.status == 503 || response.status == 504, "{response:?}");
         (response.status == 503).then_some(response)
     });
-    assert_eq!(refused.header("retry-after"), Some("1"));
-    assert_eq!(refused.json()["outcome"], "nothing was done");
+    assert_eq!(rejected.header("retry-after"), Some("1"));
+    assert_eq!(rejected.json()["outcome"], "nothing was done");
     for (method, path, body) in [
         ("POST", "/register", Some(r#"{"client_id": "c", "port": 8080}"#)),
-        ("POST", "/check_and_move", Some(r#"{"client_id": "nobody", "new_port": 8080}"#)),
-        ("GET", "/inbox/nobody", None),
-        ("POST", "/streams", Some(r#"{"client_id": "nobody"}"#)),
-        ("PUT", "/streams/1/1", Some(r#"{"receiver_id": "nobody", "message": ""}"#)),
+        ("POST", "/check_and_move", Some(r#"{"client_id": "missing", "new_port": 8080}"#)),
+        ("GET", "/inbox/missing", None),
+        ("POST", "/streams", Some(r#"{"client_id": "missing"}"#)),
+        ("PUT", "/streams/1/1", Some(r#"{"receiver_id": "missing", "message": ""}"#)),
     ] {
         let response = ask(&address, method, path, body);
-        assert_eq!(response.is(503)["message"], "Service unavailable", "{path}");
+        assert_eq!(response.expect_status(503)["message"], "Service unavailable", "{path}");
         assert_eq!(response.header("retry-after"), Some("1"), "{path}");
     }
     cluster.start_all();
     cluster.wait_for_leader();
-    again("a send", || Some(share(&address, "alice", "bob", "x"))).says(200, "Message from alice to bob: x");
+    retry_unavailable("a send", || Some(share(&address, "alice", "bob", "x")))
+        .expect_message(200, "Message from alice to bob: x");
 }
 
 #[test]
-fn a_number_is_one_message_however_often_and_wherever_it_is_put() {
-    let mut cluster = serving(3);
+fn sequence_is_stored_once_across_servers() {
+    let mut cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
-    let nonce = json!({ "client_id": "alice", "nonce": "6ba7b810-9dad-11d1-80b4-00c04fd430c8" });
-    let opened = post(&cluster.address(0), "/streams", &nonce).is(200);
-    assert_eq!(post(&cluster.address(1), "/streams", &nonce).is(200)["stream"], opened["stream"]);
+    let request_id = json!({ "client_id": "alice", "nonce": "6ba7b810-9dad-11d1-80b4-00c04fd430c8" });
+    let opened = post(&cluster.address(0), "/streams", &request_id).expect_status(200);
+    assert_eq!(post(&cluster.address(1), "/streams", &request_id).expect_status(200)["stream"], opened["stream"]);
     let stream = opened["stream"].as_u64().expect("a number");
     let put = |address: &str, number: u64, body: Value| {
         ask(address, "PUT", &format!("/streams/{stream}/{number}"), Some(&body.to_string()))
     };
     let to_bob = |text: &str| json!({ "receiver_id": "bob", "message": text });
-    assert_eq!(put(&cluster.address(0), 1, to_bob("one")).is(200)["position"], 1);
-    let gap = put(&cluster.address(1), 3, to_bob("three")).is(409);
+    assert_eq!(put(&cluster.address(0), 1, to_bob("one")).expect_status(200)["position"], 1);
+    let gap = put(&cluster.address(1), 3, to_bob("three")).expect_status(409);
     assert_eq!((&gap["reason"], &gap["expected"]), (&json!("gap"), &json!(2)));
-    assert_eq!(put(&cluster.address(2), 1, to_bob("another")).is(409)["reason"], "other_content");
-    let refused = put(&cluster.address(1), 2, json!({ "receiver_id": "nobody", "message": "x" })).is(422);
-    assert_eq!(refused["reason"], "no_such_client");
-    assert_eq!(put(&cluster.address(2), 2, json!({ "receiver_id": "nobody", "message": "x" })).is(422), refused);
-    let again_opened = post(&cluster.address(1), "/streams", &nonce).is(200);
+    assert_eq!(put(&cluster.address(2), 1, to_bob("another")).expect_status(409)["reason"], "other_content");
+    let rejected = put(&cluster.address(1), 2, json!({ "receiver_id": "missing", "message": "x" })).expect_status(422);
+    assert_eq!(rejected["reason"], "no_such_client");
+    assert_eq!(
+        put(&cluster.address(2), 2, json!({ "receiver_id": "missing", "message": "x" })).expect_status(422),
+        rejected
+    );
+    let again_opened = post(&cluster.address(1), "/streams", &request_id).expect_status(200);
     assert_eq!((&again_opened["stream"], &again_opened["next"]), (&opened["stream"], &json!(3)));
-    // Through the death of any server, the first outcome stays.
+    // The first outcome survives a leader failure.
     let leader = cluster.wait_for_leader();
-    assert_eq!(put(&cluster.address(leader), 3, to_bob("three")).is(200)["position"], 2);
+    assert_eq!(put(&cluster.address(leader), 3, to_bob("three")).expect_status(200)["position"], 2);
     cluster.kill(leader);
     let other = cluster.address((leader + 1) % 3);
     for number in [3, 1] {
         let text = if number == 3 { "three" } else { "one" };
-        let repeated = again("an answer", || Some(put(&other, number, to_bob(text)))).is(200);
+        let repeated = retry_unavailable("a response", || Some(put(&other, number, to_bob(text)))).expect_status(200);
         assert_eq!(repeated["position"], number.div_ceil(2));
     }
     let binary = json!({ "receiver_id": "bob", "message_base64": "/wA=", "confirmed": 3 });
-    assert_eq!(put(&other, 4, binary).is(200)["position"], 3);
-    assert_eq!(put(&other, 3, to_bob("three")).is(409)["reason"], "already_answered");
+    assert_eq!(put(&other, 4, binary).expect_status(200)["position"], 3);
+    assert_eq!(put(&other, 3, to_bob("three")).expect_status(409)["reason"], "already_confirmed");
     let seen = inbox(&other, "bob");
     assert_eq!(seen["messages"][2]["message_base64"], "/wA=");
     assert_eq!(seen["messages"].as_array().map(Vec::len), Some(3));
-    ask(&other, "DELETE", &format!("/streams/{stream}"), None).is(200);
-    assert_eq!(put(&other, 5, to_bob("five")).is(410)["reason"], "stream_closed");
-    assert_eq!(post(&other, "/streams", &json!({ "client_id": "nobody" })).is(404)["message"], "Invalid client_id");
+    ask(&other, "DELETE", &format!("/streams/{stream}"), None).expect_status(200);
+    assert_eq!(put(&other, 5, to_bob("five")).expect_status(410)["reason"], "stream_closed");
+    assert_eq!(
+        post(&other, "/streams", &json!({ "client_id": "missing" })).expect_status(404)["message"],
+        "Invalid client_id"
+    );
 }
 
 #[test]
-fn what_nobody_reads_is_acknowledged_by_what_a_look_returns() {
-    let cluster = serving(3);
+fn peek_returns_an_ack_token_without_a_consumer() {
+    let cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
-    assert_eq!(ask(&cluster.address(0), "GET", "/inbox/nobody", None).is(404)["message"], "Invalid client_id");
-    assert_eq!(inbox(&cluster.address(1), "bob")["acknowledge"], Value::Null);
+    assert_eq!(
+        ask(&cluster.address(0), "GET", "/inbox/missing", None).expect_status(404)["message"],
+        "Invalid client_id"
+    );
+    assert_eq!(inbox(&cluster.address(1), "bob")["ack"], Value::Null);
     for text in ["1", "2", "3"] {
-        share(&cluster.address(0), "alice", "bob", text).is(200);
+        share(&cluster.address(0), "alice", "bob", text).expect_status(200);
     }
     let seen = inbox(&cluster.address(1), "bob?limit=2");
-    assert_eq!((texts(&seen), &seen["waiting"], &seen["reader"]), (vec!["1", "2"], &json!(3), &Value::Null));
-    // A look takes nothing.
+    assert_eq!((texts(&seen), &seen["backlog"], &seen["consumer"]), (vec!["1", "2"], &json!(3), &Value::Null));
+    // A peek removes nothing.
     assert_eq!(texts(&inbox(&cluster.address(2), "bob")), ["1", "2", "3"]);
-    let done = post(&cluster.address(2), "/inbox/bob/acknowledge", &seen["acknowledge"]).is(200);
-    assert_eq!(done["acknowledged"], 2);
-    assert_eq!(post(&cluster.address(0), "/inbox/bob/acknowledge", &seen["acknowledge"]).is(200), done);
+    let done = post(&cluster.address(2), "/inbox/bob/ack", &seen["ack"]).expect_status(200);
+    assert_eq!(done["acked"], 2);
+    assert_eq!(post(&cluster.address(0), "/inbox/bob/ack", &seen["ack"]).expect_status(200), done);
     assert_eq!(texts(&inbox(&cluster.address(0), "bob")), ["3"]);
-    // What waits before what was asked for is not acknowledged with it.
-    share(&cluster.address(0), "alice", "bob", "4").is(200);
+    // The token does not ack the messages that `after` skipped.
+    share(&cluster.address(0), "alice", "bob", "4").expect_status(200);
     let behind = inbox(&cluster.address(0), "bob?after=3");
     assert_eq!(texts(&behind), ["4"]);
-    post(&cluster.address(1), "/inbox/bob/acknowledge", &behind["acknowledge"]).is(200);
+    post(&cluster.address(1), "/inbox/bob/ack", &behind["ack"]).expect_status(200);
     assert_eq!(texts(&inbox(&cluster.address(1), "bob")), ["3"]);
     for bad in [json!({}), json!({ "registration": 1, "epoch": 0 }), json!({ "epoch": 0, "up_to": 1 })] {
-        post(&cluster.address(0), "/inbox/bob/acknowledge", &bad).says(400, "Invalid data");
+        post(&cluster.address(0), "/inbox/bob/ack", &bad).expect_message(400, "Invalid data");
     }
-    // Nobody can have seen what is not there, and what comes later stays.
+    // Acks beyond the end of the inbox are rejected, so they cannot remove later messages.
     for beyond in [json!({ "up_to": 5 }), json!({ "up_to": 3, "ranges": [[5, 9]] })] {
-        let mut token = seen["acknowledge"].clone();
+        let mut token = seen["ack"].clone();
         token.as_object_mut().expect("an object").extend(beyond.as_object().cloned().expect("an object"));
-        post(&cluster.address(2), "/inbox/bob/acknowledge", &token).says(400, "Invalid data");
+        post(&cluster.address(2), "/inbox/bob/ack", &token).expect_message(400, "Invalid data");
     }
-    share(&cluster.address(0), "alice", "bob", "5").is(200);
+    share(&cluster.address(0), "alice", "bob", "5").expect_status(200);
     assert_eq!(texts(&inbox(&cluster.address(1), "bob")), ["3", "5"]);
-    // Of another registration of the name it never counts.
+    // A token from an earlier registration of the name is rejected.
     cluster.run(&["deregister", "bob"]).ok();
     registered(&cluster, &["bob"]);
-    share(&cluster.address(0), "alice", "bob", "anew").is(200);
-    let stale = post(&cluster.address(0), "/inbox/bob/acknowledge", &seen["acknowledge"]).is(409);
+    share(&cluster.address(0), "alice", "bob", "fresh").expect_status(200);
+    let stale = post(&cluster.address(0), "/inbox/bob/ack", &seen["ack"]).expect_status(409);
     assert_eq!(stale["reason"], "registration_ended");
-    assert_eq!(texts(&inbox(&cluster.address(1), "bob")), ["anew"]);
+    assert_eq!(texts(&inbox(&cluster.address(1), "bob")), ["fresh"]);
 }
 
 #[test]
-fn a_reader_that_is_replaced_is_told_so_and_repeats_are_marked() {
-    let cluster = serving(3);
+fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
+    let cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
     for text in ["1", "2", "3", "4"] {
-        share(&cluster.address(0), "alice", "bob", text).is(200);
+        share(&cluster.address(0), "alice", "bob", text).expect_status(200);
     }
     let attach = |number: usize, body: Value| post(&cluster.address(number), "/inbox/bob/attach", &body);
-    let first = attach(0, json!({ "window": 2, "nonce": "1" })).is(200);
+    let first = attach(0, json!({ "window": 2, "nonce": "1" })).expect_status(200);
     assert_eq!(first["epoch"], 1);
-    assert_eq!(attach(1, json!({ "window": 2, "nonce": "1" })).is(200), first, "the same request is the same reader");
-    let as_reader = |reader: &Value| format!("bob?registration={}&epoch={}", reader["registration"], reader["epoch"]);
-    let seen = inbox(&cluster.address(1), &as_reader(&first));
-    assert_eq!((texts(&seen), &seen["reader"]), (vec!["1", "2"], &json!("http")), "no more than its window");
-    // Whoever only looks is not given what it takes to acknowledge for the reader.
-    assert_eq!(inbox(&cluster.address(1), "bob")["acknowledge"], Value::Null);
+    assert_eq!(
+        attach(1, json!({ "window": 2, "nonce": "1" })).expect_status(200),
+        first,
+        "a retry returns the same consumer"
+    );
+    let as_consumer =
+        |consumer: &Value| format!("bob?registration={}&epoch={}", consumer["registration"], consumer["epoch"]);
+    let seen = inbox(&cluster.address(1), &as_consumer(&first));
+    assert_eq!((texts(&seen), &seen["consumer"]), (vec!["1", "2"], &json!("http")), "limited by prefetch");
+    // Only the attached consumer gets an ack token.
+    assert_eq!(inbox(&cluster.address(1), "bob")["ack"], Value::Null);
     let one = json!({ "registration": first["registration"], "epoch": 1, "up_to": 1 });
-    post(&cluster.address(2), "/inbox/bob/acknowledge", &one).is(200);
-    assert_eq!(texts(&inbox(&cluster.address(2), &as_reader(&first))), ["2", "3"]);
-    // Somebody waits for more than there is, and is replaced.
+    post(&cluster.address(2), "/inbox/bob/ack", &one).expect_status(200);
+    assert_eq!(texts(&inbox(&cluster.address(2), &as_consumer(&first))), ["2", "3"]);
+    // A consumer is fenced during a long poll.
     let waiting = {
-        let target = format!("/inbox/{}&after=4&wait=60", as_reader(&first));
+        let target = format!("/inbox/{}&after=4&wait=60", as_consumer(&first));
         let mut waiting = Http::connect(&cluster.address(0));
         waiting.send("GET", &target, None);
         waiting
     };
-    let second = attach(2, json!({ "window": 100 })).is(200);
-    assert_eq!((&second["epoch"], &second["acknowledged"]), (&json!(2), &json!(1)));
+    let second = attach(2, json!({ "window": 100 })).expect_status(200);
+    assert_eq!((&second["epoch"], &second["acked"]), (&json!(2), &json!(1)));
     let mut waiting = waiting;
-    let fenced = waiting.read(true).expect("an answer").is(409);
+    let fenced = waiting.read(true).expect("a response").expect_status(409);
     assert_eq!((&fenced["reason"], &fenced["epoch"]), (&json!("fenced"), &json!(2)));
-    assert_eq!(post(&cluster.address(0), "/inbox/bob/acknowledge", &seen["acknowledge"]).is(409)["reason"], "fenced");
-    assert_eq!(ask(&cluster.address(0), "GET", &format!("/inbox/{}", as_reader(&first)), None).is(409)["epoch"], 2);
-    let seen = inbox(&cluster.address(0), &as_reader(&second));
+    assert_eq!(post(&cluster.address(0), "/inbox/bob/ack", &seen["ack"]).expect_status(409)["reason"], "fenced");
+    assert_eq!(
+        ask(&cluster.address(0), "GET", &format!("/inbox/{}", as_consumer(&first)), None).expect_status(409)["epoch"],
+        2
+    );
+    let seen = inbox(&cluster.address(0), &as_consumer(&second));
     let marks: Vec<&Value> = seen["messages"].as_array().expect("a list").iter().map(|m| &m["redelivered"]).collect();
     assert_eq!((texts(&seen), marks), (vec!["2", "3", "4"], vec![&json!(true), &json!(true), &json!(false)]));
-    assert_eq!(attach(0, json!({ "epoch": 1 })).is(409)["epoch"], 2, "whoever names the epoch replaces no other");
-    // A session takes the inbox over, and the one before is told.
-    let listening = cluster.run(&["listen", "bob", "--count", "3", "--json"]).ok();
+    assert_eq!(
+        attach(0, json!({ "epoch": 1 })).expect_status(409)["epoch"],
+        2,
+        "an attach with a stale epoch fences no consumer"
+    );
+    // A native session takes over and fences the HTTP consumer.
+    let listening = cluster.run(&["consume", "bob", "--count", "3", "--json"]).ok();
     assert_eq!(listening.lines().count(), 3, "{listening}");
-    assert_eq!(post(&cluster.address(1), "/inbox/bob/acknowledge", &seen["acknowledge"]).is(409)["reason"], "fenced");
-    assert_eq!(inbox(&cluster.address(1), "bob")["waiting"], 0);
+    assert_eq!(post(&cluster.address(1), "/inbox/bob/ack", &seen["ack"]).expect_status(409)["reason"], "fenced");
+    assert_eq!(inbox(&cluster.address(1), "bob")["backlog"], 0);
     let detached = json!({ "registration": second["registration"], "epoch": second["epoch"] });
-    assert_eq!(post(&cluster.address(1), "/inbox/bob/detach", &detached).is(409)["reason"], "fenced");
+    assert_eq!(post(&cluster.address(1), "/inbox/bob/detach", &detached).expect_status(409)["reason"], "fenced");
 }
 
 #[test]
-fn a_look_waits_for_what_comes() {
-    let cluster = serving(3);
+fn long_poll_waits_for_a_message() {
+    let cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
     let mut waiting: Vec<Http> = (0..3).map(|number| Http::connect(&cluster.address(number))).collect();
     waiting.iter_mut().for_each(|one| one.send("GET", "/inbox/bob?wait=60", None));
-    // Whoever goes away is forgotten.
+    // A client that disconnects during its long poll does no harm.
     let mut gone = Http::connect(&cluster.address(0));
     gone.send("GET", "/inbox/bob?wait=60", None);
     drop(gone);
-    share(&cluster.address(1), "alice", "bob", "at last").is(200);
+    share(&cluster.address(1), "alice", "bob", "at last").expect_status(200);
     for one in &mut waiting {
-        assert_eq!(texts(&one.read(true).expect("an answer").is(200)), ["at last"]);
-        assert_eq!(texts(&one.ask("GET", "/inbox/bob?wait=0.01", None).is(200)), ["at last"], "on the same connection");
+        assert_eq!(texts(&one.read(true).expect("a response").expect_status(200)), ["at last"]);
+        assert_eq!(
+            texts(&one.ask("GET", "/inbox/bob?wait=0.01", None).expect_status(200)),
+            ["at last"],
+            "on the same connection"
+        );
     }
     assert_eq!(texts(&inbox(&cluster.address(2), "bob?after=1&wait=0.05")), [""; 0]);
 }
 
 #[test]
-fn what_is_wrong_is_said_in_json() {
-    let cluster = alone(&[]);
+fn legacy_errors_are_json() {
+    let cluster = single_server(&[]);
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
     for (method, path, status, allow) in [
@@ -357,7 +386,7 @@ fn what_is_wrong_is_said_in_json() {
         ("GET", "/inbox/no%20name", 404, None),
     ] {
         let response = ask(&address, method, path, None);
-        response.is(status);
+        response.expect_status(status);
         assert_eq!(response.header("allow"), allow, "{method} {path}");
     }
     let head = ask(&address, "HEAD", "/inbox/bob", None);
@@ -366,60 +395,60 @@ fn what_is_wrong_is_said_in_json() {
         let mut http = Http::connect(&address);
         let length = body.len();
         http.write(format!("POST /share HTTP/1.1\r\n{headers}Content-Length: {length}\r\n\r\n{body}").as_bytes());
-        http.read(true).expect("an answer")
+        http.read(true).expect("a response")
     };
     let body = r#"{"sender_id": "alice", "receiver_id": "bob", "message": "x"}"#;
-    send("Host: localhost:1\r\n", body).is(200);
-    send("", body).is(200);
-    send("Host: localhost\r\nContent-Type: application/json; charset=utf-8\r\n", body).is(200);
-    send("Host: localhost\r\nContent-Type: text/plain\r\n", body).is(415);
-    // What a browser sends for somebody else's page.
-    send("Host: 127.0.0.1\r\nOrigin: http://evil.example\r\n", body).is(403);
-    send("Host: evil.example\r\nOrigin: http://evil.example\r\n", body).is(403);
-    send("Host: 127.0.0.1:80\r\nOrigin: http://127.0.0.1:80\r\n", body).is(200);
-    // What is no HTTP at all.
+    send("Host: localhost:1\r\n", body).expect_status(200);
+    send("", body).expect_status(200);
+    send("Host: localhost\r\nContent-Type: application/json; charset=utf-8\r\n", body).expect_status(200);
+    send("Host: localhost\r\nContent-Type: text/plain\r\n", body).expect_status(415);
+    // Requests that a browser sends for a foreign page.
+    send("Host: 127.0.0.1\r\nOrigin: http://evil.example\r\n", body).expect_status(403);
+    send("Host: evil.example\r\nOrigin: http://evil.example\r\n", body).expect_status(403);
+    send("Host: 127.0.0.1:80\r\nOrigin: http://127.0.0.1:80\r\n", body).expect_status(200);
+    // Input that is not HTTP.
     for garbage in ["GET / HTTP/9.9\r\n\r\n", "GET  /\r\n\r\n", "RSTX\r\n\r\n", "GET / HTTP/1.1\r\nbad header\r\n\r\n"]
     {
         let mut http = Http::connect(&address);
         http.write(garbage.as_bytes());
-        http.read(true).expect("an answer").says(400, "Invalid data");
+        http.read(true).expect("a response").expect_message(400, "Invalid data");
         assert!(http.is_closed(), "{garbage:?}");
     }
     let mut http = Http::connect(&address);
     http.write(format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(limits::HTTP_HEAD_BYTES_MAX)).as_bytes());
-    http.read(true).expect("an answer").says(431, "Request header fields too large");
+    http.read(true).expect("a response").expect_message(431, "Request header fields too large");
     assert_eq!(texts(&inbox(&address, "bob")).len(), 4);
 }
 
 #[test]
-fn bodies_have_their_limits_and_come_as_http_allows() {
-    let cluster = alone(&[]);
+fn bodies_are_limited_and_may_be_chunked_or_pipelined() {
+    let cluster = single_server(&[]);
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
-    let large = "x".repeat(limits::BODY_BYTES_MAX);
-    share(&address, "alice", "bob", &large).is(200);
-    share(&address, "alice", "bob", &format!("{large}x")).is(413);
+    let large = "x".repeat(limits::PAYLOAD_BYTES_MAX);
+    share(&address, "alice", "bob", &large).expect_status(200);
+    share(&address, "alice", "bob", &format!("{large}x")).expect_status(413);
     let mut http = Http::connect(&address);
     http.send("POST", "/share", Some(&"x".repeat(limits::HTTP_BODY_BYTES_MAX + 1)));
-    http.read(true).expect("an answer").says(413, "Payload too large");
+    http.read(true).expect("a response").expect_message(413, "Payload too large");
     assert!(http.is_closed());
-    // Announced as larger than anything, it is refused before it comes.
+    // An oversized `Content-Length` is rejected before the body arrives.
     let mut http = Http::connect(&address);
     http.write(b"POST /share HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n");
-    http.read(true).expect("an answer").is(413);
+    http.read(true).expect("a response").expect_status(413);
     let body = r#"{"sender_id": "alice", "receiver_id": "bob", "message": "in pieces"}"#;
     let (front, back) = body.split_at(20);
     let mut http = Http::connect(&address);
     http.write(b"POST /share HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n");
     http.write(format!("{:x}\r\n{front}\r\n{:x}\r\n{back}\r\n0\r\n\r\n", front.len(), back.len()).as_bytes());
-    http.read(true).expect("an answer").says(200, "Message from alice to bob: in pieces");
-    // On the same connection, with the server's leave.
+    http.read(true).expect("a response").expect_message(200, "Message from alice to bob: in pieces");
+    // `Expect: 100-continue` on the same connection.
     http.write(
         format!("POST /share HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(),
     );
     http.write(body.as_bytes());
-    http.read(true).expect("an answer").is(200);
-    // Several at once are answered in their order.
+    http.read(true).expect("a response").expect_status(200);
+    // Pipelined requests are answered in order.
     for text in ["first", "second", "third"] {
         http.send(
             "POST",
@@ -428,20 +457,20 @@ fn bodies_have_their_limits_and_come_as_http_allows() {
         );
     }
     for text in ["first", "second", "third"] {
-        http.read(true).expect("an answer").says(200, &format!("Message from alice to bob: {text}"));
+        http.read(true).expect("a response").expect_message(200, &format!("Message from alice to bob: {text}"));
     }
     http.write(b"GET /inbox/bob?limit=1 HTTP/1.1\r\nConnection: close\r\n\r\n");
-    http.read(true).expect("an answer").is(200);
+    http.read(true).expect("a response").expect_status(200);
     assert!(http.is_closed());
     assert_eq!(inbox(&address, "bob?after=1")["messages"].as_array().map(Vec::len), Some(5));
 }
 
 #[test]
-fn whoever_is_slow_or_goes_away_holds_up_nobody() {
-    let cluster = alone(&["--connections", "20"]);
+fn slow_http_client_does_not_block_others() {
+    let cluster = single_server(&["--connections", "20"]);
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
-    // Heads and bodies that never end, and connections that were half closed.
+    // Unfinished heads, unfinished bodies and half-closed connections.
     let mut slow: Vec<Http> = (0..12).map(|_| Http::connect(&address)).collect();
     for (n, http) in slow.iter_mut().enumerate() {
         match n % 3 {
@@ -453,32 +482,32 @@ fn whoever_is_slow_or_goes_away_holds_up_nobody() {
             }
         }
     }
-    share(&address, "alice", "bob", "through").is(200);
-    // Those that were half closed are over; the head that never ends is given up.
+    share(&address, "alice", "bob", "through").expect_status(200);
+    // Half-closed connections end at once, and an unfinished head times out.
     for n in [2, 5, 8, 11] {
         assert!(slow[n].read(true).is_none_or(|response| response.status == 400));
     }
     assert!(slow[0].is_closed(), "the head took too long");
-    // As many as there may be, and one more, which is told so.
+    // Connections beyond the limit get 503.
     let mut many: Vec<Http> = (0..20).map(|_| Http::connect(&address)).collect();
-    let refused = wait_for("a refusal", || {
+    let rejected = wait_for("a rejection", || {
         many.push(Http::connect(&address));
         let http = many.last_mut()?;
         http.send("GET", "/inbox/bob", None);
         http.read(true).filter(|response| response.status == 503)
     });
-    assert_eq!(refused.header("retry-after"), Some("1"));
-    assert!(refused.json()["detail"].as_str().is_some_and(|detail| detail.contains("limit of 20")), "{refused:?}");
+    assert_eq!(rejected.header("retry-after"), Some("1"));
+    assert!(rejected.json()["detail"].as_str().is_some_and(|detail| detail.contains("limit of 20")), "{rejected:?}");
     drop(many);
-    again("a place", || Some(share(&address, "alice", "bob", "again"))).is(200);
+    retry_unavailable("a free connection slot", || Some(share(&address, "alice", "bob", "again"))).expect_status(200);
 }
 
 #[test]
-fn large_bodies_that_are_slow_make_others_wait_and_small_ones_come_through() {
-    let cluster = alone(&[]);
+fn slow_large_bodies_do_not_block_small_ones() {
+    let cluster = single_server(&[]);
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
-    // As many as there is room for, each lacking its last byte.
+    // Fill the buffer budget with bodies that lack their last byte.
     let text = " ".repeat(limits::HTTP_BODY_BYTES_MAX);
     let slow = || {
         let mut http = Http::connect(&address);
@@ -487,55 +516,55 @@ fn large_bodies_that_are_slow_make_others_wait_and_small_ones_come_through() {
         http
     };
     let mut many: Vec<Http> = (0..limits::HTTP_BODIES_BYTES_MAX / text.len()).map(|_| slow()).collect();
-    let large = "x".repeat(limits::BODY_BYTES_MAX);
-    let refused = wait_for("a refusal", || {
+    let large = "x".repeat(limits::PAYLOAD_BYTES_MAX);
+    let rejected = wait_for("a rejection", || {
         let response = share(&address, "alice", "bob", &large);
-        // On a slow machine some may be given up by now.
+        // On a slow machine some of them may have timed out by now.
         many.push(slow());
         (response.status == 503).then_some(response)
     });
-    assert_eq!(refused.header("retry-after"), Some("1"));
-    assert_eq!(refused.json()["outcome"], "nothing was done");
-    assert!(hits(&address, "http_bodies_bytes") > 0);
-    share(&address, "alice", "bob", "small").is(200);
+    assert_eq!(rejected.header("retry-after"), Some("1"));
+    assert_eq!(rejected.json()["outcome"], "nothing was done");
+    assert!(limit_hits(&address, "http_bodies_bytes") > 0);
+    share(&address, "alice", "bob", "small").expect_status(200);
     drop(many);
-    again("room", || Some(share(&address, "alice", "bob", &large))).is(200);
+    retry_unavailable("room", || Some(share(&address, "alice", "bob", &large))).expect_status(200);
 }
 
 #[test]
-fn a_server_that_stops_answers_what_is_under_way() {
-    let mut cluster = serving(3);
+fn shutdown_answers_requests_in_flight() {
+    let mut cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
     let mut waiting = Http::connect(&cluster.address(1));
     waiting.send("GET", "/inbox/bob?wait=60", None);
     let mut idle = Http::connect(&cluster.address(1));
-    idle.ask("GET", "/inbox/bob", None).is(200);
+    idle.ask("GET", "/inbox/bob", None).expect_status(200);
     assert!(cluster.stop(1).success());
-    assert_eq!(waiting.read(true).expect("an answer").is(200)["messages"], json!([]));
+    assert_eq!(waiting.read(true).expect("a response").expect_status(200)["messages"], json!([]));
     assert!(waiting.is_closed() && idle.is_closed());
-    share(&cluster.address(2), "alice", "bob", "elsewhere").is(200);
+    share(&cluster.address(2), "alice", "bob", "elsewhere").expect_status(200);
 }
 
 #[test]
-fn a_server_that_stops_waits_until_its_answers_are_taken() {
-    let mut cluster = serving(3);
+fn shutdown_waits_until_responses_are_read() {
+    let mut cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
-    // As JSON it is six times as large, more than the system takes in one's stead.
+    // JSON escaping makes this six times as large, more than the socket buffers hold.
     let text = "\u{1}".repeat(limits::HTTP_INBOX_BYTES_MAX / 4 - 64);
-    (0..4).for_each(|_| drop(share(&cluster.address(0), "alice", "bob", &text).is(200)));
+    (0..4).for_each(|_| drop(share(&cluster.address(0), "alice", "bob", &text).expect_status(200)));
     let mut http = Http::connect(&cluster.address(1));
     http.send("GET", "/inbox/bob", None);
     http.wait();
     signal(cluster.pid(1), "TERM");
     wait_for("the server to begin to stop", || cluster.log(1).contains("stopping").then_some(()));
-    let seen = http.read(true).expect("an answer").is(200);
+    let seen = http.read(true).expect("a response").expect_status(200);
     assert_eq!(texts(&seen), [&text; 4]);
-    assert!(http.is_closed() && cluster.ends(1).success());
+    assert!(http.is_closed() && cluster.wait_for_exit(1).success());
 }
 
 #[test]
-fn many_senders_at_once_lose_and_double_nothing() {
-    let cluster = serving(3);
+fn concurrent_senders_lose_and_duplicate_nothing() {
+    let cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob", "carol"]);
     let senders: Vec<_> = (0..6)
         .map(|n| {
@@ -545,12 +574,12 @@ fn many_senders_at_once_lose_and_double_nothing() {
                 let mut http = Http::connect(&address);
                 for i in 0..30 {
                     let body = json!({ "sender_id": from, "receiver_id": "carol", "message": format!("{n}.{i}") });
-                    http.post("/share", &body).is(200);
+                    http.post("/share", &body).expect_status(200);
                 }
             })
         })
         .collect();
-    senders.into_iter().for_each(|sender| sender.join().expect("it ends well"));
+    senders.into_iter().for_each(|sender| sender.join().expect("the thread does not panic"));
     let seen = inbox(&cluster.address(0), "carol");
     let all = texts(&seen);
     assert_eq!(all.len(), 180);

@@ -1,7 +1,7 @@
-//! Real servers, clients and browsers, each a process of its own on this machine, over real sockets and disks.
+//! End-to-end tests that run servers and clients as real processes, with real sockets and disks.
 //!
-//! One program, since linking twenty takes minutes. `cargo test --test processes damage` runs those of `damage.rs`.
-#![expect(clippy::disallowed_methods, reason = "tests watch real processes from outside, on real time")]
+//! They form one test binary to save link time. Filter by module, as in `cargo test --test processes damage`.
+#![expect(clippy::disallowed_methods, reason = "these tests observe real processes in real time")]
 
 mod api;
 mod api_inbox;

@@ -1,5 +1,5 @@
-//! A majority of the servers is lost for good: what the others had becomes a backup, and with that a new cluster. What
-//! is left of a server stays as it is.
+//! Disaster recovery after losing a majority: the surviving data directories are turned into a backup, without being
+//! modified, and restored as a new cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use restante_client::Client;
-use restante_proto::Position;
+use restante_proto::Offset;
 
-use crate::support::mail::{alone, registered, take};
+use crate::support::mail::{registered, single_server, take};
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, Ran, run, wait_for};
 
-/// Files by their paths below a directory: when each was changed, and what is in it.
+/// Modification time and content of each file, by relative path.
 type Files = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
 fn files(top: &Path) -> Files {
@@ -43,8 +43,8 @@ fn copy(files: &Files, to: &Path) {
     }
 }
 
-/// A copy of these files in which a message in the log has another byte.
-fn with_another_byte(files: &Files, message: &str, to: &Path) {
+/// Copies `files` to `to`, flipping a bit of `message` in the WAL.
+fn copy_with_corruption(files: &Files, message: &str, to: &Path) {
     let mut files = files.clone();
     let place = files.iter().find_map(|(name, (_, bytes))| {
         let found = bytes.windows(message.len()).position(|part| part == message.as_bytes());
@@ -55,7 +55,7 @@ fn with_another_byte(files: &Files, message: &str, to: &Path) {
     copy(&files, to);
 }
 
-/// Makes a backup out of what is left of some servers.
+/// Runs an offline backup from the given data directories.
 fn rescue(cluster: &Cluster, file: &Path, from: &[&Path], more: &[&str]) -> Ran {
     let mut command = cluster.restante(&["backup", "--json"]);
     command.arg(file).args(more);
@@ -65,42 +65,42 @@ fn rescue(cluster: &Cluster, file: &Path, from: &[&Path], more: &[&str]) -> Ran 
     run(&mut command)
 }
 
-/// Several thousand bytes.
-fn body(number: u64) -> Vec<u8> {
+/// A payload of about 10 kB.
+fn payload(number: u64) -> Vec<u8> {
     format!("message {number} ").repeat(900).into_bytes()
 }
 
-/// Sends from alice to bob, and writes down what got a receipt, by its position.
+/// Sends from alice to bob, and records the acked payloads by offset.
 async fn send(client: &Client, numbers: Range<u64>, accepted: &mut BTreeMap<u64, Vec<u8>>) {
-    let stream = client.open_stream(&name("alice")).await.expect("it can open a stream");
-    let mut receipts = Vec::new();
+    let producer = client.open_producer(&name("alice")).await.expect("it can open a producer");
+    let mut acks = Vec::new();
     for number in numbers {
-        receipts.push((number, stream.send(&name("bob"), body(number)).await.expect("it can be handed in")));
+        acks.push((number, producer.send(&name("bob"), payload(number)).await.expect("it can be handed in")));
     }
-    for (number, receipt) in receipts {
-        let receipt = within("a receipt", receipt).await.expect("it is accepted");
-        accepted.insert(receipt.position.0, body(number));
+    for (number, ack) in acks {
+        let ack = within("a ack", ack).await.expect("it is accepted");
+        accepted.insert(ack.offset.0, payload(number));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_of_three_had_becomes_a_cluster_that_has_everything_with_a_receipt() {
-    let mut old = Cluster::prepare(3).with_arguments(&["--body-memory", "64KiB"]);
+async fn backup_from_one_survivor_restores_all_acked_messages() {
+    let mut old = Cluster::prepare(3).with_arguments(&["--payload-cache", "64KiB"]);
     old.start_all();
     old.wait_for_leader();
     let operator = registered(&old, &["alice", "bob"]).await;
     let mut accepted = BTreeMap::new();
     send(&operator, 0..400, &mut accepted).await;
-    // That is to be in the checkpoint, and what follows in the log only.
+    // Wait for a checkpoint, so that later changes exist only in the WAL.
     let checkpoint = old.data(2).join("checkpoint/state.redb");
     wait_for("a checkpoint", || fs::metadata(&checkpoint).ok().filter(|file| file.len() > 4 << 20));
-    let mut inbox = operator.listen(&name("bob"), 64).await.expect("it can listen");
-    take(&mut inbox, 30).await;
-    inbox.acknowledge(Position(30));
-    inbox.flush().await.expect("acknowledgements become durable");
-    accepted.retain(|position, _| *position > 30);
+    let mut consumer = operator.consume(&name("bob"), 64).await.expect("it can consume");
+    take(&mut consumer, 30).await;
+    consumer.ack_up_to(Offset(30));
+    consumer.flush().await.expect("acks become durable");
+    accepted.retain(|offset, _| *offset > 30);
     send(&operator, 400..450, &mut accepted).await;
-    // Two of three are enough for a receipt. The third is to have everything as well.
+    // A publish ack needs only two servers, so wait until the third has everything too.
     old.wait_until_equal();
     old.kill_all();
     for lost in [0, 1] {
@@ -113,8 +113,8 @@ async fn what_one_of_three_had_becomes_a_cluster_that_has_everything_with_a_rece
     let saved = rescue(&old, &file, &[&left], &[]).json();
     assert!(files(&left) == before, "not a byte of it changes, and nothing is added");
     assert!(!old.directory().join("rescued.restante.part").exists(), "only the whole file is left");
-    assert_eq!(saved["waiting"], accepted.len(), "{saved}");
-    assert_eq!((saved["voters"].as_u64(), saved["voters_here"].as_u64()), (Some(3), Some(1)), "{saved}");
+    assert_eq!(saved["backlog"], accepted.len(), "{saved}");
+    assert_eq!((saved["voters"].as_u64(), saved["voters_present"].as_u64()), (Some(3), Some(1)), "{saved}");
     assert_eq!(saved["complete"], false, "the others may have had more: {saved}");
     assert_eq!(saved["from"][0]["last_index"], saved["applied_index"], "{saved}");
 
@@ -124,17 +124,17 @@ async fn what_one_of_three_had_becomes_a_cluster_that_has_everything_with_a_rece
     new.start_all();
     new.wait_for_leader();
     let reader = client(&new.addresses(), None).await;
-    let mut inbox = reader.listen(&name("bob"), 1000).await.expect("it can listen");
-    let got = take(&mut inbox, accepted.len()).await;
-    let got: Vec<_> = got.into_iter().map(|delivery| (delivery.position.0, delivery.body.to_vec())).collect();
+    let mut consumer = reader.consume(&name("bob"), 1000).await.expect("it can consume");
+    let got = take(&mut consumer, accepted.len()).await;
+    let got: Vec<_> = got.into_iter().map(|delivery| (delivery.offset.0, delivery.payload.to_vec())).collect();
     assert!(got == accepted.into_iter().collect::<Vec<_>>(), "each once, in order, and as it was sent");
-    // Nothing else waits behind it.
+    // The next message is a new one, so there were no duplicates.
     send(&reader, 1000..1001, &mut BTreeMap::new()).await;
-    assert_eq!(take(&mut inbox, 1).await[0].body, body(1000));
+    assert_eq!(take(&mut consumer, 1).await[0].payload, payload(1000));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_that_are_left_the_one_that_is_further_is_taken() {
+async fn most_advanced_survivor_is_used() {
     let mut cluster = Cluster::start(3);
     let operator = registered(&cluster, &["alice", "bob"]).await;
     let mut accepted = BTreeMap::new();
@@ -148,31 +148,31 @@ async fn of_two_that_are_left_the_one_that_is_further_is_taken() {
     let file = |name: &str| cluster.directory().join(name);
 
     let saved = rescue(&cluster, &file("both"), &[&behind, &ahead], &[]).json();
-    assert_eq!((saved["server"].as_str(), saved["waiting"].as_u64()), (Some("b"), Some(30)), "{saved}");
-    let taken = [0_usize, 1].map(|at| saved["from"][at]["taken"].as_bool());
+    assert_eq!((saved["server"].as_str(), saved["backlog"].as_u64()), (Some("b"), Some(30)), "{saved}");
+    let taken = [0_usize, 1].map(|at| saved["from"][at]["selected"].as_bool());
     assert_eq!(taken, [Some(false), Some(true)], "{saved}");
     assert_eq!(saved["complete"], true, "they are a majority: {saved}");
     let saved = rescue(&cluster, &file("one"), &[&behind], &[]).json();
-    assert_eq!((saved["server"].as_str(), saved["waiting"].as_u64()), (Some("c"), Some(10)), "{saved}");
+    assert_eq!((saved["server"].as_str(), saved["backlog"].as_u64()), (Some("c"), Some(10)), "{saved}");
     assert_eq!(saved["complete"], false, "{saved}");
 }
 
 #[test]
-fn what_is_in_use_or_no_servers_is_refused_and_what_is_damaged_gives_what_it_can() {
-    let mut cluster = alone(&[]);
+fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
+    let mut cluster = single_server(&[]);
     let (top, data) = (cluster.directory().to_owned(), cluster.data(0));
     let at = |name: &str| top.join(name);
     let send = |message: &str| cluster.run(&["send", "--from", "alice", "--to", "alice", message]).ok();
     cluster.run(&["register", "alice"]).ok();
     send("the first message");
-    // For that, the state is written to the checkpoint.
+    // An online backup forces a checkpoint.
     cluster.run(&["backup", &at("first").display().to_string()]).ok();
     send("the second message");
     send("the third message");
     rescue(&cluster, &at("none"), &[&data], &[]).fails(6, "a server runs with");
     cluster.kill(0);
-    let in_vain = ["backup", "none", "--timeout", "300ms"];
-    run(cluster.restante(&in_vain).current_dir(&top)).fails(4, "--from DATA_DIR");
+    let unreachable = ["backup", "none", "--timeout", "300ms"];
+    run(cluster.restante(&unreachable).current_dir(&top)).fails(4, "--from DATA_DIR");
 
     let before = files(&data);
     rescue(&cluster, &data.join("none"), &[&data], &[]).fails(2, "is to stay as it is");
@@ -184,18 +184,18 @@ fn what_is_in_use_or_no_servers_is_refused_and_what_is_damaged_gives_what_it_can
     fs::write(at("other/holiday.jpg"), "").expect("a file");
     rescue(&cluster, &at("none"), &[&at("other")], &[]).fails(2, "there is holiday.jpg in it");
 
-    // Of a damaged log there is everything before the damage, and what is behind it if the checkpoint has the rest.
-    for (message, waiting) in [("the third message", 2), ("the second message", 1), ("the first message", 3)] {
+    // A damaged WAL yields everything before the damage, and also what follows if the checkpoint covers the damaged
+    // entry.
+    for (message, backlog) in [("the third message", 2), ("the second message", 1), ("the first message", 3)] {
         let log = at(message);
-        with_another_byte(&before, message, &log);
-        rescue(&cluster, &at("none"), &[&log], &[]).fails(7, "--damaged");
-        let saved = rescue(&cluster, &at(&format!("without {message}")), &[&log], &["--damaged"]).json();
-        assert_eq!((saved["waiting"].as_u64(), saved["complete"].as_bool()), (Some(waiting), Some(false)), "{saved}");
+        copy_with_corruption(&before, message, &log);
+        rescue(&cluster, &at("none"), &[&log], &[]).fails(7, "--allow-damaged");
+        let saved = rescue(&cluster, &at(&format!("without {message}")), &[&log], &["--allow-damaged"]).json();
+        assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(backlog), Some(false)), "{saved}");
         assert!(saved["from"][0]["damage"].as_str().is_some_and(|why| why.contains("the log is damaged")), "{saved}");
     }
 
-    // A log that was never cleaned has everything without the checkpoint. Nothing of the manifest is needed. What was set
-    // aside has no lock.
+    // An untruncated WAL suffices without the checkpoint or the manifest. Quarantined directories have no lock file.
     copy(&before, &at("checkpoint"));
     let state = Path::new("checkpoint/state.redb");
     let half = &before[state].1[..before[state].1.len() / 2];
@@ -204,13 +204,13 @@ fn what_is_in_use_or_no_servers_is_refused_and_what_is_damaged_gives_what_it_can
     fs::remove_file(at("checkpoint/lock")).expect("a file");
     fs::write(at("checkpoint/reason.txt"), "a test\n").expect("a file");
     let saved = rescue(&cluster, &at("without checkpoint"), &[&at("checkpoint")], &[]).json();
-    assert_eq!((saved["waiting"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
+    assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
 
-    assert!(!at("none").exists() && !at("none.part").exists(), "nothing is left of what was refused");
+    assert!(!at("none").exists() && !at("none.part").exists(), "failed backups leave no file");
     assert!(files(&data) == before);
     cluster.start_server(0);
     cluster.wait_for_leader();
-    let heard = cluster.run(&["listen", "alice", "--count", "3"]).ok();
-    let heard: Vec<&str> = heard.lines().filter_map(|line| line.rsplit(": ").next()).collect();
-    assert_eq!(heard, ["the first message", "the second message", "the third message"]);
+    let consumed = cluster.run(&["consume", "alice", "--count", "3"]).ok();
+    let consumed: Vec<&str> = consumed.lines().filter_map(|line| line.rsplit(": ").next()).collect();
+    assert_eq!(consumed, ["the first message", "the second message", "the third message"]);
 }

@@ -1,4 +1,4 @@
-//! What watches a server: metrics, health, the pages, `restante top`.
+//! Observability: metrics, health checks, console assets, `restante top` and log tracing.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::support::http::{Http, ask, post};
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, wait_for};
 
-/// Name with labels, and value.
+/// Maps a metric name with its labels to its value.
 type Samples = BTreeMap<String, f64>;
 
-fn page(address: &str) -> String {
+fn metrics_page(address: &str) -> String {
     let response = ask(address, "GET", "/metrics", None);
     assert_eq!(response.status, 200, "{response:?}");
     assert!(
@@ -31,32 +31,32 @@ fn samples(page: &str) -> Samples {
     lines.map(sample).collect()
 }
 
-/// Names and types, as the page declares them.
+/// Returns the declared metric names and their types.
 fn families(page: &str) -> BTreeMap<String, String> {
     let declared = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     declared.map(|(name, kind)| (name.to_owned(), kind.to_owned())).collect()
 }
 
-fn serving(servers: usize, arguments: &[&str]) -> Cluster {
+fn ready_cluster(servers: usize, arguments: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(servers).with_arguments(arguments);
     cluster.start_all();
     cluster.wait_for_leader();
     for address in cluster.addresses() {
-        wait_for("a server that serves", || (ask(&address, "GET", "/health/ready", None).status == 200).then_some(()));
+        wait_for("a ready server", || (ask(&address, "GET", "/health/ready", None).status == 200).then_some(()));
     }
     cluster
 }
 
 fn register(address: &str, name: &str) {
     let port: u16 = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("a port");
-    post(address, "/register", &json!({ "client_id": name, "port": port })).is(200);
+    post(address, "/register", &json!({ "client_id": name, "port": port })).expect_status(200);
 }
 
 #[test]
-fn the_page_of_the_metrics_lists_what_there_is() {
-    let cluster = serving(3, &[]);
+fn metrics_documentation_matches_endpoint() {
+    let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
-    let declared = families(&page(&cluster.address(leader)));
+    let declared = families(&metrics_page(&cluster.address(leader)));
     assert!(declared.len() > 30, "{declared:?}");
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/metrics.md")).expect("the page");
     let listed: BTreeMap<String, String> = document
@@ -68,60 +68,64 @@ fn the_page_of_the_metrics_lists_what_there_is() {
         })
         .collect();
     if listed != declared {
-        let text = page(&cluster.address(leader));
+        let text = metrics_page(&cluster.address(leader));
         let help = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} ")));
             line.unwrap_or_default().to_owned()
         };
         let rows: Vec<String> =
             declared.iter().map(|(name, kind)| format!("| `{name}` | {kind} | {} |", help(name))).collect();
-        panic!("docs/metrics.md lists others than there are. They are:\n{}", rows.join("\n"));
+        panic!("the metrics reference is out of date. Current metrics:\n{}", rows.join("\n"));
     }
-    // Whoever reads it by a machine finds each family declared before its samples, and nothing else.
-    for (name, value) in samples(&page(&cluster.address(leader))) {
+    // Every sample must belong to a declared metric family.
+    for (name, value) in samples(&metrics_page(&cluster.address(leader))) {
         let base = name.split('{').next().unwrap_or_default();
         let family = ["_bucket", "_sum", "_count"].iter().find_map(|end| base.strip_suffix(end)).unwrap_or(base);
-        assert!(declared.contains_key(base) || declared.contains_key(family), "{name} is declared nowhere");
+        assert!(declared.contains_key(base) || declared.contains_key(family), "{name} has no TYPE line");
         assert!(value >= 0.0, "{name} {value}");
     }
 }
 
 #[test]
-fn what_passes_is_counted_where_it_passes() {
-    let cluster = serving(3, &[]);
+fn traffic_is_counted_on_the_server_that_handles_it() {
+    let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
     let (here, there) = (cluster.address(leader), cluster.address((leader + 1) % 3));
     register(&here, "alice");
     register(&here, "bob");
-    let before = samples(&page(&there));
+    let before = samples(&metrics_page(&there));
     for n in 0..10 {
-        post(&there, "/share", &json!({ "sender_id": "alice", "receiver_id": "bob", "message": n })).is(200);
+        post(&there, "/share", &json!({ "sender_id": "alice", "receiver_id": "bob", "message": n })).expect_status(200);
     }
-    post(&there, "/share", &json!({ "sender_id": "alice", "receiver_id": "nobody", "message": "x" }))
-        .says(400, "Invalid data");
-    let after = samples(&page(&there));
+    post(&there, "/share", &json!({ "sender_id": "alice", "receiver_id": "unknown", "message": "x" }))
+        .expect_message(400, "Invalid data");
+    let after = samples(&metrics_page(&there));
     let grew = |name: &str| after[name] - before.get(name).copied().unwrap_or(0.0);
     assert_eq!(grew("restante_messages_accepted_total"), 10.0);
-    assert_eq!(grew("restante_messages_refused_total"), 1.0);
-    assert!(grew("restante_receipt_latency_seconds_count") >= 10.0);
-    assert!(after["restante_receipt_latency_seconds_sum"] > 0.0);
-    assert!(grew("restante_log_sync_seconds_count") >= 1.0);
+    assert_eq!(grew("restante_messages_rejected_total"), 1.0);
+    assert!(grew("restante_publish_ack_latency_seconds_count") >= 10.0);
+    assert!(after["restante_publish_ack_latency_seconds_sum"] > 0.0);
+    assert!(grew("restante_wal_sync_seconds_count") >= 1.0);
     assert_eq!(grew("restante_http_requests_total{status=\"4xx\"}"), 1.0);
     assert_eq!(after["restante_inbox_messages"], 10.0);
     assert!(grew("restante_network_bytes_total{connections=\"accepted\",direction=\"received\"}") > 1000.0);
     let to_leader =
         format!("restante_network_bytes_total{{connections=\"{}\",direction=\"sent\"}}", cluster.name(leader));
     assert!(grew(&to_leader) > 0.0, "batches go to the leader: {after:?}");
-    assert_eq!(samples(&page(&here))["restante_messages_accepted_total"], 0.0, "they came in elsewhere");
-    // A session reads, at whatever server it is.
-    cluster.run(&["listen", "bob", "--count", "10"]).ok();
-    wait_for("the acknowledgements to be counted", || {
-        let pages: Vec<Samples> = cluster.addresses().iter().map(|address| samples(&page(address))).collect();
+    assert_eq!(
+        samples(&metrics_page(&here))["restante_messages_accepted_total"],
+        0.0,
+        "the sends arrived at another server"
+    );
+    // The consumer may connect to any server, so sum the counters over all of them.
+    cluster.run(&["consume", "bob", "--count", "10"]).ok();
+    wait_for("the acks to be counted", || {
+        let pages: Vec<Samples> = cluster.addresses().iter().map(|address| samples(&metrics_page(address))).collect();
         let sum = |name: &str| pages.iter().map(|page| page[name]).sum::<f64>();
         assert!(sum("restante_messages_delivered_total") >= 10.0);
-        (sum("restante_messages_acknowledged_total") == 10.0).then_some(())
+        (sum("restante_messages_acked_total") == 10.0).then_some(())
     });
-    let led = samples(&page(&here));
+    let led = samples(&metrics_page(&here));
     assert_eq!((led["restante_role{role=\"leader\"}"], led["restante_role{role=\"follower\"}"]), (1.0, 0.0));
     assert!(led["restante_elections_won_total"] >= 1.0);
     let lag = format!("restante_replication_lag_entries{{server=\"{}\"}}", cluster.name((leader + 1) % 3));
@@ -130,7 +134,7 @@ fn what_passes_is_counted_where_it_passes() {
 
 #[test]
 fn each_limit_that_is_hit_is_counted() {
-    let cluster = serving(1, &["--connections", "12", "--clients", "2", "--inbox-messages", "3"]);
+    let cluster = ready_cluster(1, &["--connections", "12", "--clients", "2", "--inbox-messages", "3"]);
     let address = cluster.address(0);
     register(&address, "alice");
     register(&address, "bob");
@@ -142,18 +146,18 @@ fn each_limit_that_is_hit_is_counted() {
     let large = "x".repeat((2 << 20) + 1);
     assert_eq!(ask(&address, "POST", "/share", Some(&large)).status, 413);
     let mut held = Vec::new();
-    let refused = wait_for("a connection to be refused", || {
+    let rejected = wait_for("a connection to be rejected", || {
         let mut http = Http::connect(&address);
         http.send("GET", "/v1/status", None);
         let response = http.read(true)?;
         held.push(http);
         (response.status == 503).then_some(response)
     });
-    assert_eq!(refused.header("content-type"), Some("application/problem+json"), "{refused:?}");
-    assert_eq!(refused.header("connection"), Some("close"), "{refused:?}");
-    // Whoever watches it sees it then, too, and does not take it for dead.
+    assert_eq!(rejected.header("content-type"), Some("application/problem+json"), "{rejected:?}");
+    assert_eq!(rejected.header("connection"), Some("close"), "{rejected:?}");
+    // Health checks and metrics still respond at the connection limit, so monitors do not report the server as dead.
     assert_eq!(ask(&address, "GET", "/health/live", None).text, "alive\n");
-    let hits = samples(&page(&address));
+    let hits = samples(&metrics_page(&address));
     drop(held);
     for (limit, least) in [("clients", 1.0), ("inbox", 1.0), ("http_body_bytes", 1.0), ("connections", 1.0)] {
         let counted = hits[&format!("restante_limit_hits_total{{limit=\"{limit}\"}}")];
@@ -163,30 +167,33 @@ fn each_limit_that_is_hit_is_counted() {
 }
 
 #[test]
-fn a_server_is_ready_while_it_serves_and_lives_as_long_as_it_answers() {
-    let mut cluster = serving(3, &[]);
+fn readiness_needs_quorum_but_liveness_does_not() {
+    let mut cluster = ready_cluster(3, &[]);
     let left = cluster.wait_for_leader();
     let address = cluster.address(left);
     assert_eq!(ask(&address, "GET", "/health/live", None).text, "alive\n");
     assert_eq!(ask(&address, "GET", "/health/ready", None).text, "ready\n");
-    (0..3).filter(|number| *number != left).for_each(|number| cluster.kill(number));
-    let unready =
-        wait_for("it to notice", || Some(ask(&address, "GET", "/health/ready", None)).filter(|r| r.status == 503));
+    (0..3).filter(|index| *index != left).for_each(|index| cluster.kill(index));
+    let unready = wait_for("the server to become unready", || {
+        Some(ask(&address, "GET", "/health/ready", None)).filter(|r| r.status == 503)
+    });
     assert!(unready.text.starts_with("not ready: "), "{unready:?}");
     assert_eq!(ask(&address, "GET", "/health/live", None).status, 200);
-    assert_eq!(samples(&page(&address))["restante_serves"], 0.0);
+    assert_eq!(samples(&metrics_page(&address))["restante_ready"], 0.0);
     cluster.start_all();
-    wait_for("it to be ready", || (ask(&address, "GET", "/health/ready", None).status == 200).then_some(()));
+    wait_for("the server to become ready", || {
+        (ask(&address, "GET", "/health/ready", None).status == 200).then_some(())
+    });
 }
 
 #[test]
-fn the_pages_come_out_of_the_program() {
-    let cluster = serving(1, &[]);
+fn console_assets_are_embedded() {
+    let cluster = ready_cluster(1, &[]);
     let address = cluster.address(0);
     let index = ask(&address, "GET", "/", None);
     assert_eq!((index.status, index.header("content-type")), (200, Some("text/html; charset=utf-8")));
     assert!(index.header("content-security-policy").is_some_and(|policy| policy.starts_with("default-src 'none'")));
-    // Everything that it names is there.
+    // Every asset that the index page references must be served.
     let named = index.text.split('"').filter(|text| text.starts_with("/console/") || *text == "/v1/docs");
     let named: Vec<&str> = named.collect();
     assert!(named.len() >= 3, "{named:?}");
@@ -208,50 +215,50 @@ fn the_pages_come_out_of_the_program() {
 
 #[test]
 fn top_shows_the_cluster_without_a_terminal() {
-    let cluster = serving(3, &[]);
+    let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
     let shown = cluster.run(&["top", "--once", "--interval", "100ms"]).ok();
-    assert!(shown.contains(&format!("{} leads, in term", cluster.name(leader))), "{shown}");
-    for number in 0..3 {
-        assert!(shown.contains(&cluster.address(number)), "{shown}");
+    assert!(shown.contains(&format!("{} is the leader in term", cluster.name(leader))), "{shown}");
+    for index in 0..3 {
+        assert!(shown.contains(&cluster.address(index)), "{shown}");
     }
-    let nobody = support::run(support::restante().args(["top", "--once", "--servers", "127.0.0.1:1"]));
-    nobody.fails(4, "no server answers");
+    let unreachable = support::run(support::restante().args(["top", "--once", "--servers", "127.0.0.1:1"]));
+    unreachable.fails(4, "no server is reachable");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_is_followed_through_the_logs_of_all_servers_that_it_passes() {
+async fn message_can_be_traced_through_server_logs() {
     let mut cluster = Cluster::prepare(3);
     cluster.set_environment("RESTANTE_LOG", "restante=debug");
     cluster.start_all();
     let leader = cluster.wait_for_leader();
     for address in cluster.addresses() {
-        wait_for("a server that serves", || (ask(&address, "GET", "/health/ready", None).status == 200).then_some(()));
+        wait_for("a ready server", || (ask(&address, "GET", "/health/ready", None).status == 200).then_some(()));
     }
-    let homes: Vec<usize> = (0..3).filter(|number| *number != leader).collect();
-    let reader = client(&cluster.addresses(), Some(name(&cluster.name(homes[0])))).await;
-    for who in ["alice", "bob"] {
-        reader.register(&name(who)).await.unwrap();
+    let followers: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
+    let bob_client = client(&cluster.addresses(), Some(name(&cluster.name(followers[0])))).await;
+    for client_name in ["alice", "bob"] {
+        bob_client.register(&name(client_name)).await.unwrap();
     }
-    let mut inbox = reader.listen(&name("bob"), 10).await.unwrap();
-    let body = r#"{"from": "alice", "to": "bob", "text": "hello"}"#;
-    let address = cluster.address(homes[1]);
+    let mut consumer = bob_client.consume(&name("bob"), 10).await.unwrap();
+    let body = r#"{"from": "alice", "to": "bob", "payload": "hello"}"#;
+    let address = cluster.address(followers[1]);
     let head = format!(
         "POST /v1/messages HTTP/1.1\r\nHost: {address}\r\nX-Request-Id: order-17\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     let mut http = Http::connect(&address);
     http.write(format!("{head}{body}").as_bytes());
-    assert_eq!(http.read(true).expect("an answer").status, 201);
-    within("a delivery", inbox.next()).await.expect("the reader goes on").expect("a delivery");
-    let line = |number: usize, words: &[&str]| {
+    assert_eq!(http.read(true).expect("a response").status, 201);
+    within("a delivery", consumer.next()).await.expect("the consumer is open").expect("a delivery");
+    let line = |index: usize, words: &[&str]| {
         wait_for("a line in the log", || {
-            let log = cluster.log(number);
+            let log = cluster.log(index);
             log.lines().find(|line| words.iter().all(|word| line.contains(word))).map(str::to_owned)
         })
     };
-    let judged = line(homes[1], &["order-17", "judged", "send="]);
-    let send = judged.split_whitespace().find(|word| word.starts_with("send=")).expect("its name");
+    let outcome_line = line(followers[1], &["order-17", "judged", "send="]);
+    let send = outcome_line.split_whitespace().find(|word| word.starts_with("send=")).expect("a send id");
     line(leader, &[send, "proposed"]);
-    line(homes[0], &[send, "handed to its reader", "position=1"]);
+    line(followers[0], &[send, "handed to its reader", "offset=1"]);
 }

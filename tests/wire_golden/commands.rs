@@ -1,109 +1,119 @@
-//! Commands and contents.
+//! Goldens of commands and message contents.
 
 use bytes::BytesMut;
 use restante_proto::command::{Command, decode_content, encode_content};
-use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante_proto::{Epoch, Number, Position, Quotas, Time, frame};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::{Epoch, Offset, Quotas, Sequence, Time, frame};
 
-use crate::{Golden, ID, NONCE, variants};
+use crate::{Golden, ID, REQUEST_ID, variants};
 
 variants!(Command:
-    Send, Acknowledge, Confirm, Register, Deregister, OpenStream, CloseStream, Attach, Detach, Enroll, SetQuotas, Tick,
-        Vanished, AddServer, RemoveServer, SetHome, MoveClients, AttachApart, AcknowledgeApart, SetDrained,
-        Post, CollectReceipts, CreateChannel, DeleteChannel, Enlist,
+    Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
+        ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
+        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     let quotas = Quotas {
         inbox_messages: 1,
         inbox_bytes: 300,
-        streams_per_client: 70_000,
-        stream_window: 4,
+        producers_per_client: 70_000,
+        producer_max_in_flight: 4,
         clients: u64::MAX,
-        stream_idle_ms: 6,
+        producer_idle_ms: 6,
     };
     let attach = |expected, resumes| Command::Attach {
-        nonce: NONCE,
+        request_id: REQUEST_ID,
         name: "bob",
-        home: "b",
+        server: "b",
         expected: Epoch(expected),
         resumes,
-        window: 1024,
+        prefetch: 1024,
     };
-    let detach = |delivered| Command::Detach { nonce: NONCE, registration: ID, epoch: Epoch(3), delivered };
-    let attach_apart = |registration| Command::AttachApart {
-        nonce: NONCE,
+    let detach = |delivered| Command::Detach { request_id: REQUEST_ID, registration: ID, epoch: Epoch(3), delivered };
+    let attach_sessionless = |registration| Command::AttachSessionless {
+        request_id: REQUEST_ID,
         name: "alice",
         registration,
         expected: Epoch(7),
-        window: 9,
+        prefetch: 9,
     };
-    let send = Command::Send { stream: ID, number: Number(300), confirmed: Number(299), to: "bob" };
-    let post_on = |to, terms| Command::Post { stream: ID, number: Number(300), confirmed: Number(299), to, terms };
-    let post = |to, receipt| post_on(to, Terms { receipt, expires_ms: 300, delay_ms: 0 });
-    let later = Terms { receipt: true, expires_ms: 0, delay_ms: 300 };
-    let settings = InboxSettings { overflow: Overflow::DropOldest, keep_messages: 300, keep_ms: 5000 };
-    let enlist = |change| Command::Enlist { nonce: NONCE, name: "alice", expected: 300, change };
+    let send = Command::Send { producer: ID, sequence: Sequence(300), confirmed: Sequence(299), to: "bob" };
+    let send_with = |to, options| Command::SendWithOptions {
+        producer: ID,
+        sequence: Sequence(300),
+        confirmed: Sequence(299),
+        to,
+        options,
+    };
+    let send_to = |to, receipt| send_with(to, SendOptions { receipt, ttl_ms: 300, delay_ms: 0 });
+    let delayed = SendOptions { receipt: true, ttl_ms: 0, delay_ms: 300 };
+    let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
+    let update = |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, change };
     vec![
         ("", send, b"\x00hello"),
         (
             "",
-            Command::Acknowledge {
+            Command::Ack {
                 registration: ID,
                 epoch: Epoch(2),
-                up_to: Position(128),
-                ranges: vec![(Position(130), Position(131)), (Position(200), Position(u64::MAX))],
+                up_to: Offset(128),
+                ranges: vec![(Offset(130), Offset(131)), (Offset(200), Offset(u64::MAX))],
             },
             b"",
         ),
-        ("", Command::Confirm { stream: ID, confirmed: Number(127) }, b""),
-        ("", Command::Register { nonce: NONCE, name: "alice", home: "a" }, b""),
-        ("any", Command::Deregister { nonce: NONCE, name: "alice", registration: None }, b""),
-        ("one", Command::Deregister { nonce: NONCE, name: "alice", registration: Some(ID) }, b""),
-        ("", Command::OpenStream { nonce: NONCE, name: "alice" }, b""),
-        ("", Command::CloseStream { nonce: u128::MAX, stream: ID }, b""),
+        ("", Command::Confirm { producer: ID, confirmed: Sequence(127) }, b""),
+        ("", Command::Register { request_id: REQUEST_ID, name: "alice", server: "a" }, b""),
+        ("any", Command::Deregister { request_id: REQUEST_ID, name: "alice", registration: None }, b""),
+        ("one", Command::Deregister { request_id: REQUEST_ID, name: "alice", registration: Some(ID) }, b""),
+        ("", Command::OpenProducer { request_id: REQUEST_ID, name: "alice" }, b""),
+        ("", Command::CloseProducer { request_id: u128::MAX, producer: ID }, b""),
         ("first", attach(0, None), b""),
         ("resumes", attach(7, Some(ID)), b""),
-        ("clean", detach(Some(Position(9))), b""),
+        ("clean", detach(Some(Offset(9))), b""),
         ("lost", detach(None), b""),
-        ("", Command::Enroll { server: "c", address: "127.0.0.1:8082", disk: NONCE }, b""),
+        ("", Command::Join { server: "c", address: "127.0.0.1:8082", disk: REQUEST_ID }, b""),
         ("", Command::SetQuotas(quotas), b""),
         ("", Command::Tick, b""),
-        ("", Command::Vanished { registration: ID, epoch: Epoch(3), home: "a" }, b""),
-        ("", Command::AddServer { nonce: NONCE, server: "d", address: "127.0.0.1:8083" }, b""),
-        ("", Command::RemoveServer { nonce: NONCE, server: "a" }, b""),
-        ("any", Command::SetHome { nonce: NONCE, name: "alice", home: "b", instead_of: None }, b""),
-        ("from", Command::SetHome { nonce: NONCE, name: "alice", home: "b", instead_of: Some("a") }, b""),
-        ("", Command::MoveClients { from: "a", to: vec!["b", "c"], until: Time(2000) }, b""),
-        ("any", attach_apart(None), b""),
-        ("one", attach_apart(Some(ID)), b""),
+        ("", Command::ConsumerLost { registration: ID, epoch: Epoch(3), server: "a" }, b""),
+        ("", Command::AddServer { request_id: REQUEST_ID, server: "d", address: "127.0.0.1:8083" }, b""),
+        ("", Command::RemoveServer { request_id: REQUEST_ID, server: "a" }, b""),
+        ("any", Command::AssignServer { request_id: REQUEST_ID, name: "alice", server: "b", instead_of: None }, b""),
+        (
+            "from",
+            Command::AssignServer { request_id: REQUEST_ID, name: "alice", server: "b", instead_of: Some("a") },
+            b"",
+        ),
+        ("", Command::ReassignClients { from: "a", to: vec!["b", "c"], until: Time(2000) }, b""),
+        ("any", attach_sessionless(None), b""),
+        ("one", attach_sessionless(Some(ID)), b""),
         (
             "",
-            Command::AcknowledgeApart {
-                nonce: NONCE,
+            Command::AckSessionless {
+                request_id: REQUEST_ID,
                 name: "alice",
                 registration: ID,
                 epoch: Epoch(2),
-                up_to: Position(128),
-                ranges: vec![(Position(130), Position(131))],
+                up_to: Offset(128),
+                ranges: vec![(Offset(130), Offset(131))],
             },
             b"",
         ),
-        ("on", Command::SetDrained { nonce: NONCE, server: "b", drained: true }, b""),
-        ("off", Command::SetDrained { nonce: NONCE, server: "b", drained: false }, b""),
-        ("client", post(Target::Client("bob"), true), b"\x00hello"),
-        ("clients", post(Target::Clients(vec!["bob", "carol"]), false), b"\x00hello"),
-        ("channel", post(Target::Channel("orders.new.eu"), false), b"\x00hello"),
-        ("everybody", post(Target::Everybody, false), b"\x00hello"),
-        ("later", post_on(Target::Client("bob"), later), b"\x00hello"),
-        ("", Command::CollectReceipts { stream: ID, up_to: 300 }, b""),
-        ("", Command::CreateChannel { nonce: NONCE, channel: "orders.new.eu" }, b""),
-        ("", Command::DeleteChannel { nonce: NONCE, channel: "orders.new.eu" }, b""),
-        ("join", enlist(Enlistment::Join("orders.new.eu")), b""),
-        ("leave", enlist(Enlistment::Leave("orders.new.eu")), b""),
-        ("subscribe", enlist(Enlistment::Subscribe("orders.*.eu")), b""),
-        ("set-inbox", enlist(Enlistment::SetInbox(settings)), b""),
-        ("unsubscribe", enlist(Enlistment::Unsubscribe("orders.>")), b""),
+        ("on", Command::SetDrained { request_id: REQUEST_ID, server: "b", drained: true }, b""),
+        ("off", Command::SetDrained { request_id: REQUEST_ID, server: "b", drained: false }, b""),
+        ("client", send_to(Target::Client("bob"), true), b"\x00hello"),
+        ("clients", send_to(Target::Clients(vec!["bob", "carol"]), false), b"\x00hello"),
+        ("channel", send_to(Target::Topic("orders.new.eu"), false), b"\x00hello"),
+        ("everybody", send_to(Target::Broadcast, false), b"\x00hello"),
+        ("later", send_with(Target::Client("bob"), delayed), b"\x00hello"),
+        ("", Command::CollectReceipts { producer: ID, up_to: 300 }, b""),
+        ("", Command::CreateTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),
+        ("", Command::DeleteTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),
+        ("join", update(ClientUpdate::Subscribe("orders.new.eu")), b""),
+        ("leave", update(ClientUpdate::Unsubscribe("orders.new.eu")), b""),
+        ("subscribe", update(ClientUpdate::SubscribeFilter("orders.*.eu")), b""),
+        ("set-inbox", update(ClientUpdate::SetInbox(settings)), b""),
+        ("unsubscribe", update(ClientUpdate::UnsubscribeFilter("orders.>")), b""),
     ]
 }
 
@@ -117,7 +127,7 @@ fn commands() {
         command.put(&mut encoded, content);
         let mut bytes = golden.check(&label, &encoded);
         let split = frame::split_bytes(&mut bytes).expect("a frame").expect("a frame");
-        assert!(bytes.is_empty(), "{label}: bytes are left behind the frame");
+        assert!(bytes.is_empty(), "{label}: trailing bytes after the frame");
         assert_eq!(split.kind, restante_proto::command::KIND, "{label}");
         let (decoded, rest) = Command::decode(&split.payload).expect("the golden decodes");
         assert_eq!((decoded, &rest[..]), (command, content), "{label}");

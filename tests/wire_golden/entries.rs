@@ -1,9 +1,9 @@
-//! Batches and log entries.
+//! Goldens of batches and log entries.
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
 use restante_proto::command::Command;
-use restante_proto::{Number, Origin, Time, frame};
+use restante_proto::{Origin, Sequence, Time, frame};
 
 use crate::{Golden, ID};
 
@@ -12,13 +12,14 @@ fn batch(sequence: u64, commands: &[Command<'_>]) -> Batch {
     for command in commands {
         command.put(&mut frames, if matches!(command, Command::Send { .. }) { b"\x00x" } else { b"" });
     }
-    let origin = Origin { incarnation: 3, boot: 1_700_000_000_000 };
+    let origin = Origin { replica_id: 3, boot: 1_700_000_000_000 };
     let header = BatchHeader { origin, sequence, bytes: frames.len() as u32, commands: commands.len() as u32 };
     Batch { header, frames: frames.freeze() }
 }
 
 fn examples() -> Vec<(&'static str, Vec<Batch>)> {
-    let send = |number| Command::Send { stream: ID, number: Number(number), confirmed: Number(0), to: "bob" };
+    let send =
+        |sequence| Command::Send { producer: ID, sequence: Sequence(sequence), confirmed: Sequence(0), to: "bob" };
     let first = batch(1, &[send(1), send(2)]);
     let second = batch(2, &[Command::Tick]);
     vec![
@@ -39,7 +40,7 @@ fn batches_and_entries() {
         assert_eq!(header, EntryHeader { time, batches: batches.len() as u32 }, "{label}");
         assert_eq!(decoded, batches, "{label}");
         let Some(first) = batches.first() else { continue };
-        // As a home server forwards it.
+        // The same batch as it is forwarded to the leader.
         let mut forwarded = BytesMut::new();
         frame::put(&mut forwarded, restante_proto::peer::FORWARD, &first.header, &first.frames);
         let mut bytes = golden.check(&format!("forward.{label}"), &forwarded);

@@ -1,6 +1,6 @@
-//! A golden file: pinned bytes, a line each. See the top of `tests/wire_golden.rs` for what to do when one differs.
+//! Reads and checks golden files. See `wire_golden.rs` for what to do when one differs.
 //!
-//! Shared with the unit tests of `src/raft`, whose types nobody else can see.
+//! The broker's unit tests also include this file, for Raft's private types.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-/// One golden file: `name: hex`, a line each, with comments.
+/// A golden file, with one `name: hex` entry per line and `#` comments.
 pub struct Golden {
     path: PathBuf,
     lines: BTreeMap<String, Vec<u8>>,
@@ -19,7 +19,7 @@ pub struct Golden {
 }
 
 impl Golden {
-    /// Reads the file of that name.
+    /// Reads the golden file `name`.
     #[expect(clippy::disallowed_methods, reason = "a test reads its own files")]
     pub fn open(name: &str) -> Self {
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
@@ -33,7 +33,7 @@ impl Golden {
         Self { path, lines, checked: Vec::new(), added: Vec::new(), write, problems: Vec::new() }
     }
 
-    /// Compares `encoded` with the line `name`, and returns what the file holds.
+    /// Compares `encoded` with the entry `name`, and returns the golden bytes.
     pub fn check(&mut self, name: &str, encoded: &[u8]) -> Bytes {
         assert!(!self.checked.iter().any(|other| other == name), "two examples are called {name}");
         self.checked.push(name.to_owned());
@@ -48,12 +48,12 @@ impl Golden {
         Bytes::copy_from_slice(self.lines.get(name).map_or(encoded, Vec::as_slice))
     }
 
-    /// Notes that something is wrong; [`Golden::finish`] tells.
+    /// Records a failure for [`Golden::finish`] to report.
     pub fn problem(&mut self, text: String) {
         self.problems.push(text);
     }
 
-    /// Every name in `all` had an example, called like it or `like-it.something`.
+    /// Checks that every name in `all` had an example called `name` or `name.suffix`.
     #[allow(dead_code, reason = "not every test that includes this file has an enum to list")]
     pub fn complete(&mut self, all: &[&str]) {
         let has = |wanted: &str| self.checked.iter().any(|name| name.split('.').next() == Some(wanted));
@@ -61,15 +61,15 @@ impl Golden {
         self.problems.extend(missing.into_iter().map(|name| format!("{name} has no example in this test")));
     }
 
-    /// Writes what was missing, or fails with everything that is wrong.
+    /// Panics with all recorded failures, or appends the missing entries if writing is enabled.
     #[expect(clippy::disallowed_methods, reason = "a test writes its own files when it is asked to")]
     pub fn finish(mut self) {
         for name in self.lines.keys().filter(|name| !self.checked.contains(*name)) {
-            self.problems.push(format!("{name} is in the file, but no example has that name: what it pins is unread"));
+            self.problems.push(format!("{name} is in the file but has no example, so it is not checked"));
         }
         assert!(
             self.problems.is_empty(),
-            "{}:\n  {}\nWhat to do about it stands at the top of tests/wire_golden.rs.",
+            "{}:\n  {}\nSee the top of tests/wire_golden.rs for what to do.",
             self.path.display(),
             self.problems.join("\n  ")
         );

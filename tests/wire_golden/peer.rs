@@ -1,11 +1,12 @@
-//! Frames between servers, and the numbers that tell them apart.
+//! Goldens of peer frames, magic numbers, versions and frame kinds.
 
 use restante_proto::peer::{
-    self, Bootstrap, BootstrapReply, Founding, FoundingMember, Hello, HelloReply, PeerRefusal, Purpose, Question,
+    self, Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection,
+    Purpose,
 };
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, PEER_MAGIC, PEER_VERSION, Quotas, client, command};
 
-use crate::{Golden, NONCE, name, server, variants};
+use crate::{Golden, REQUEST_ID, name, server, variants};
 
 mod bootstrap {
     use super::*;
@@ -15,7 +16,7 @@ mod bootstrap {
     fn bootstrap() {
         let mut golden = Golden::open("peer-bootstrap.hex");
         for value in [
-            Bootstrap::Probe { disk: NONCE, servers: vec![server("a", 8080), server("b", 8081)] },
+            Bootstrap::Probe { disk: REQUEST_ID, servers: vec![server("a", 8080), server("b", 8081)] },
             Bootstrap::Join { disk: 1, address: "127.0.0.1:8082".to_owned() },
         ] {
             golden.frame(variant(&value), peer::BOOTSTRAP, &value, b"");
@@ -27,23 +28,23 @@ mod bootstrap {
 
 mod bootstrap_reply {
     use super::*;
-    variants!(BootstrapReply: Empty, SetAside, Member, Joined, Refused, Retired, Restored);
+    variants!(BootstrapReply: Empty, Quarantined, Member, Joined, Rejected, Retired, Restored);
 
     #[test]
     fn bootstrap_replies() {
         let mut golden = Golden::open("peer-bootstrap-reply.hex");
-        let founder = FoundingMember { server: server("a", 8080), incarnation: 1, disk: NONCE };
+        let member = BootstrapMember { server: server("a", 8080), replica_id: 1, disk: REQUEST_ID };
         for value in [
-            BootstrapReply::Empty { disk: NONCE, servers: vec![server("a", 8080)] },
-            BootstrapReply::SetAside,
+            BootstrapReply::Empty { disk: REQUEST_ID, servers: vec![server("a", 8080)] },
+            BootstrapReply::Quarantined,
             BootstrapReply::Member {
-                cluster: ClusterId(NONCE),
-                founding: Some(Founding { members: vec![founder], quotas: Quotas::default() }),
+                cluster: ClusterId(REQUEST_ID),
+                bootstrap: Some(BootstrapRecord { members: vec![member], quotas: Quotas::default() }),
             },
-            BootstrapReply::Joined { cluster: ClusterId(2), incarnation: 1 << 20 },
-            BootstrapReply::Refused("not now".to_owned()),
+            BootstrapReply::Joined { cluster: ClusterId(2), replica_id: 1 << 20 },
+            BootstrapReply::Rejected("not now".to_owned()),
             BootstrapReply::Retired,
-            BootstrapReply::Restored { disk: NONCE, servers: vec![server("a", 8080)], backup: 1 << 100 },
+            BootstrapReply::Restored { disk: REQUEST_ID, servers: vec![server("a", 8080)], backup: 1 << 100 },
         ] {
             golden.frame(variant(&value), peer::BOOTSTRAP_REPLY, &value, b"");
         }
@@ -54,21 +55,21 @@ mod bootstrap_reply {
 
 mod hello {
     use super::*;
-    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, Question);
+    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest);
 
     #[test]
     fn hellos() {
         let mut golden = Golden::open("peer-hello.hex");
         for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward] {
-            let (cluster, from, to) = (Some(ClusterId(NONCE)), Some(3), Some(1 << 20));
+            let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
             let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
             golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         }
         let purpose = Purpose::Bootstrap;
         let hello = Hello { version: u16::MAX, purpose, cluster: None, name: name("a"), from: None, to: None };
         golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
-        let purpose = Purpose::Question;
-        let (cluster, from, to) = (Some(ClusterId(NONCE)), Some(3), Some(1 << 20));
+        let purpose = Purpose::LeaderRequest;
+        let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
         let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
         golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         golden.complete(VARIANTS);
@@ -81,32 +82,32 @@ mod hello_reply {
 
     mod reply {
         use super::*;
-        variants!(HelloReply: Welcome, Refused);
+        variants!(HelloReply: Welcome, Rejected);
         pub fn name(value: &HelloReply) -> &'static str {
             variant(value)
         }
         pub const ALL: &[&str] = VARIANTS;
     }
-    variants!(PeerRefusal: Version, WrongCluster, WrongIncarnation, Retired, NotReady, Removed);
+    variants!(PeerRejection: Version, WrongCluster, WrongReplicaId, Retired, NotReady, Removed);
 
     #[test]
     fn hello_replies() {
         let mut golden = Golden::open("peer-hello-reply.hex");
         golden.frame(reply::name(&HelloReply::Welcome), peer::HELLO_REPLY, &HelloReply::Welcome, b"");
-        let mut refusals = Vec::new();
-        for refusal in [
-            PeerRefusal::Version { speaks: 1 },
-            PeerRefusal::WrongCluster { actual: ClusterId(NONCE) },
-            PeerRefusal::WrongIncarnation { actual: 300 },
-            PeerRefusal::Retired { incarnation: 1, by: 1 << 20 },
-            PeerRefusal::NotReady,
-            PeerRefusal::Removed { incarnation: 1 << 20 },
+        let mut error_codes = Vec::new();
+        for error_code in [
+            PeerRejection::Version { supported: 1 },
+            PeerRejection::WrongCluster { actual: ClusterId(REQUEST_ID) },
+            PeerRejection::WrongReplicaId { actual: 300 },
+            PeerRejection::Retired { replica_id: 1, by: 1 << 20 },
+            PeerRejection::NotReady,
+            PeerRejection::Removed { replica_id: 1 << 20 },
         ] {
-            refusals.push(variant(&refusal));
-            let label = format!("Refused.{}", variant(&refusal));
-            golden.frame(&label, peer::HELLO_REPLY, &HelloReply::Refused(refusal), b"");
+            error_codes.push(variant(&error_code));
+            let label = format!("Refused.{}", variant(&error_code));
+            golden.frame(&label, peer::HELLO_REPLY, &HelloReply::Rejected(error_code), b"");
         }
-        assert_eq!(refusals, VARIANTS);
+        assert_eq!(error_codes, VARIANTS);
         golden.complete(reply::ALL);
         golden.finish();
     }
@@ -114,32 +115,32 @@ mod hello_reply {
 
 mod question {
     use super::*;
-    use restante_proto::Refusal;
-    variants!(Question: MayLeave, HandOver, IsDown, MayDrain, MaySetAside);
+    use restante_proto::ErrorCode;
+    variants!(LeaderRequest: CanRemove, TransferLeadership, IsDown, CanDrain, CanQuarantine);
 
     #[test]
     fn questions_and_answers() {
         let mut golden = Golden::open("peer-question.hex");
         for value in [
-            Question::MayLeave { server: name("a") },
-            Question::HandOver { server: name("b") },
-            Question::IsDown { server: name("c") },
-            Question::MayDrain { server: name("c") },
-            Question::MaySetAside { server: name("d") },
+            LeaderRequest::CanRemove { server: name("a") },
+            LeaderRequest::TransferLeadership { server: name("b") },
+            LeaderRequest::IsDown { server: name("c") },
+            LeaderRequest::CanDrain { server: name("c") },
+            LeaderRequest::CanQuarantine { server: name("d") },
         ] {
-            golden.frame(variant(&value), peer::QUESTION, &value, b"");
+            golden.frame(variant(&value), peer::LEADER_REQUEST, &value, b"");
         }
         golden.complete(VARIANTS);
-        let answers: [(&str, peer::QuestionAnswer); 2] =
-            [("answer.yes", Ok(())), ("answer.no", Err(Refusal::WouldLoseQuorum { voters: 4, reachable: 2 }))];
+        let answers: [(&str, peer::LeaderReply); 2] =
+            [("answer.yes", Ok(())), ("answer.no", Err(ErrorCode::WouldLoseQuorum { voters: 4, reachable: 2 }))];
         for (label, answer) in answers {
-            golden.frame(label, peer::ANSWER, &answer, b"");
+            golden.frame(label, peer::LEADER_REPLY, &answer, b"");
         }
         golden.finish();
     }
 }
 
-/// A kind that changes its number would be taken for another one by every other build.
+/// Other builds would misread a frame whose kind was renumbered.
 #[test]
 fn magics_versions_and_kinds() {
     let mut golden = Golden::open("kinds.hex");
@@ -167,11 +168,11 @@ fn magics_versions_and_kinds() {
         ("snapshot-end", peer::SNAPSHOT_END),
         ("snapshot-reply", peer::SNAPSHOT_REPLY),
         ("forward", peer::FORWARD),
-        ("forward-refused", peer::FORWARD_REFUSED),
+        ("forward-refused", peer::FORWARD_REJECTED),
         ("unavailable", peer::UNAVAILABLE),
-        ("question", peer::QUESTION),
-        ("answer", peer::ANSWER),
-        ("snapshot-goes-on", peer::SNAPSHOT_GOES_ON),
+        ("question", peer::LEADER_REQUEST),
+        ("answer", peer::LEADER_REPLY),
+        ("snapshot-goes-on", peer::SNAPSHOT_KEEPALIVE),
         ("committed", peer::COMMITTED),
     ] {
         golden.check(&format!("kind.{label}"), &[kind]);

@@ -3,7 +3,7 @@
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// Nanoseconds since the benchmark began. Copies read the same clock.
+/// Measures nanoseconds since the benchmark started. Copies share the same origin.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock(Instant);
 
@@ -14,7 +14,7 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// Now.
+    /// Nanoseconds since the benchmark started.
     pub fn now(self) -> u64 {
         self.0.elapsed().as_nanos() as u64
     }

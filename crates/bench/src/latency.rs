@@ -1,34 +1,34 @@
-//! How long things took.
+//! Latency histograms.
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-/// The longest time that is told apart from longer ones, in microseconds.
-const LONGEST_US: u64 = 120_000_000;
+/// Larger latencies are recorded as this value, in microseconds.
+const MAX_US: u64 = 120_000_000;
 
-/// A distribution of times, to three digits.
+/// A latency histogram with three significant digits.
 #[derive(Debug, Clone)]
 pub struct Latency(Histogram<u64>);
 
 impl Default for Latency {
     fn default() -> Self {
-        Self(Histogram::new_with_bounds(1, LONGEST_US, 3).unwrap_or_else(|error| unreachable!("fixed bounds: {error}")))
+        Self(Histogram::new_with_bounds(1, MAX_US, 3).unwrap_or_else(|error| unreachable!("fixed bounds: {error}")))
     }
 }
 
 impl Latency {
-    /// Something that was due at `due` was done at `now`, both in nanoseconds.
+    /// Records the time from `due` to `now`, both in nanoseconds.
     pub fn record(&mut self, due: u64, now: u64) {
         self.0.saturating_record((now.saturating_sub(due) / 1000).max(1));
     }
 
-    /// Adds the times of another one.
+    /// Merges another histogram into this one.
     pub fn add(&mut self, other: &Self) {
-        // Both have the same bounds.
+        // Cannot fail: both histograms have the same bounds.
         let _ = self.0.add(&other.0);
     }
 
-    /// Count, quantiles and the longest, in microseconds.
+    /// The count, quantiles and maximum, in microseconds.
     pub fn json(&self) -> Value {
         let h = &self.0;
         let at = |quantile| h.value_at_quantile(quantile);

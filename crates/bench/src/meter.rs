@@ -1,4 +1,4 @@
-//! What a stretch of a benchmark cost: processor time and memory, from `/proc`.
+//! Measures CPU time and memory through `/proc`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,41 +10,41 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 use serde::Serialize;
 
-/// How often memory is looked at.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between memory samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Measures from its making to [`Meter::end`].
+/// Measures resource usage from [`Meter::begin`] to [`Meter::end`].
 #[derive(Debug)]
 pub struct Meter {
     began: Instant,
-    /// The processor time that each server had used.
+    /// Each server's CPU ticks at the start, by process id.
     servers: BTreeMap<u32, u64>,
     own: u64,
     machine: Machine,
     peak_kib: Arc<AtomicU64>,
-    over: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
 }
 
-/// What was used. Of servers that this program did not start, nothing is known.
+/// Resource usage. Server figures cover only servers that the benchmark started.
 #[derive(Debug, Clone, Serialize)]
 pub struct Usage {
-    /// How long it took.
+    /// Elapsed seconds.
     pub wall_s: f64,
-    /// Processor time of the servers.
+    /// CPU seconds of all servers.
     pub broker_cpu_s: f64,
-    /// Processor time of this program, which makes the load.
+    /// CPU seconds of the load generator.
     pub client_cpu_s: f64,
-    /// Share of all cores that everybody else used.
+    /// Fraction of all cores used by other processes.
     pub other_cpu_frac: f64,
-    /// Share of all cores that the machine below did not give.
+    /// Fraction of all cores stolen by the hypervisor.
     pub steal_frac: f64,
-    /// The most memory that the servers had at a time, in MiB, all together.
+    /// Peak combined resident memory of the servers, in MiB.
     pub peak_rss_mb: f64,
-    /// The system's load average over a minute.
+    /// The one-minute load average.
     pub load1: f64,
 }
 
-/// Processor time of the whole machine, in ticks.
+/// CPU time of the whole machine, in ticks.
 #[derive(Debug, Clone, Copy, Default)]
 struct Machine {
     busy: u64,
@@ -52,16 +52,16 @@ struct Machine {
 }
 
 impl Meter {
-    /// Begins to measure; `servers` are process ids.
+    /// Starts measuring. `servers` are process ids.
     pub fn begin(servers: &[u32]) -> Self {
-        let (peak_kib, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let watched = (servers.to_vec(), Arc::clone(&peak_kib), Arc::clone(&over));
+        let (peak_kib, stopped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let watched = (servers.to_vec(), Arc::clone(&peak_kib), Arc::clone(&stopped));
         if !servers.is_empty() {
             drop(runtime::spawn(async move {
-                let (servers, peak_kib, over) = watched;
-                while !over.load(Relaxed) {
+                let (servers, peak_kib, stopped) = watched;
+                while !stopped.load(Relaxed) {
                     peak_kib.fetch_max(servers.iter().map(|pid| resident_kib(*pid)).sum(), Relaxed);
-                    runtime::sleep(LOOK).await;
+                    runtime::sleep(SAMPLE_INTERVAL).await;
                 }
             }));
         }
@@ -71,18 +71,18 @@ impl Meter {
             own: ticks(std::process::id()).unwrap_or(0),
             machine: Machine::now(),
             peak_kib,
-            over,
+            stopped,
         }
     }
 
-    /// What was used since.
+    /// Stops measuring and returns the usage.
     pub fn end(self) -> Usage {
-        self.over.store(true, Relaxed);
+        self.stopped.store(true, Relaxed);
         self.peak_kib.fetch_max(self.servers.keys().map(|pid| resident_kib(*pid)).sum(), Relaxed);
         let seconds = |ticks: u64| ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
         let wall_s = self.began.elapsed().as_secs_f64();
         let cores = std::thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64) * wall_s;
-        // Of a server that was killed meanwhile, nothing can be said any more.
+        // A server that was killed in the meantime counts as zero.
         let servers: u64 = self.servers.iter().map(|(pid, t)| ticks(*pid).unwrap_or(*t).saturating_sub(*t)).sum();
         let own = ticks(std::process::id()).unwrap_or(0).saturating_sub(self.own);
         let machine = Machine::now();
@@ -90,7 +90,7 @@ impl Meter {
             wall_s,
             broker_cpu_s: seconds(servers),
             client_cpu_s: seconds(own),
-            // On some machines the system's sums go back a little now and then.
+            // Saturate, because the kernel's totals occasionally decrease on some machines.
             other_cpu_frac: seconds(machine.busy.saturating_sub(self.machine.busy + servers + own)) / cores,
             steal_frac: seconds(machine.stolen.saturating_sub(self.machine.stolen)) / cores,
             peak_rss_mb: self.peak_kib.load(Relaxed) as f64 / 1024.0,
@@ -103,7 +103,7 @@ impl Machine {
     fn now() -> Self {
         let stat = read("/proc/stat");
         let fields = stat.lines().next().unwrap_or("").split_whitespace().skip(1).map(|v| v.parse().unwrap_or(0));
-        // user, nice, system, idle, iowait, irq, softirq, steal; what guests use is in user.
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is part of user.
         let fields: Vec<u64> = fields.take(8).collect();
         let at = |field: usize| fields.get(field).copied().unwrap_or(0);
         Self { busy: at(0) + at(1) + at(2) + at(5) + at(6), stolen: at(7) }
@@ -112,11 +112,11 @@ impl Machine {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        self.over.store(true, Relaxed);
+        self.stopped.store(true, Relaxed);
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "what the system tells is on no server's disk, and in no simulation")]
+#[expect(clippy::disallowed_methods, reason = "reads /proc, and never runs in a simulation")]
 fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
@@ -125,15 +125,15 @@ fn load() -> f64 {
     read("/proc/loadavg").split(' ').next().and_then(|text| text.parse().ok()).unwrap_or(0.0)
 }
 
-/// The processor time that a process has used; `None` if it is not there.
+/// A process's CPU ticks, or `None` if it does not exist.
 fn ticks(pid: u32) -> Option<u64> {
     let stat = read(&format!("/proc/{pid}/stat"));
-    // The program's name comes before, in brackets, and may have spaces in it.
+    // Skip the process name, which is in parentheses and may contain spaces.
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 2..)?.split(' ').collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// The memory that these processes have now, in MiB, all together.
+/// The combined resident memory of these processes, in MiB.
 pub fn resident_mb(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| resident_kib(*pid)).sum::<u64>() as f64 / 1024.0
 }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_time_and_memory_and_one_that_is_not_there_has_none() {
+    fn reads_usage_of_live_process_and_none_of_missing_one() {
         assert!(ticks(std::process::id()).is_some() && resident_kib(std::process::id()) > 0);
         assert_eq!((ticks(u32::MAX), resident_kib(u32::MAX)), (None, 0));
         assert!(Machine::now().busy > 0 && load() >= 0.0);

@@ -1,19 +1,19 @@
-//! The table for people: what the results' members mean, and their medians over the runs.
+//! Summarizes results as table rows, with medians over runs.
 
 use serde_json::Value;
 
-/// What a number counts.
+/// The unit of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// Things.
+    /// A plain count.
     Count,
-    /// Things a second.
+    /// A rate per second.
     PerSecond,
     /// Microseconds.
     Microseconds,
     /// Milliseconds.
     Milliseconds,
-    /// Processor seconds per million messages.
+    /// CPU seconds per million messages.
     CpuSeconds,
     /// MiB.
     Mebibytes,
@@ -22,7 +22,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// How it is written behind a number.
+    /// The suffix printed after a value.
     pub fn suffix(self) -> &'static str {
         match self {
             Self::Count => "",
@@ -38,16 +38,16 @@ impl Unit {
 
 use Unit::{Bytes, Count, CpuSeconds, Mebibytes, Microseconds, Milliseconds, PerSecond};
 
-/// What is shown: the workload, the path of the member, what it is, and its unit.
+/// The reported measurements: workload, JSON path, label and unit.
 const MEASURES: &[(&str, &str, &str, Unit)] = &[
-    ("w1", "acked_per_s", "sends receipted", PerSecond),
-    ("w1", "e2e_per_s", "delivered and acknowledged", PerSecond),
+    ("w1", "acked_per_s", "sends acked", PerSecond),
+    ("w1", "e2e_per_s", "delivered and acked", PerSecond),
     ("w1", "broker_cpu_s_per_M", "server CPU per million", CpuSeconds),
     ("w1", "client_cpu_s_per_M", "client CPU per million", CpuSeconds),
     ("w1", "peak_rss_mb", "peak memory of all servers", Mebibytes),
-    ("w2", "confirm.p50_us", "receipt p50", Microseconds),
-    ("w2", "confirm.p99_us", "receipt p99", Microseconds),
-    ("w2", "confirm.p999_us", "receipt p99.9", Microseconds),
+    ("w2", "confirm.p50_us", "ack p50", Microseconds),
+    ("w2", "confirm.p99_us", "ack p99", Microseconds),
+    ("w2", "confirm.p999_us", "ack p99.9", Microseconds),
     ("w2", "e2e.p50_us", "delivery p50", Microseconds),
     ("w2", "e2e.p99_us", "delivery p99", Microseconds),
     ("w2", "e2e.p999_us", "delivery p99.9", Microseconds),
@@ -55,18 +55,18 @@ const MEASURES: &[(&str, &str, &str, Unit)] = &[
     ("w3", "e2e.p50_us", "delivery p50", Microseconds),
     ("w3", "e2e.p99_us", "delivery p99", Microseconds),
     ("w3", "e2e.p999_us", "delivery p99.9", Microseconds),
-    ("w3", "confirm.p99_us", "receipt p99", Microseconds),
+    ("w3", "confirm.p99_us", "ack p99", Microseconds),
     ("w3-half", "rate", "load (half of what W1 reached)", PerSecond),
     ("w3-half", "e2e.p50_us", "delivery p50", Microseconds),
     ("w3-half", "e2e.p99_us", "delivery p99", Microseconds),
     ("w3-half", "e2e.p999_us", "delivery p99.9", Microseconds),
-    ("w3-half", "confirm.p99_us", "receipt p99", Microseconds),
-    ("w4", "stored", "messages that waited", Count),
+    ("w3-half", "confirm.p99_us", "ack p99", Microseconds),
+    ("w4", "stored", "backlog size", Count),
     ("w4", "fill_per_s", "filled", PerSecond),
     ("w4", "drain_per_s", "drained", PerSecond),
     ("w4", "peak_rss_mb", "peak memory of all servers", Mebibytes),
     ("w5", "longest_gap_worst_recipient_ms", "longest wait of a client", Milliseconds),
-    ("w5", "longest_gap_all_ms", "longest time without any receipt", Milliseconds),
+    ("w5", "longest_gap_all_ms", "longest time without any ack", Milliseconds),
     ("w5", "longest_delivery_gap_worst_recipient_ms", "longest wait for a delivery", Milliseconds),
     ("w6", "first_delivery_ms", "first delivery after the cut", Milliseconds),
     ("w6", "last_delivery_ms", "last delivery after the cut", Milliseconds),
@@ -74,19 +74,19 @@ const MEASURES: &[(&str, &str, &str, Unit)] = &[
     ("names", "names", "names", Count),
     ("names", "registered_per_s", "registered", PerSecond),
     ("names", "broker_cpu_s_per_M", "server CPU per million", CpuSeconds),
-    ("names", "bytes_per_name", "memory of a server for each", Bytes),
-    ("names", "snapshot_bytes", "a snapshot of them", Bytes),
-    ("names", "snapshot_ms", "taken and read in", Milliseconds),
-    ("names", "alone.p50_us", "receipt p50 before", Microseconds),
-    ("names", "meanwhile.p50_us", "receipt p50 meanwhile", Microseconds),
-    ("names", "meanwhile.p99_us", "receipt p99 meanwhile", Microseconds),
-    ("names", "longest_wait_ms", "longest wait for a receipt meanwhile", Milliseconds),
-    ("names", "first_receipt_after_start_ms", "first receipt after all were killed", Milliseconds),
+    ("names", "bytes_per_name", "server memory per name", Bytes),
+    ("names", "snapshot_bytes", "snapshot size", Bytes),
+    ("names", "snapshot_ms", "snapshot download", Milliseconds),
+    ("names", "alone.p50_us", "ack p50 when idle", Microseconds),
+    ("names", "meanwhile.p50_us", "ack p50 while registering", Microseconds),
+    ("names", "meanwhile.p99_us", "ack p99 while registering", Microseconds),
+    ("names", "longest_wait_ms", "longest ack wait while registering", Milliseconds),
+    ("names", "first_ack_after_start_ms", "first ack after a full restart", Milliseconds),
 ];
 
-/// What is shown of every workload.
+/// Fault counters reported for every workload: JSON path and label.
 const COUNTS: &[(&str, &str)] =
-    &[("lost", "lost"), ("dups", "doubled"), ("disordered", "out of order"), ("altered", "altered")];
+    &[("lost", "lost"), ("dups", "duplicated"), ("disordered", "out of order"), ("altered", "altered")];
 
 /// One line of the table.
 #[derive(Debug, Clone, PartialEq)]
@@ -97,11 +97,11 @@ pub struct Line {
     pub what: &'static str,
     /// Its unit.
     pub unit: Unit,
-    /// Over all runs: median, least, most.
+    /// The median, minimum and maximum over all runs.
     pub values: [f64; 3],
 }
 
-/// The table of the results of all runs.
+/// Builds the table rows from the results of all runs.
 pub fn lines(results: &[Value]) -> Vec<Line> {
     let mut workloads: Vec<&str> = Vec::new();
     for name in results.iter().filter_map(|result| result["w"].as_str()) {
@@ -116,7 +116,7 @@ pub fn lines(results: &[Value]) -> Vec<Line> {
         let counts = COUNTS.iter().map(|(path, what)| (*path, *what, Count));
         for (path, what, unit) in measures.chain(counts) {
             let of_it = results.iter().filter(|result| result["w"] == workload);
-            if let Some(values) = spread(of_it.filter_map(|result| member(result, path)).collect()) {
+            if let Some(values) = spread(of_it.filter_map(|result| field(result, path)).collect()) {
                 lines.push(Line { workload: workload.to_owned(), what, unit, values });
             }
         }
@@ -124,12 +124,12 @@ pub fn lines(results: &[Value]) -> Vec<Line> {
     lines
 }
 
-/// Counts that must be 0 and are not, in words.
+/// Describes every nonzero fault counter.
 pub fn faults(results: &[Value]) -> Vec<String> {
     let mut faults = Vec::new();
     for result in results {
         for (path, what) in COUNTS {
-            let count = member(result, path).unwrap_or(0.0);
+            let count = field(result, path).unwrap_or(0.0);
             if count > 0.0 {
                 faults.push(format!("{}: {count} {what}", result["w"].as_str().unwrap_or("?")));
             }
@@ -138,7 +138,7 @@ pub fn faults(results: &[Value]) -> Vec<String> {
     faults
 }
 
-fn member(result: &Value, path: &str) -> Option<f64> {
+fn field(result: &Value, path: &str) -> Option<f64> {
     path.split('.').try_fold(result, |value, part| value.get(part))?.as_f64()
 }
 
@@ -157,18 +157,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians_are_over_the_runs_of_a_workload() {
+    fn medians_are_computed_per_workload() {
         let results = [9, 1, 2, 8].map(|n| json!({ "w": "w1", "acked_per_s": n, "lost": 0 }));
         let lines = lines(&results);
-        assert_eq!((lines[0].what, lines[0].values), ("sends receipted", [5.0, 1.0, 9.0]));
+        assert_eq!((lines[0].what, lines[0].values), ("sends acked", [5.0, 1.0, 9.0]));
         assert_eq!((lines[1].what, lines[1].values), ("lost", [0.0, 0.0, 0.0]));
-        assert_eq!(lines.len(), 2, "what is not there is not shown");
+        assert_eq!(lines.len(), 2, "missing fields get no row");
         let deep = super::lines(&[json!({ "w": "w2", "confirm": { "p50_us": 90 } })]);
         assert_eq!(deep[0].values[0], 90.0);
     }
 
     #[test]
-    fn what_must_be_none_is_told() {
+    fn nonzero_fault_counts_are_reported() {
         let good = json!({ "w": "w4", "lost": 0, "dups": 0, "disordered": 0, "altered": 0 });
         assert!(faults(std::slice::from_ref(&good)).is_empty());
         for (path, what) in COUNTS {

@@ -1,4 +1,4 @@
-//! Senders and recipients: each has a connection and a task of its own.
+//! Senders and recipients, each with its own connection and task.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::{Future, poll_fn};
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use restante_client::{self as client, Client, Inbox, PendingReceipt, Receipt, SendError, SendStream};
+use restante_client::{self as client, Client, Consumer, Producer, PublishAck, PublishAckFuture, SendError};
 use restante_proto::Name;
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
@@ -17,41 +17,41 @@ use tokio::sync::{Notify, oneshot};
 
 use super::Progress;
 use super::clock::Clock;
-use super::content::{Content, Id};
+use super::content::{Id, PayloadGenerator};
 use super::latency::Latency;
 use super::ledger::Ledger;
 
-/// Deliveries that a recipient takes before it looks at the clock again.
-const AT_ONCE: usize = 256;
+/// Maximum deliveries processed per clock read and ack.
+const BATCH_SIZE: usize = 256;
 
-/// What senders and recipients share.
+/// State shared by all senders and recipients.
 #[derive(Debug, Clone)]
 pub struct Common {
-    /// One clock for all.
+    /// The benchmark clock.
     pub clock: Clock,
-    /// Makes and reads bodies.
-    pub content: Arc<Content>,
-    /// Counts for whoever looks on.
+    /// Generates and verifies payloads.
+    pub generator: Arc<PayloadGenerator>,
+    /// Live counters.
     pub progress: Arc<Progress>,
-    /// When receipts came, whoever got them.
-    pub receipts: Arc<Mutex<Gap>>,
-    /// Wakes whoever waits for deliveries.
+    /// Timing of all senders' publish acks.
+    pub acks: Arc<Mutex<Gap>>,
+    /// Notified when messages are delivered.
     pub arrived: Arc<Notify>,
 }
 
-/// Times between one event and the next.
+/// Tracks the longest interval between events.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Gap {
-    /// The first event, in nanoseconds of the clock; 0 if there was none.
+    /// Time of the first event in nanoseconds, or 0 if there was none.
     pub first: u64,
-    /// The last.
+    /// Time of the last event.
     pub last: u64,
-    /// The longest time between two.
+    /// The longest interval between consecutive events.
     pub longest: u64,
 }
 
 impl Gap {
-    /// Something happened.
+    /// Records an event.
     pub fn hit(&mut self, now: u64) {
         if self.first == 0 {
             self.first = now;
@@ -62,32 +62,32 @@ impl Gap {
     }
 }
 
-/// What a recipient got so far.
+/// A recipient's statistics.
 #[derive(Debug, Default)]
 pub struct Received {
-    /// Which messages.
+    /// The messages received.
     pub ledger: Ledger,
-    /// From when they were due until they were taken.
+    /// Latency from scheduled send time to delivery.
     pub latency: Latency,
-    /// When.
+    /// Timing of deliveries.
     pub gap: Gap,
-    /// Why it ended, if it did so by itself.
+    /// The error that ended the consumer, if any.
     pub error: Option<String>,
 }
 
-/// A recipient that reads.
+/// A running consumer task.
 pub struct Recipient {
-    /// What it got so far.
+    /// Its statistics so far.
     pub received: Arc<Mutex<Received>>,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Recipient {
-    /// Attaches to the inbox of `name` and reads until it is stopped.
+    /// Attaches to the inbox of `name` and consumes until stopped.
     ///
     /// # Errors
-    /// The cluster does not let it.
+    /// Attaching failed.
     pub async fn attach(
         client: Client,
         name: &Name,
@@ -95,24 +95,24 @@ impl Recipient {
         senders: usize,
         common: Common,
     ) -> Result<Self, client::Error> {
-        let inbox = client.listen(name, window).await?;
+        let consumer = client.consume(name, window).await?;
         let received = Arc::new(Mutex::new(Received { ledger: Ledger::new(senders), ..Received::default() }));
         let (stop, stopped) = oneshot::channel();
-        let task = runtime::spawn(read(client, inbox, Arc::clone(&received), common, stopped));
+        let task = runtime::spawn(consume(client, consumer, Arc::clone(&received), common, stopped));
         Ok(Self { received, stop, task })
     }
 
-    /// Makes its acknowledgements durable and ends.
+    /// Flushes acks and stops the task.
     pub async fn stop(self) {
-        // It may have ended by itself.
+        // The task may have ended already.
         let _ = self.stop.send(());
         let _ = self.task.await;
     }
 }
 
-async fn read(
+async fn consume(
     client: Client,
-    mut inbox: Inbox,
+    mut consumer: Consumer,
     received: Arc<Mutex<Received>>,
     common: Common,
     mut stopped: oneshot::Receiver<()>,
@@ -121,7 +121,7 @@ async fn read(
         let mut next = tokio::select! {
             biased;
             _ = &mut stopped => break,
-            next = inbox.next() => next,
+            next = consumer.next() => next,
         };
         let now = common.clock.now();
         let mut received = received.lock();
@@ -134,22 +134,22 @@ async fn read(
                     break;
                 }
                 None => {
-                    received.error.get_or_insert_with(|| "the reader ended".to_owned());
+                    received.error.get_or_insert_with(|| "the consumer ended".to_owned());
                     break;
                 }
             };
-            last = Some(delivery.position);
-            match common.content.read(&delivery.body) {
+            last = Some(delivery.offset);
+            match common.generator.read(&delivery.payload) {
                 Some((id, due)) => {
-                    first_copies += u64::from(received.ledger.enter(id));
+                    first_copies += u64::from(received.ledger.record(id));
                     received.latency.record(due, now);
                 }
                 None => received.ledger.altered += 1,
             }
-            if taken == AT_ONCE {
+            if taken == BATCH_SIZE {
                 break;
             }
-            match inbox.next().now_or_never() {
+            match consumer.next().now_or_never() {
                 Some(one) => next = one,
                 None => break,
             }
@@ -158,7 +158,7 @@ async fn read(
         let ended = received.error.is_some();
         drop(received);
         if let Some(last) = last {
-            inbox.acknowledge(last);
+            consumer.ack_up_to(last);
         }
         common.progress.deliveries.fetch_add(first_copies, Relaxed);
         common.arrived.notify_one();
@@ -166,19 +166,19 @@ async fn read(
             return;
         }
     }
-    if let Err(error) = inbox.flush().await {
-        received.lock().error = Some(format!("the acknowledgements: {error}"));
+    if let Err(error) = consumer.flush().await {
+        received.lock().error = Some(format!("cannot flush acks: {error}"));
     }
-    drop(inbox);
+    drop(consumer);
     client.close().await;
 }
 
-/// Which of the recipients a sender's messages go to.
+/// How a sender chooses recipients.
 #[derive(Debug, Clone)]
 pub enum Route {
-    /// To all of them in turn.
+    /// Round-robin over all recipients.
     Spread(Arc<Vec<Name>>),
-    /// To that one.
+    /// Always the recipient at this index.
     One(usize, Arc<Vec<Name>>),
 }
 
@@ -192,24 +192,24 @@ impl Route {
     }
 }
 
-/// What a sender did.
+/// A sender's statistics.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// Sends made, by recipient.
+    /// Number of sends, by recipient.
     pub to: BTreeMap<usize, u64>,
-    /// Sends that ended without a receipt, by recipient.
-    pub unreceipted: BTreeMap<usize, BTreeSet<u64>>,
-    /// Sends made.
+    /// Sequence numbers that got no publish ack, by recipient.
+    pub unacked: BTreeMap<usize, BTreeSet<u64>>,
+    /// Total number of sends.
     pub sent: u64,
-    /// Receipts.
+    /// Number of publish acks.
     pub accepted: u64,
-    /// Sends that were not made, or got no receipt.
+    /// Number of sends that failed or got no publish ack.
     pub errors: u64,
     /// The first error.
     pub first_error: Option<String>,
-    /// From when they were due until their receipts.
+    /// Latency from scheduled send time to publish ack.
     pub latency: Latency,
-    /// When receipts came.
+    /// Timing of publish acks.
     pub gap: Gap,
 }
 
@@ -220,46 +220,46 @@ impl Sent {
     }
 }
 
-/// A sender with a stream of its own.
+/// A producer and its statistics.
 pub struct Sender {
-    number: usize,
+    index: usize,
     client: Client,
-    stream: SendStream,
+    producer: Producer,
     route: Route,
     common: Common,
-    waiting: VecDeque<Waiting>,
+    in_flight: VecDeque<InFlight>,
     sent: Sent,
 }
 
-struct Waiting {
+struct InFlight {
     recipient: usize,
     id: Id,
     due: u64,
-    receipt: PendingReceipt,
+    ack: PublishAckFuture,
 }
 
 impl Sender {
-    /// Opens a stream of `name`.
+    /// Opens a producer for `name`.
     ///
     /// # Errors
-    /// The cluster does not let it.
+    /// Opening the producer failed.
     pub async fn open(
         client: Client,
         name: &Name,
-        number: usize,
+        index: usize,
         route: Route,
         common: Common,
     ) -> Result<Self, client::Error> {
-        let stream = client.open_stream(name).await?;
-        let (waiting, sent) = (VecDeque::new(), Sent::default());
-        Ok(Self { number, client, stream, route, common, waiting, sent })
+        let producer = client.open_producer(name).await?;
+        let (in_flight, sent) = (VecDeque::new(), Sent::default());
+        Ok(Self { index, client, producer, route, common, in_flight, sent })
     }
 
-    /// Sends as fast as it goes with `window` sends on the way, until `until` (nanoseconds of the clock) or until `most`
-    /// were made, and waits for all receipts.
-    pub async fn closed_loop(mut self, window: usize, until: u64, most: u64) -> Sent {
+    /// Keeps `window` sends in flight until time `until` (in nanoseconds) or `limit` sends, then waits for the
+    /// remaining acks.
+    pub async fn closed_loop(mut self, window: usize, until: u64, limit: u64) -> Sent {
         loop {
-            while self.waiting.len() < window && self.sent.sent < most {
+            while self.in_flight.len() < window && self.sent.sent < limit {
                 let now = self.common.clock.now();
                 if now >= until {
                     break;
@@ -269,22 +269,22 @@ impl Sender {
                     return self.finish().await;
                 }
             }
-            if self.waiting.is_empty() {
+            if self.in_flight.is_empty() {
                 return self.finish().await;
             }
-            let first = self.first_receipt().await;
-            self.note_all(first);
+            let first = self.first_ack().await;
+            self.record_acks(first);
         }
     }
 
-    /// Sends a message whenever one is due, and waits for all receipts.
+    /// Sends a message for each time received from `due`, then waits for the remaining acks.
     pub async fn open_loop(mut self, mut due: UnboundedReceiver<u64>) -> Sent {
         let mut open = true;
-        while open || !self.waiting.is_empty() {
-            let none_waits = self.waiting.is_empty();
+        while open || !self.in_flight.is_empty() {
+            let idle = self.in_flight.is_empty();
             tokio::select! {
                 biased;
-                first = self.first_receipt(), if !none_waits => self.note_all(first),
+                first = self.first_ack(), if !idle => self.record_acks(first),
                 next = due.recv(), if open => match next {
                     Some(due) => if let Err(error) = self.send(due).await {
                         self.sent.failed(&error);
@@ -297,53 +297,53 @@ impl Sender {
         self.finish().await
     }
 
-    /// Sends one message and waits for its receipt. Says whether it got one.
+    /// Sends one message and returns whether it was acked.
     pub async fn send_one(&mut self) -> Result<bool, client::Error> {
         self.send(self.common.clock.now()).await?;
         let before = self.sent.accepted;
-        let receipt = self.first_receipt().await;
-        self.note_all(receipt);
+        let ack = self.first_ack().await;
+        self.record_acks(ack);
         Ok(self.sent.accepted > before)
     }
 
-    /// Closes the connection; says what was done.
+    /// Closes the connection and returns the statistics.
     pub async fn finish(self) -> Sent {
-        let Self { client, stream, waiting, mut sent, .. } = self;
-        for Waiting { recipient, id, .. } in waiting {
+        let Self { client, producer, in_flight, mut sent, .. } = self;
+        for InFlight { recipient, id, .. } in in_flight {
             sent.errors += 1;
-            sent.unreceipted.entry(recipient).or_default().insert(id.sequence);
+            sent.unacked.entry(recipient).or_default().insert(id.sequence);
         }
-        drop(stream);
+        drop(producer);
         client.close().await;
         sent
     }
 
     async fn send(&mut self, due: u64) -> Result<(), client::Error> {
-        let (recipient, name) = self.route.of(self.number, self.sent.sent);
+        let (recipient, name) = self.route.of(self.index, self.sent.sent);
         let sequence = self.sent.to.entry(recipient).or_default();
-        let id = Id { sender: self.number as u16, sequence: *sequence };
-        let receipt = self.stream.send(name, self.common.content.body(id, due)).await?;
+        let id = Id { sender: self.index as u16, sequence: *sequence };
+        let ack = self.producer.send(name, self.common.generator.payload(id, due)).await?;
         *sequence += 1;
         self.sent.sent += 1;
-        self.waiting.push_back(Waiting { recipient, id, due, receipt });
+        self.in_flight.push_back(InFlight { recipient, id, due, ack });
         Ok(())
     }
 
-    /// The receipt of the send that waits longest: a stream's receipts come in order.
-    fn first_receipt(&mut self) -> impl Future<Output = Result<Receipt, SendError>> {
-        poll_fn(|context| match self.waiting.front_mut() {
-            Some(waiting) => Pin::new(&mut waiting.receipt).poll(context),
-            None => unreachable!("whoever asks has looked"),
+    /// Waits for the oldest in-flight send. A producer's publish acks arrive in order.
+    fn first_ack(&mut self) -> impl Future<Output = Result<PublishAck, SendError>> {
+        poll_fn(|context| match self.in_flight.front_mut() {
+            Some(in_flight) => Pin::new(&mut in_flight.ack).poll(context),
+            None => unreachable!("callers check that a send is in flight"),
         })
     }
 
-    /// Notes a receipt, and those behind it that are there.
-    fn note_all(&mut self, first: Result<Receipt, SendError>) {
+    /// Records `first` and any following publish acks that are already available.
+    fn record_acks(&mut self, first: Result<PublishAck, SendError>) {
         let now = self.common.clock.now();
         let accepted = self.sent.accepted;
         let mut result = first;
         loop {
-            let Some(Waiting { recipient, id, due, .. }) = self.waiting.pop_front() else { break };
+            let Some(InFlight { recipient, id, due, .. }) = self.in_flight.pop_front() else { break };
             match result {
                 Ok(_) => {
                     self.sent.accepted += 1;
@@ -352,18 +352,18 @@ impl Sender {
                 }
                 Err(error) => {
                     self.sent.failed(&error);
-                    self.sent.unreceipted.entry(recipient).or_default().insert(id.sequence);
+                    self.sent.unacked.entry(recipient).or_default().insert(id.sequence);
                 }
             }
-            match self.waiting.front_mut().and_then(|next| (&mut next.receipt).now_or_never()) {
+            match self.in_flight.front_mut().and_then(|next| (&mut next.ack).now_or_never()) {
                 Some(next) => result = next,
                 None => break,
             }
         }
         let accepted = self.sent.accepted - accepted;
         if accepted > 0 {
-            self.common.receipts.lock().hit(now);
-            self.common.progress.receipts.fetch_add(accepted, Relaxed);
+            self.common.acks.lock().hit(now);
+            self.common.progress.acks.fetch_add(accepted, Relaxed);
         }
     }
 }

@@ -1,137 +1,148 @@
-//! Requests and replies for clients that have no session: a message that names an inbox for its answer, and a wait for that.
-//! The client library does the same for those that have one.
+//! Request/reply for sessionless clients: sends a message that names a temporary reply inbox, then waits on that inbox.
+//! The client library implements the same pattern for native clients.
 //!
-//! A process that dies while it waits leaves the client that the reply was to go to. The leader looks for these ([`clear_away`]).
+//! A process that dies while waiting leaks its reply inbox. The leader removes those in [`reap_reply_inboxes`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::clients::Outgoing;
-use super::desk::{Failure, Visit, draw};
+use super::clients::OutgoingMessage;
+use super::desk::{RequestError, Session, new_request_id};
 use super::node::Node;
-use super::peek::{Look, Room};
-use restante_proto::client::{ClientRow, Delivery};
+use super::peek::{PeekOptions, Permit};
+use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::command::{CORRELATION_ID, Command, DEADLINE_MS, Headers, REPLY_TO, decode_content, is_reply_name};
-use restante_proto::{Name, Position, Time};
+use restante_proto::{Name, Offset, Time};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// A client for replies that nobody has read for so long is left from a process that died.
-const LEFT: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often the leader looks at some of the clients, and at how many.
-const ROUND: Duration = Duration::from_secs(1);
-const ROWS: usize = 1000;
+/// A reply inbox that has been idle for this long is assumed to belong to a dead process.
+const REPLY_INBOX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often the leader scans one page of clients.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_PAGE_SIZE: usize = 1000;
 
-/// Ends registrations that were made for replies and forgotten, for ever.
-pub(super) async fn clear_away(node: Arc<Node>) {
+/// Deregisters abandoned reply inboxes. Runs until the task is aborted.
+pub(super) async fn reap_reply_inboxes(node: Arc<Node>) {
     let mut after: Option<Name> = None;
-    // What was said last.
-    let mut said = 0;
+    let mut last_batch = 0;
     loop {
-        runtime::sleep(ROUND).await;
+        runtime::sleep(SWEEP_INTERVAL).await;
         if !node.raft.is_leader() {
             after = None;
             continue;
         }
-        // A leader that is cut off can commit nothing: said again each time, all of it would pile up.
-        if !node.hub.lock().batches.is_applied(said) {
+        // An isolated leader cannot commit. Wait for the previous commands, or duplicates would pile up.
+        if !node.registry.lock().batcher.is_applied(last_batch) {
             continue;
         }
-        let (rows, more) = node.office.post_office.lock().who(after.as_ref(), ROWS);
+        let (clients, more) = node.store.state_machine.lock().list_clients(after.as_ref(), SWEEP_PAGE_SIZE);
         let now = node.clock.now();
-        for row in rows.iter().filter(|row| is_left(row, now)) {
+        for client in clients.iter().filter(|client| is_abandoned(client, now)) {
             runtime::probe("a forgotten client for replies ended");
-            let (nonce, registration) = (draw(), Some(row.registration));
-            said = node.hub.lock().batches.push(&Command::Deregister { nonce, name: &row.name, registration });
-            node.hub.forward.notify_one();
+            let (request_id, registration) = (new_request_id(), Some(client.registration));
+            last_batch = node.registry.lock().batcher.push(&Command::Deregister {
+                request_id,
+                name: &client.name,
+                registration,
+            });
+            node.registry.forward.notify_one();
         }
-        after = rows.last().filter(|_| more).map(|row| row.name.clone());
+        after = clients.last().filter(|_| more).map(|client| client.name.clone());
     }
 }
 
-fn is_left(row: &ClientRow, now: Time) -> bool {
-    is_reply_name(&row.name) && !row.online && now.0.saturating_sub(row.last_seen.0) > LEFT.as_millis() as u64
+fn is_abandoned(client: &ClientInfo, now: Time) -> bool {
+    is_reply_name(&client.name)
+        && !client.online
+        && now.0.saturating_sub(client.last_seen.0) > REPLY_INBOX_TTL.as_millis() as u64
 }
 
-/// What a reply repeats: there is one request for each of these inboxes.
-const ID: &str = "1";
+/// The correlation id of every request. Each request has its own reply inbox, so a constant is enough.
+const REQUEST_CORRELATION_ID: &str = "1";
 
-/// The inbox of one reply; its registration ends with it, also if nobody waits any more or knows whether it came to be.
-pub struct Replies<'a> {
-    visit: &'a Visit,
+/// The temporary inbox for one reply. Dropping it deregisters the inbox, even if the registration's outcome is unknown.
+pub struct ReplyInbox<'a> {
+    session: &'a Session,
     name: &'a Name,
 }
 
-impl Drop for Replies<'_> {
+impl Drop for ReplyInbox<'_> {
     fn drop(&mut self) {
-        // Nobody else has that name.
-        self.visit.node.hub.tell(&Command::Deregister { nonce: draw(), name: self.name, registration: None });
+        // The name is unique, so deregistering by name alone cannot affect another client.
+        self.session.node.registry.propose_and_forget(&Command::Deregister {
+            request_id: new_request_id(),
+            name: self.name,
+            registration: None,
+        });
     }
 }
 
-/// The headers of a request whose reply is to go there in that time.
-pub fn request_headers(replies: &Name, deadline: Duration) -> Headers {
+/// Builds the headers of a request that expects its reply in the inbox `reply_to` within `deadline`.
+pub fn request_headers(reply_to: &Name, deadline: Duration) -> Headers {
     let pair = |name: &str, value: String| (name.to_owned(), value);
     vec![
-        pair(REPLY_TO, replies.to_string()),
-        pair(CORRELATION_ID, ID.to_owned()),
+        pair(REPLY_TO, reply_to.to_string()),
+        pair(CORRELATION_ID, REQUEST_CORRELATION_ID.to_owned()),
         pair(DEADLINE_MS, deadline.as_millis().to_string()),
     ]
 }
 
-/// What came of a request that was sent.
-pub enum Asked {
-    /// The reply, and the room that it takes.
-    Replied(Delivery, Bytes, Room),
-    /// None came in time.
+/// The outcome of a request that was sent successfully.
+pub enum RequestOutcome {
+    /// The reply, its content, and the memory permit to hold while the content is in use.
+    Replied(Delivery, Bytes, Permit),
+    /// No reply arrived before the deadline.
     NoReply,
-    /// This server sends its clients elsewhere, and waits no more.
-    Left,
+    /// The server stopped serving clients while waiting for the reply.
+    Interrupted,
 }
 
-impl Visit {
-    /// Sends a request with [`request_headers`]. Its reply comes into what this returns.
+impl Session {
+    /// Registers the reply inbox and sends `message`, which must carry [`request_headers`].
     ///
     /// # Errors
-    /// It was not sent, or nobody knows ([`Failure::Unknown`]).
+    /// The request was not sent, or its outcome is unknown ([`RequestError::Unknown`]).
     pub async fn request<'a>(
         &'a self,
         from: &Name,
-        replies: &'a Name,
-        outgoing: &Outgoing,
-    ) -> Result<Replies<'a>, Failure> {
-        let inbox = Replies { visit: self, name: replies };
-        self.enlist(replies, None).await?;
-        self.share(from, outgoing).await?;
+        reply_to: &'a Name,
+        message: &OutgoingMessage,
+    ) -> Result<ReplyInbox<'a>, RequestError> {
+        let inbox = ReplyInbox { session: self, name: reply_to };
+        self.ensure_registered(reply_to, None).await?;
+        self.send_pooled(from, message).await?;
         Ok(inbox)
     }
 }
 
-impl Replies<'_> {
-    /// Waits for the reply. There are no errors: whoever is told "not now" asks again, and would ask twice.
-    pub async fn reply(self, until: Instant) -> Asked {
-        let mut after = Position(0);
+impl ReplyInbox<'_> {
+    /// Waits for the reply until `deadline`. It never returns a retryable error, because a retry would send the request
+    /// twice.
+    pub async fn reply(self, deadline: Instant) -> RequestOutcome {
+        let mut after = Offset(0);
         loop {
-            let wait = until.saturating_duration_since(runtime::now());
-            // Something else may come into that inbox, and this one may have waited for longer than the cluster's answers may take.
-            let Ok(visit) = self.visit.again() else { return Asked::Left };
-            let seen = match visit.look(self.name, Look { after, wait, ..Look::default() }).await {
-                Ok(seen) => seen,
-                Err(Failure::Unavailable(_) | Failure::Busy) if !wait.is_zero() => continue,
-                Err(Failure::Unavailable(_) | Failure::Busy) => return Asked::NoReply,
-                Err(_) => return Asked::Left,
+            let wait = deadline.saturating_duration_since(runtime::now());
+            // Renew the session on each pass: unrelated messages can wake this loop after the request timeout has
+            // expired.
+            let Ok(session) = self.session.renew() else { return RequestOutcome::Interrupted };
+            let page = match session.peek(self.name, PeekOptions { after, wait, ..PeekOptions::default() }).await {
+                Ok(page) => page,
+                Err(RequestError::Unavailable(_) | RequestError::Busy) if !wait.is_zero() => continue,
+                Err(RequestError::Unavailable(_) | RequestError::Busy) => return RequestOutcome::NoReply,
+                Err(_) => return RequestOutcome::Interrupted,
             };
-            for (delivery, content) in seen.messages {
-                after = delivery.position;
+            for (delivery, content) in page.messages {
+                after = delivery.offset;
                 let (headers, _) = decode_content(&content).unwrap_or_default();
-                if headers.iter().any(|(name, value)| name == CORRELATION_ID && value == ID) {
-                    return Asked::Replied(delivery, content, seen.room);
+                if headers.iter().any(|(name, value)| name == CORRELATION_ID && value == REQUEST_CORRELATION_ID) {
+                    return RequestOutcome::Replied(delivery, content, page.permit);
                 }
             }
             if wait.is_zero() {
-                return Asked::NoReply;
+                return RequestOutcome::NoReply;
             }
         }
     }
@@ -144,23 +155,23 @@ mod tests {
     use restante_proto::command::reply_name;
 
     #[test]
-    fn only_a_client_for_replies_that_nobody_reads_is_left() {
+    fn only_idle_reply_inboxes_are_abandoned() {
         let bob = Name::new("bob").expect("a name");
-        let row = |name: &Name, online| ClientRow {
+        let client = |name: &Name, online| ClientInfo {
             name: name.clone(),
             registration: Id(1),
-            home: bob.clone(),
+            server: bob.clone(),
             online,
             last_seen: Time(1000),
-            waiting: 0,
-            waiting_bytes: 0,
-            streams: 0,
+            backlog: 0,
+            backlog_bytes: 0,
+            producers: 0,
         };
-        let replies = reply_name(&bob, 7).expect("a name");
-        let [soon, late] = [1000, 1001].map(|more| Time(LEFT.as_millis() as u64 + more));
-        assert!(is_left(&row(&replies, false), late));
-        assert!(!is_left(&row(&replies, false), soon));
-        assert!(!is_left(&row(&replies, true), late));
-        assert!(!is_left(&row(&bob, false), late));
+        let reply_to = reply_name(&bob, 7).expect("a name");
+        let [soon, late] = [1000, 1001].map(|more| Time(REPLY_INBOX_TTL.as_millis() as u64 + more));
+        assert!(is_abandoned(&client(&reply_to, false), late));
+        assert!(!is_abandoned(&client(&reply_to, false), soon));
+        assert!(!is_abandoned(&client(&reply_to, true), late));
+        assert!(!is_abandoned(&client(&bob, false), late));
     }
 }

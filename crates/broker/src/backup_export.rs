@@ -1,9 +1,9 @@
-//! A backup, made for a client that carries it away.
+//! Streams a backup to a client.
 //!
-//! What has to be in it is everything that was accepted before it was asked for: a barrier says up to where that is, and
-//! the first checkpoint that reaches so far is what is sent. It is read as a snapshot is, a chunk at a time and only when
-//! the client asks for more, so that a client that is slow costs no memory. It costs disk: the checkpoint keeps what the
-//! backup still has to read. So there are few at a time, and one that is too slow ends.
+//! A backup must contain everything acked before it was requested. A read barrier gives that log index, and the first
+//! checkpoint that covers it is exported. Chunks are read only on demand, so a slow client costs no memory. It does
+//! cost disk space, because the checkpoint keeps the pages that the export still needs. Concurrent backups are
+//! therefore limited, and one that is too slow is aborted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,142 +13,145 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::Abort;
+use super::AbortOnDrop;
 use super::hub::SessionId;
-use super::node::{BARRIER, Node};
+use super::node::{Node, READ_BARRIER_TIMEOUT};
 use crate::metrics::limits::Limit;
 use restante_proto::backup::Encoder;
 use restante_proto::client::{Reply, Request};
 use restante_proto::limits;
-use restante_proto::{Nonce, Refusal};
+use restante_proto::{ErrorCode, RequestId};
 use restante_runtime as runtime;
 use restante_storage::{Checkpoint, SnapshotReader, StorageError};
 
-/// How long a client waits before it is told that the backup is not ready yet.
-const NOT_YET: Duration = Duration::from_secs(1);
-/// How often to look for the checkpoint.
-const LOOK: Duration = Duration::from_millis(20);
-/// How long the checkpoint may take.
-const READY: Duration = Duration::from_secs(120);
-/// Requests of one client that may wait. It asks for one part at a time.
-const WAITING: usize = 4;
+/// How long a read waits for the checkpoint before returning an empty part.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to check whether the checkpoint is ready.
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The backup is aborted if no suitable checkpoint exists after this long.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Queued backup requests per connection. A well-behaved client has only one outstanding.
+const REQUEST_QUEUE_CAPACITY: usize = 4;
 
-/// How many backups a server makes.
+/// Counts the backups in progress on this server.
 #[derive(Debug, Default)]
-pub(super) struct Backups(Arc<AtomicUsize>);
+pub(super) struct BackupSlots(Arc<AtomicUsize>);
 
-/// One of them.
-struct Place(Arc<AtomicUsize>);
+/// One slot in [`BackupSlots`], released on drop.
+struct BackupSlot(Arc<AtomicUsize>);
 
-impl Backups {
-    fn take(&self, limit: usize) -> Option<Place> {
+impl BackupSlots {
+    fn try_acquire(&self, limit: usize) -> Option<BackupSlot> {
         let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| (n < limit).then_some(n + 1));
-        taken.ok().map(|_| Place(self.0.clone()))
+        taken.ok().map(|_| BackupSlot(self.0.clone()))
     }
 
-    /// How many are made now.
-    pub fn under_way(&self) -> usize {
+    pub fn in_progress(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-impl Drop for Place {
+impl Drop for BackupSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Where a session's requests for backups go. The task behind it ends with the session.
+/// Handles one connection's backup requests on a task that is started on demand and aborted on drop.
 #[derive(Default)]
-pub(super) struct Desk(Mutex<Option<(mpsc::Sender<Request>, Abort<()>)>>);
+pub(super) struct BackupWorker(Mutex<Option<(mpsc::Sender<Request>, AbortOnDrop<()>)>>);
 
-impl Desk {
-    /// Takes a request; the answer goes to the session.
-    pub fn ask(&self, node: &Arc<Node>, session: SessionId, request: Request) {
+impl BackupWorker {
+    /// Queues a request. The reply goes to the session's outbox.
+    pub fn submit(&self, node: &Arc<Node>, session: SessionId, request: Request) {
         let mut task = self.0.lock();
         let (requests, _) = task.get_or_insert_with(|| {
-            let (sender, requests) = mpsc::channel(WAITING);
-            (sender, Abort(runtime::spawn(serve(node.clone(), session, requests))))
+            let (sender, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+            (sender, AbortOnDrop(runtime::spawn(serve(node.clone(), session, requests))))
         });
         if let Err(error) = requests.try_send(request) {
-            let (Request::Backup { nonce } | Request::ReadBackup { nonce, .. }) = error.into_inner() else { return };
-            let refusal = ended("its client asks for more before it has what it asked for");
-            node.hub.reply(session, &Reply::Refused { nonce: Some(nonce), refusal }, &[]);
+            let (Request::Backup { request_id } | Request::ReadBackup { request_id, .. }) = error.into_inner() else {
+                return;
+            };
+            let code = aborted("the client requested another part before receiving the previous one");
+            node.registry.reply(session, &Reply::Rejected { request_id: Some(request_id), error_code: code }, &[]);
         }
     }
 }
 
-/// A backup that was begun.
-struct Begun {
-    /// The nonce by which it was.
-    id: Nonce,
-    /// What has to be in it.
-    least: u64,
-    /// When the checkpoint is to be there.
-    ready_by: restante_runtime::Instant,
-    making: Option<Making>,
-    _place: Place,
+struct ActiveBackup {
+    /// The id of the request that started the backup.
+    id: RequestId,
+    /// The checkpoint must cover at least this log index.
+    min_index: u64,
+    /// When to give up waiting for the checkpoint.
+    checkpoint_deadline: restante_runtime::Instant,
+    export: Option<Export>,
+    _slot: BackupSlot,
 }
 
-/// A backup that is read.
-struct Making {
+struct Export {
     reader: SnapshotReader,
     checkpoint: Checkpoint,
-    /// How large the checkpoint's file was.
+    /// Size of the checkpoint file when the export started, in bytes.
     size: u64,
-    /// `None` when the end is in `ready`.
+    /// `None` once the trailer has been written to `ready`.
     encoder: Option<Encoder>,
     after: Option<Vec<u8>>,
     complete: bool,
-    /// What has been made and not been sent.
+    /// Encoded bytes not yet sent.
     ready: Bytes,
-    /// What has been sent, in bytes.
+    /// Bytes sent so far.
     sent: u64,
 }
 
 async fn serve(node: Arc<Node>, session: SessionId, mut requests: mpsc::Receiver<Request>) {
-    let mut begun: Option<Begun> = None;
+    let mut active: Option<ActiveBackup> = None;
     loop {
-        let request = if begun.is_none() {
+        let request = if active.is_none() {
             requests.recv().await
         } else {
-            match runtime::timeout(node.settings.backup_idle, requests.recv()).await {
+            match runtime::timeout(node.settings.backup_idle_timeout, requests.recv()).await {
                 Ok(request) => request,
                 Err(_) => {
-                    tracing::warn!("a backup was not asked for any more: it ends");
-                    begun = None;
+                    tracing::warn!("aborting an idle backup");
+                    active = None;
                     continue;
                 }
             }
         };
         match request {
             None => return,
-            Some(Request::Backup { nonce }) => {
-                begun = None;
-                let reply = match begin(&node, nonce).await {
+            Some(Request::Backup { request_id }) => {
+                active = None;
+                let reply = match begin(&node, request_id).await {
                     Ok(new) => {
-                        begun = Some(new);
-                        Reply::BackupBegun { nonce }
+                        active = Some(new);
+                        Reply::BackupStarted { request_id }
                     }
-                    Err(refusal) => Reply::Refused { nonce: Some(nonce), refusal },
+                    Err(code) => Reply::Rejected { request_id: Some(request_id), error_code: code },
                 };
-                node.hub.reply(session, &reply, &[]);
+                node.registry.reply(session, &reply, &[]);
             }
-            Some(Request::ReadBackup { nonce, backup, offset }) => {
-                match read(&node, begun.as_mut().filter(|b| b.id == backup), offset).await {
+            Some(Request::ReadBackup { request_id, backup, offset }) => {
+                match read(&node, active.as_mut().filter(|b| b.id == backup), offset).await {
                     Ok((bytes, last)) => {
-                        node.hub.reply(session, &Reply::BackupPart { nonce, offset, last }, &bytes);
+                        node.registry.reply(session, &Reply::BackupPart { request_id, offset, last }, &bytes);
                         if last {
                             runtime::probe("a backup made");
-                            begun = None;
+                            active = None;
                         }
                     }
-                    Err(refusal) => {
-                        // Whoever asks for what was never begun has none that ends.
-                        if begun.take().is_some() {
-                            tracing::warn!(%refusal, "a backup ends");
+                    Err(code) => {
+                        // Log only if a backup was in progress.
+                        if active.take().is_some() {
+                            tracing::warn!(%code, "backup aborted");
                         }
-                        node.hub.reply(session, &Reply::Refused { nonce: Some(nonce), refusal }, &[]);
+                        node.registry.reply(
+                            session,
+                            &Reply::Rejected { request_id: Some(request_id), error_code: code },
+                            &[],
+                        );
                     }
                 }
             }
@@ -157,83 +160,91 @@ async fn serve(node: Arc<Node>, session: SessionId, mut requests: mpsc::Receiver
     }
 }
 
-fn ended(why: impl Into<String>) -> Refusal {
-    Refusal::BackupEnded { why: why.into() }
+fn aborted(reason: impl Into<String>) -> ErrorCode {
+    ErrorCode::BackupAborted { reason: reason.into() }
 }
 
-/// Finds out what has to be in it.
-async fn begin(node: &Node, id: Nonce) -> Result<Begun, Refusal> {
+/// Reserves a slot and determines the log index that the backup must cover.
+async fn begin(node: &Node, id: RequestId) -> Result<ActiveBackup, ErrorCode> {
     let limit = node.settings.backups;
-    let Some(place) = node.backups.take(limit) else {
+    let Some(slot) = node.backups.try_acquire(limit) else {
         node.metrics.hit(Limit::Backups);
-        return Err(Refusal::TooManyBackups { limit: limit as u64 });
+        return Err(ErrorCode::TooManyBackups { limit: limit as u64 });
     };
-    match runtime::timeout(BARRIER, node.catch_up()).await {
+    match runtime::timeout(READ_BARRIER_TIMEOUT, node.read_barrier()).await {
         Ok(Ok(())) => {}
-        Ok(Err(_)) | Err(_) => return Err(Refusal::NoLeader),
+        Ok(Err(_)) | Err(_) => return Err(ErrorCode::NoLeader),
     }
-    let least = node.office.applied().0.map_or(0, |id| id.index);
-    tracing::info!(least, "a backup begins");
-    Ok(Begun { id, least, ready_by: runtime::now() + READY, making: None, _place: place })
+    let min_index = node.store.applied().0.map_or(0, |id| id.index);
+    tracing::info!(min_index, "backup started");
+    Ok(ActiveBackup {
+        id,
+        min_index,
+        checkpoint_deadline: runtime::now() + CHECKPOINT_TIMEOUT,
+        export: None,
+        _slot: slot,
+    })
 }
 
-/// The part at `offset`, and whether it is the last one. No bytes if there is none yet.
-async fn read(node: &Arc<Node>, begun: Option<&mut Begun>, offset: u64) -> Result<(Bytes, bool), Refusal> {
-    let begun = begun.ok_or_else(|| ended("this server knows nothing of it, or it was not asked for in a minute"))?;
-    if begun.making.is_none() {
-        let waits_until = runtime::now() + NOT_YET;
-        begun.making = loop {
-            if let Some(making) = checkpoint_at(node, begun.least).await? {
-                break Some(making);
+/// Returns the part at `offset` and whether it is the last. The part is empty while the checkpoint is not ready.
+async fn read(node: &Arc<Node>, active: Option<&mut ActiveBackup>, offset: u64) -> Result<(Bytes, bool), ErrorCode> {
+    let active = active
+        .ok_or_else(|| aborted("unknown backup: it was not started on this connection, or it timed out while idle"))?;
+    if active.export.is_none() {
+        let poll_deadline = runtime::now() + POLL_TIMEOUT;
+        active.export = loop {
+            if let Some(export) = open_export(node, active.min_index).await? {
+                break Some(export);
             }
-            if runtime::now() >= begun.ready_by {
-                return Err(ended(format!("the state could not be written to the checkpoint within {READY:?}")));
+            if runtime::now() >= active.checkpoint_deadline {
+                return Err(aborted(format!("no checkpoint was written within {CHECKPOINT_TIMEOUT:?}")));
             }
-            if runtime::now() >= waits_until {
+            if runtime::now() >= poll_deadline {
                 return Ok((Bytes::new(), false));
             }
-            runtime::sleep(LOOK).await;
+            runtime::sleep(CHECKPOINT_POLL_INTERVAL).await;
         };
     }
-    let Some(making) = &mut begun.making else { return Ok((Bytes::new(), false)) };
-    if offset != making.sent {
-        return Err(ended(format!("{offset} was asked for where {} comes next", making.sent)));
+    let Some(export) = &mut active.export else { return Ok((Bytes::new(), false)) };
+    if offset != export.sent {
+        return Err(aborted(format!("offset {offset} was requested, but the next offset is {}", export.sent)));
     }
-    making.go_on(node).await?;
-    let part = making.ready.split_to(making.ready.len().min(limits::BACKUP_PART_BYTES));
-    making.sent += part.len() as u64;
-    Ok((part, making.encoder.is_none() && making.ready.is_empty()))
+    export.fill(node).await?;
+    let part = export.ready.split_to(export.ready.len().min(limits::BACKUP_PART_BYTES));
+    export.sent += part.len() as u64;
+    Ok((part, export.encoder.is_none() && export.ready.is_empty()))
 }
 
-/// The checkpoint, if it reaches as far as `least`. If not, one is asked for.
-async fn checkpoint_at(node: &Arc<Node>, least: u64) -> Result<Option<Making>, Refusal> {
-    let checkpoint = node.office.checkpoint.clone();
+/// Starts the export if the checkpoint covers `min_index`. Otherwise triggers a checkpoint and returns `None`.
+async fn open_export(node: &Arc<Node>, min_index: u64) -> Result<Option<Export>, ErrorCode> {
+    let checkpoint = node.store.checkpoint.clone();
     let (cluster, server, made_unix_ms) = (node.me.cluster, node.me.name.clone(), runtime::unix_millis());
-    let looked = runtime::blocking(move || {
+    let opening = runtime::blocking(move || {
         let reader = checkpoint.snapshot()?;
         let header = crate::backup::read_header(&reader, cluster, server, made_unix_ms)?;
-        let Some(header) = header.filter(|header| header.applied >= least) else { return Ok(None) };
+        let Some(header) = header.filter(|header| header.applied >= min_index) else { return Ok(None) };
         let size = checkpoint.bytes_on_disk()?;
         Ok::<_, StorageError>(Some((reader, checkpoint, size, header)))
     });
-    let found = looked.await.map_err(|error| failed(node, error))?;
+    let found = opening.await.map_err(|error| read_failed(node, error))?;
     let Some((reader, checkpoint, size, header)) = found else {
         if node.log.disk_full() {
-            return Err(Refusal::DiskFull);
+            return Err(ErrorCode::DiskFull);
         }
-        // Nothing comes of it while one is being written, which may end before `least`: it is asked for until it is there.
+        // The trigger is ignored while a checkpoint is being written, and that one may end before `min_index`, so
+        // trigger on every poll.
         return match node.raft.trigger().snapshot().await {
             Ok(()) => Ok(None),
-            Err(_) => Err(Refusal::Stopping),
+            Err(_) => Err(ErrorCode::Stopping),
         };
     };
     let (encoder, ready) = Encoder::begin(&header);
-    Ok(Some(Making { reader, checkpoint, size, encoder: Some(encoder), after: None, complete: false, ready, sent: 0 }))
+    Ok(Some(Export { reader, checkpoint, size, encoder: Some(encoder), after: None, complete: false, ready, sent: 0 }))
 }
 
-impl Making {
-    /// Makes the next part, if the one before is sent.
-    async fn go_on(&mut self, node: &Arc<Node>) -> Result<(), Refusal> {
+impl Export {
+    /// Encodes the next chunk into `ready` once the previous one has been sent.
+    async fn fill(&mut self, node: &Arc<Node>) -> Result<(), ErrorCode> {
         if !self.ready.is_empty() {
             return Ok(());
         }
@@ -247,19 +258,20 @@ impl Making {
             let chunk = reader.chunk(after.as_deref(), limits::BACKUP_CHUNK_BYTES)?;
             Ok((chunk, checkpoint.bytes_on_disk()?))
         });
-        let (chunk, size) = chunk.await.map_err(|error| failed(node, error))?;
+        let (chunk, size) = chunk.await.map_err(|error| read_failed(node, error))?;
         let grown = size.saturating_sub(self.size);
         let is_full = node.log.disk_full();
         if is_full || grown > limits::BACKUP_GROWTH_BYTES.max(self.size) {
             runtime::probe("a backup that was too slow");
-            let why = if is_full {
-                format!("the disk of server {} is full, and a backup keeps it from making room", node.me.name)
+            let reason = if is_full {
+                format!("the disk of server {} is full, and the backup prevents reclaiming space", node.me.name)
             } else {
                 format!(
-                    "it is read so slowly that the checkpoint has grown by {grown} bytes meanwhile; write it to a faster disk"
+                    "the backup is being read too slowly: the checkpoint grew by {grown} bytes \
+                         meanwhile. Write the backup to a faster disk"
                 )
             };
-            return Err(ended(why));
+            return Err(aborted(reason));
         }
         self.ready = encoder.chunk(&chunk);
         self.complete = chunk.end;
@@ -268,9 +280,9 @@ impl Making {
     }
 }
 
-/// A backup that cannot be read is of no consequence to the server, but the checkpoint may be: after an error nobody can read it.
-fn failed(node: &Node, error: StorageError) -> Refusal {
-    let refusal = ended(error.to_string());
-    node.office.trouble.meet(&error.into());
-    refusal
+/// Aborts the backup and reports the storage error to the node: the checkpoint is unreadable after an error.
+fn read_failed(node: &Node, error: StorageError) -> ErrorCode {
+    let code = aborted(error.to_string());
+    node.store.failure.record(&error.into());
+    code
 }

@@ -1,136 +1,137 @@
-//! Founding and joining: how a server without an incarnation gets one.
+//! How a server with an empty disk gets a replica id: by bootstrapping a cluster or by joining one.
 //!
-//! A cluster is founded only when **every** listed server says that its disk never belonged to one. The server whose
-//! name comes first writes the founding record (all names, incarnations and disks) to its own disk; the others adopt
-//! it when they ask and find their own disk in it, from the founder or from anybody who adopted it before. A disk
-//! that is in no founding record asks to join: the log allocates an incarnation for it, the leader takes it in as a
-//! learner and lets it replace the name's old incarnation when it has caught up ([`super::membership`]).
+//! A cluster is bootstrapped only when **every** listed server reports a disk that never belonged to a cluster. The
+//! server whose name sorts first writes the bootstrap record (all names, replica ids and disk ids) to its disk. The
+//! others adopt the record when they probe any server that has it and find their own disk id in it. A disk that is in
+//! no record joins instead: the log allocates a replica id, and the leader adds it as a learner and later swaps it for
+//! the server's old replica.
 //!
-//! A server that set damaged files aside is not empty: it founds nothing, and nothing is founded without it. There is one exception:
-//! if all others of its founding record still have their disks of then and belong to nothing, nobody ever took that record up.
+//! A server with quarantined data does not count as empty, so it blocks bootstrap. The one exception: if all other
+//! servers in its record still have their original disks and belong to no cluster, the record was never adopted.
 //!
-//! A cluster may begin with the state of a backup ([`crate::backup`]). Its servers found it as empty ones do, if that state
-//! is there on every one of them. Such a directory joins nothing: what it holds would be lost for what the others have.
+//! Servers restored from a backup bootstrap like empty ones, provided that all hold the same backup. A restored
+//! directory never joins an existing cluster, because that would discard its contents.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::desk::Wanted;
+use super::desk::CancelOnDrop;
 use super::node::Node;
 use super::{Phase, Server, ServerError, operator, whereabouts};
 use crate::raft::link::{Link, LinkError};
 use restante_proto::peer::{
-    self, Bootstrap, BootstrapReply, Founding, FoundingMember, Hello, PeerRefusal, Purpose, Question,
+    self, Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, LeaderRequest, PeerRejection, Purpose,
 };
-use restante_proto::{self as proto, ClusterId, Name, Nonce, Refusal, ServerAddress};
+use restante_proto::{self as proto, ClusterId, ErrorCode, Name, RequestId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Host;
-use restante_storage::{DataDirectory, Identity, Seed};
+use restante_storage::{DataDirectory, Identity, RestoreInfo};
 
-/// How often the others are asked.
-const ROUND: Duration = Duration::from_millis(100);
-/// Servers that are started together do not find each other at once: what stands in the way is told after so many.
-const PATIENT_ROUNDS: u32 = 20;
-/// How long one of them may take.
-const PATIENCE: Duration = Duration::from_millis(1000);
-/// How often a server without a vote asks whether it still counts, while it is not taken in or hears of no leader.
-const AGAIN: Duration = Duration::from_secs(1);
-/// How long all others have to say that they belong to nothing until a founding counts as void. Whoever still had an answer of this server
-/// from before its damage has given it up by then, or acted on it.
-const VOID_AFTER: Duration = PATIENCE.saturating_mul(3);
-/// How long a join may take: it goes through the log.
-const JOIN_PATIENCE: Duration = Duration::from_secs(5);
+/// How often the other servers are probed.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Probe rounds before problems are logged. Servers that start together need a moment to find each other.
+const QUIET_ROUNDS: u32 = 20;
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// How often a non-voter checks whether it was removed, while it is not a member or has no leader.
+const RETIREMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long all other servers must report being empty before a quarantined bootstrap record counts as unused. By then
+/// any probe answered before the quarantine has timed out or been acted on.
+const UNUSED_RECORD_GRACE: Duration = PROBE_TIMEOUT.saturating_mul(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a server without an incarnation says of itself.
+/// What a server without a replica id reports about itself.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Standing {
-    /// Its disk.
-    pub disk: Nonce,
-    /// It set something aside.
-    pub set_aside: bool,
-    /// The founding record that is in there.
-    pub founding: Option<Founding>,
-    /// The state that it begins with, if it was restored ([`Seed::key`]).
+pub(super) struct BootstrapState {
+    /// The id of its data directory.
+    pub disk: RequestId,
+    /// Whether the directory holds quarantined data.
+    pub quarantined: bool,
+    /// The bootstrap record in the quarantined data, if any.
+    pub bootstrap_record: Option<BootstrapRecord>,
+    /// The backup it was restored from ([`Seed::key`]), if any.
     pub backup: Option<u128>,
-    /// What keeps it from going on, a sentence each.
+    /// Why it cannot proceed, one sentence per problem.
     pub problems: Vec<String>,
 }
 
-/// Asks around until there is an identity for this disk. `None`: not for this one, but there may be for a new one.
+/// Probes the other servers until this disk has an identity. Returns `None` if the disk id is retired and must be
+/// renewed.
 pub(super) async fn find_identity(server: &Server, directory: &DataDirectory) -> Result<Option<Identity>, ServerError> {
     let disk = directory.disk_id();
-    let me = Standing {
+    let me = BootstrapState {
         disk,
-        set_aside: directory.has_set_aside(),
-        founding: directory.founding_set_aside().cloned(),
-        backup: directory.seed().map(Seed::key),
+        quarantined: directory.has_quarantined_data(),
+        bootstrap_record: directory.quarantined_bootstrap().cloned(),
+        backup: directory.restore_info().map(RestoreInfo::key),
         problems: Vec::new(),
     };
     let name = &server.settings.name;
     let servers = server.settings.servers();
-    let mut told = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     let mut rounds = 0;
-    let mut void_since = None;
+    let mut unused_since = None;
     let since =
         |first: &mut Option<_>| runtime::now().saturating_duration_since(*first.get_or_insert_with(runtime::now));
     *server.phase.lock() = Phase::Bootstrapping(me.clone());
     loop {
         let mut others: Vec<_> =
-            servers.iter().filter(|s| s.name != *name).map(|s| where_to_ask(server, s, rounds)).collect();
+            servers.iter().filter(|s| s.name != *name).map(|s| probe_address(server, s, rounds)).collect();
         let configured = others.len();
-        // The settings may be of long ago. So those are asked, too, that only the disk before this one knew. They count only if they are
-        // members: nothing is founded with them.
-        let known: Vec<_> = server.known.lock().iter().filter(|known| !others.contains(known)).cloned().collect();
+        // The settings may be outdated, so also probe servers that the quarantined disk knew. They count only as
+        // members to join through, never for bootstrap.
+        let known: Vec<_> =
+            server.known_servers.lock().iter().filter(|known| !others.contains(known)).cloned().collect();
         others.extend(known);
         let probe = Bootstrap::Probe { disk, servers: servers.clone() };
         let probe = &probe;
         let probes = others.iter().enumerate().map(|(at, other)| async move {
-            let answer = ask(&server.host, name, other, probe, PATIENCE).await;
+            let answer = call_peer(&server.host, name, other, probe, PROBE_TIMEOUT).await;
             let counts = at < configured || matches!(answer, Ok(BootstrapReply::Member { .. }));
             counts.then_some((other, answer))
         });
         let answers: Vec<_> = futures::future::join_all(probes).await.into_iter().flatten().collect();
         let mut problems = Vec::new();
-        let found = decide(name, &me, &servers, &answers, rounds, &mut problems);
-        if !matches!(found, Decision::Found(_)) {
-            void_since = None;
+        let decided = decide(name, &me, &servers, &answers, rounds, &mut problems);
+        if !matches!(decided, Decision::Bootstrap(_)) {
+            unused_since = None;
         }
-        let identity = match found {
+        let identity = match decided {
             Decision::Adopt(identity) => Some(identity),
-            Decision::Found(_) if me.set_aside && since(&mut void_since) < VOID_AFTER => None,
-            Decision::Found(members) => {
+            Decision::Bootstrap(_) if me.quarantined && since(&mut unused_since) < UNUSED_RECORD_GRACE => None,
+            Decision::Bootstrap(members) => {
                 let cluster = ClusterId(rand::RngExt::random(&mut runtime::rng()));
-                let incarnation = members.iter().find(|f| f.server.name == *name).map_or(0, |f| f.incarnation);
-                let founding = Founding { members, quotas: server.settings.quotas };
+                let replica_id = members.iter().find(|f| f.server.name == *name).map_or(0, |f| f.replica_id);
+                let bootstrap_record = BootstrapRecord { members, quotas: server.settings.quotas };
                 runtime::probe("a cluster founded");
-                match directory.seed() {
-                    None => tracing::info!(%cluster, "every listed server is empty: founding a cluster"),
+                match directory.restore_info() {
+                    None => tracing::info!(%cluster, "all listed servers are empty; bootstrapping a cluster"),
                     Some(seed) => {
                         runtime::probe("a cluster founded with a backup's state");
-                        let Seed { backup, from, .. } = seed;
-                        tracing::info!(%cluster, %from, backup = format!("{backup:032x}"), "founding a cluster with a restored state");
+                        let RestoreInfo { backup, from, .. } = seed;
+                        tracing::info!(%cluster, %from, backup = format!("{backup:032x}"), "bootstrapping a cluster from a restored backup");
                     }
                 }
-                Some(Identity { cluster, name: name.clone(), incarnation, founding: Some(founding) })
+                Some(Identity { cluster, name: name.clone(), replica_id, bootstrap: Some(bootstrap_record) })
             }
             Decision::Join(member) => {
                 let join = Bootstrap::Join { disk, address: server.settings.address().to_owned() };
-                match ask(&server.host, name, &member, &join, JOIN_PATIENCE).await {
-                    Ok(BootstrapReply::Joined { cluster, incarnation }) => {
+                match call_peer(&server.host, name, &member, &join, JOIN_TIMEOUT).await {
+                    Ok(BootstrapReply::Joined { cluster, replica_id }) => {
                         runtime::probe("a cluster joined with a new disk");
-                        tracing::info!(%cluster, incarnation, "joining a cluster with a new disk");
-                        Some(Identity { cluster, name: name.clone(), incarnation, founding: None })
+                        tracing::info!(%cluster, replica_id, "joining a cluster with a new disk");
+                        Some(Identity { cluster, name: name.clone(), replica_id, bootstrap: None })
                     }
-                    // It was taken in, and its server removed, before it heard of it.
+                    // The disk joined and its server was removed before the reply arrived.
                     Ok(BootstrapReply::Retired) => return Ok(None),
-                    Ok(BootstrapReply::Refused(why)) => {
-                        problems.push(format!("{} does not take this server in: {why}", member.name));
+                    Ok(BootstrapReply::Rejected(reason)) => {
+                        problems.push(format!("{} rejected the join request: {reason}", member.name));
                         None
                     }
                     Ok(other) => {
-                        problems.push(format!("{} answered a join with {other:?}", member.name));
+                        problems
+                            .push(format!("{} sent an unexpected reply to the join request: {other:?}", member.name));
                         None
                     }
                     Err(error) => {
@@ -142,61 +143,63 @@ pub(super) async fn find_identity(server: &Server, directory: &DataDirectory) ->
             Decision::Wait => None,
         };
         if let Some(identity) = identity {
-            // It belongs to something from here on, though that is not written yet.
+            // Stop reporting an empty disk now, although the identity is not written yet.
             *server.phase.lock() = Phase::Starting;
             return Ok(Some(identity));
         }
         rounds += 1;
-        if rounds >= PATIENT_ROUNDS {
+        if rounds >= QUIET_ROUNDS {
             for problem in &problems {
-                // Once: members are asked in turn, so that each round has another one's refusal, for as long as nobody
-                // adds this server.
-                if told.insert(problem.clone()) {
-                    tracing::warn!("waiting to found or join a cluster: {problem}");
+                // Log each problem once. Members are tried in turn, so the same rejections recur until this server is
+                // added.
+                if logged.insert(problem.clone()) {
+                    tracing::warn!("waiting to bootstrap or join a cluster: {problem}");
                 }
             }
         }
-        *server.phase.lock() = Phase::Bootstrapping(Standing { problems, ..me.clone() });
-        runtime::sleep(ROUND).await;
+        *server.phase.lock() = Phase::Bootstrapping(BootstrapState { problems, ..me.clone() });
+        runtime::sleep(PROBE_INTERVAL).await;
     }
 }
 
-/// Where another server is looked for in this round: where the settings have it, and every other time where it said that it is.
+/// Chooses the address to probe: the configured one, alternating with the one that the server announced.
 ///
-/// The founder may have come back at another address before anybody had adopted its record.
-fn where_to_ask(server: &Server, configured: &ServerAddress, round: u32) -> ServerAddress {
-    let heard = server.heard.lock();
+/// The bootstrapping server may restart at a new address before any other server has adopted its record.
+fn probe_address(server: &Server, configured: &ServerAddress, round: u32) -> ServerAddress {
+    let heard = server.announced_addresses.lock();
     let heard = heard.iter().find(|heard| heard.name == configured.name && round % 2 == 1);
     heard.unwrap_or(configured).clone()
 }
 
-/// Remembers where another server says that it is, if the settings have it elsewhere.
-fn hear(server: &Server, asker: &ServerAddress) {
-    let moved =
-        server.settings.servers().iter().any(|known| known.name == asker.name && known.address != asker.address);
-    let mut heard = server.heard.lock();
-    heard.retain(|heard| heard.name != asker.name);
+/// Remembers the address that a peer announced, if it differs from the configured one.
+fn note_address(server: &Server, peer_server: &ServerAddress) {
+    let moved = server
+        .settings
+        .servers()
+        .iter()
+        .any(|known| known.name == peer_server.name && known.address != peer_server.address);
+    let mut heard = server.announced_addresses.lock();
+    heard.retain(|heard| heard.name != peer_server.name);
     if moved {
-        heard.push(asker.clone());
+        heard.push(peer_server.clone());
     }
 }
 
-/// What the answers of one round come to.
+/// The conclusion drawn from one round of probes.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
-    /// Somebody has a founding record with this disk in it.
+    /// Another server has a bootstrap record that includes this disk.
     Adopt(Identity),
-    /// Every server is empty, and this one founds.
-    Found(Vec<FoundingMember>),
-    /// There is a cluster that does not know this disk: ask this member.
+    /// All servers are empty, and this one writes the bootstrap record.
+    Bootstrap(Vec<BootstrapMember>),
+    /// A cluster exists without this disk: join through this member.
     Join(ServerAddress),
-    /// Ask again.
     Wait,
 }
 
 fn decide(
     name: &Name,
-    me: &Standing,
+    me: &BootstrapState,
     servers: &[ServerAddress],
     answers: &[(&ServerAddress, io::Result<BootstrapReply>)],
     round: u32,
@@ -206,20 +209,20 @@ fn decide(
     let mut empty = vec![(name.clone(), disk)];
     let mut members = Vec::new();
     for (other, answer) in answers {
-        // Those without a cluster may found one if they begin with the same state.
+        // Servers can bootstrap together only if they start from the same state.
         let begins_with = match answer {
             Ok(BootstrapReply::Restored { backup, .. }) => Some(*backup),
             _ => None,
         };
         match answer {
-            Ok(BootstrapReply::Member { cluster, founding }) => {
-                let founders = founding.iter().flat_map(|founding| &founding.members);
-                if let Some(me) = founders.into_iter().find(|f| f.server.name == *name && f.disk == disk) {
+            Ok(BootstrapReply::Member { cluster, bootstrap: bootstrap_record }) => {
+                let initial_members = bootstrap_record.iter().flat_map(|bootstrap_record| &bootstrap_record.members);
+                if let Some(me) = initial_members.into_iter().find(|f| f.server.name == *name && f.disk == disk) {
                     return Decision::Adopt(Identity {
                         cluster: *cluster,
                         name: name.clone(),
-                        incarnation: me.incarnation,
-                        founding: founding.clone(),
+                        replica_id: me.replica_id,
+                        bootstrap: bootstrap_record.clone(),
                     });
                 }
                 members.push(*other);
@@ -231,88 +234,97 @@ fn decide(
                 if theirs == servers && begins_with == me.backup {
                     empty.push((other.name.clone(), *disk));
                 } else if theirs == servers {
-                    problems.push(format!("{} {}", other.name, another_state(begins_with, me.backup)));
+                    problems.push(format!("{} {}", other.name, describe_backup_mismatch(begins_with, me.backup)));
                 } else {
                     problems.push(format!(
-                        "{} was told of other servers ({}): give all the same --cluster",
+                        "{} has a different server list ({}): start all servers with the same --cluster",
                         other.name,
                         theirs.iter().map(|s| format!("{}={}", s.name, s.address)).collect::<Vec<_>>().join(",")
                     ));
                 }
             }
-            Ok(BootstrapReply::SetAside) => problems.push(format!(
-                "{} set damaged data aside, so there was a cluster: it takes a majority of its members to go on",
+            Ok(BootstrapReply::Quarantined) => problems.push(format!(
+                "{} has quarantined data, so a cluster already existed: a majority of its members \
+                     must be running",
                 other.name
             )),
-            Ok(BootstrapReply::Refused(why)) => problems.push(format!("{}: {why}", other.name)),
+            Ok(BootstrapReply::Rejected(reason)) => problems.push(format!("{}: {reason}", other.name)),
             Ok(BootstrapReply::Joined { .. } | BootstrapReply::Retired) => {
-                problems.push(format!("{} answered out of turn", other.name))
+                problems.push(format!("{} sent an unexpected reply to a probe", other.name))
             }
-            Err(error) => problems.push(format!("{} at {} cannot be asked: {error}", other.name, other.address)),
+            Err(error) => problems.push(format!("cannot reach {} at {}: {error}", other.name, other.address)),
         }
     }
     if let (Some(member), Some(_)) = (members.first(), me.backup) {
         problems.push(format!(
-            "{} at {} belongs to a cluster already, and this server holds a restored state that one is to be founded with: \
-             check the addresses; to join that cluster, start with an empty directory",
+            "{} at {} already belongs to a cluster, but this server holds a restored backup, which \
+                 can only bootstrap a new one. Check the addresses; to join that cluster, start with an \
+                 empty data directory",
             member.name, member.address
         ));
         return Decision::Wait;
     }
     if !members.is_empty() {
-        // Another one each round: one of them may be cut off from the rest.
+        // Rotate through the members: one of them may be partitioned from the rest.
         return Decision::Join(members[round as usize % members.len()].clone());
     }
-    if me.set_aside && !me.founding.as_ref().is_some_and(|founding| is_void(founding, name, &empty)) {
+    if me.quarantined
+        && !me
+            .bootstrap_record
+            .as_ref()
+            .is_some_and(|bootstrap_record| was_never_adopted(bootstrap_record, name, &empty))
+    {
         problems.push(
-            "this server set damaged data aside: it can join a cluster, but not found one. If there never was one, or it is given up, \
-             move its quarantine/ out of the data directory and start it again"
+            "this server has quarantined data, so it can join a cluster but not bootstrap one. If the \
+                 cluster never existed or is abandoned, move quarantine/ out of the data directory and \
+                 restart"
                 .to_owned(),
         );
         return Decision::Wait;
     }
     if empty.len() == servers.len() && servers.first().is_some_and(|first| first.name == *name) {
         let disk_of = |name: &Name| empty.iter().find(|(n, _)| n == name).map_or(0, |(_, disk)| *disk);
-        let founders = servers.iter().zip(1..).map(|(server, incarnation)| FoundingMember {
+        let initial_members = servers.iter().zip(1..).map(|(server, replica_id)| BootstrapMember {
             server: server.clone(),
-            incarnation,
+            replica_id,
             disk: disk_of(&server.name),
         });
-        return Decision::Found(founders.collect());
+        return Decision::Bootstrap(initial_members.collect());
     }
     Decision::Wait
 }
 
-/// Whether nobody ever took a founding record up but this server, which has set it aside: all others still have their disks of then, and
-/// belong to nothing. Alone it was no majority, so that nothing was ever accepted.
-fn is_void(founding: &Founding, me: &Name, empty: &[(Name, Nonce)]) -> bool {
-    let mut others = founding.members.iter().filter(|founder| founder.server.name != *me).peekable();
+/// Whether only this server ever had `bootstrap_record`: all others still have their original disks and belong to no
+/// cluster. One server is not a quorum, so nothing was ever committed.
+fn was_never_adopted(bootstrap_record: &BootstrapRecord, me: &Name, empty: &[(Name, RequestId)]) -> bool {
+    let mut others =
+        bootstrap_record.members.iter().filter(|initial_member| initial_member.server.name != *me).peekable();
     others.peek().is_some() && others.all(|other| empty.contains(&(other.server.name.clone(), other.disk)))
 }
 
-/// Why the two cannot found a cluster together.
-fn another_state(theirs: Option<u128>, mine: Option<u128>) -> String {
+/// Explains why two servers with different initial states cannot bootstrap together.
+fn describe_backup_mismatch(theirs: Option<u128>, mine: Option<u128>) -> String {
     match (theirs, mine) {
         (Some(theirs), Some(mine)) => format!(
-            "holds the state of another backup ({theirs:032x}; here it is {mine:032x}): restore the same file for all servers, with \
-             the same version"
+            "was restored from a different backup ({theirs:032x}; this server has {mine:032x}): \
+                 restore the same file on all servers, using the same version"
         ),
         (Some(_), None) => {
-            "holds a restored state, and this server none: restore the same backup for this server, too".to_owned()
+            "was restored from a backup, but this server was not: restore the same backup here".to_owned()
         }
         (None, _) => {
-            "is empty, and this server holds a restored state: restore the same backup for all servers".to_owned()
+            "is empty, but this server was restored from a backup: restore the same backup on all servers".to_owned()
         }
     }
 }
 
-/// Asks another server a question, in the name of `me`.
-pub(super) async fn ask(
+/// Sends one bootstrap request to `other`, identifying as `me`.
+pub(super) async fn call_peer(
     host: &Host,
     me: &Name,
     other: &ServerAddress,
     question: &Bootstrap,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<BootstrapReply> {
     let hello = Hello {
         version: proto::PEER_VERSION,
@@ -324,107 +336,111 @@ pub(super) async fn ask(
     };
     let asking = async {
         let mut link = Link::open(&*host.network, &other.name, &other.address, &hello).await?;
-        Ok::<_, LinkError>(link.ask(peer::BOOTSTRAP, question, peer::BOOTSTRAP_REPLY).await?)
+        Ok::<_, LinkError>(link.request(peer::BOOTSTRAP, question, peer::BOOTSTRAP_REPLY).await?)
     };
-    match runtime::timeout(patience, asking).await {
+    match runtime::timeout(timeout, asking).await {
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(LinkError::Io(error))) => Err(error),
         Ok(Err(other)) => Err(io::Error::other(other)),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")),
     }
 }
 
-/// A server that was removed before it had a vote hears of it from nobody: no leader talks to it any more, and without a vote it asks for
-/// none. So it asks whether its disk still counts, until the leader has taken it in, and later whenever it hears of no leader.
-pub(super) async fn ask_whether_it_counts(node: Arc<Node>, disk: Nonce) {
-    // A founder has a vote from the first; and its disk was never enrolled, so that it must not ask to be.
-    while node.founding.is_none() && !node.has_vote() {
-        runtime::sleep(AGAIN).await;
-        let is_led = node.hub.lock().closed_for != Some(Refusal::NoLeader);
-        if is_led && node.member(node.me.incarnation).is_some() {
+/// Detects that this server was removed before it became a voter. No leader contacts it and it never campaigns, so it
+/// would not find out otherwise. It repeats its join request until it is a member, and afterwards whenever it has no
+/// leader.
+pub(super) async fn watch_for_retirement(node: Arc<Node>, disk: RequestId) {
+    // An initial member votes from the start. Its disk never joined, so it must not send a join request.
+    while node.bootstrap_record.is_none() && !node.has_vote() {
+        runtime::sleep(RETIREMENT_CHECK_INTERVAL).await;
+        let has_leader = node.registry.lock().unavailable != Some(ErrorCode::NoLeader);
+        if has_leader && node.member(node.me.replica_id).is_some() {
             continue;
         }
         let join = Bootstrap::Join { disk, address: node.settings.address().to_owned() };
-        for other in whereabouts::others(&node) {
-            let answer = ask(&node.host, &node.me.name, &other, &join, PATIENCE).await;
+        for other in whereabouts::other_servers(&node) {
+            let answer = call_peer(&node.host, &node.me.name, &other, &join, PROBE_TIMEOUT).await;
             if matches!(answer, Ok(BootstrapReply::Retired)) {
                 runtime::probe("a server without a vote heard that it was removed");
-                node.reachability.retire(PeerRefusal::Removed { incarnation: node.me.incarnation });
+                node.reachability.retire(PeerRejection::Removed { replica_id: node.me.replica_id });
                 return;
             }
         }
     }
 }
 
-/// Answers another server's question.
-pub(super) async fn answer(server: &Server, asker: &Name, question: Bootstrap) -> BootstrapReply {
-    if *asker == server.settings.name {
-        // It asks itself, where another server is to be, or there are two of its name. Founded so, a cluster would have a member that
-        // nobody is.
-        return BootstrapReply::Refused(format!(
-            "it is named {asker}, as is the server that asks: check the names and addresses in --cluster"
+/// Answers a peer's bootstrap request.
+pub(super) async fn answer(server: &Server, peer_server: &Name, question: Bootstrap) -> BootstrapReply {
+    if *peer_server == server.settings.name {
+        // Either this server probed itself at another server's address, or two servers share a name. Bootstrapping
+        // would create a member that does not exist.
+        return BootstrapReply::Rejected(format!(
+            "both servers are named {peer_server}: check the names and addresses in --cluster"
         ));
     }
     let phase = server.phase.lock().clone();
     if let (Phase::Bootstrapping(_), Bootstrap::Probe { servers, .. }) = (&phase, &question)
-        && let Some(asker) = servers.iter().find(|server| server.name == *asker)
+        && let Some(peer_server) = servers.iter().find(|server| server.name == *peer_server)
     {
-        hear(server, asker);
+        note_address(server, peer_server);
     }
     match (phase, question) {
-        (Phase::Starting, _) => BootstrapReply::Refused("it is still starting".to_owned()),
-        (Phase::Bootstrapping(Standing { set_aside: true, .. }), Bootstrap::Probe { .. }) => BootstrapReply::SetAside,
-        (Phase::Bootstrapping(standing), Bootstrap::Probe { .. }) => {
-            let (disk, servers) = (standing.disk, server.settings.servers());
-            match standing.backup {
+        (Phase::Starting, _) => BootstrapReply::Rejected("the server is still starting".to_owned()),
+        (Phase::Bootstrapping(BootstrapState { quarantined: true, .. }), Bootstrap::Probe { .. }) => {
+            BootstrapReply::Quarantined
+        }
+        (Phase::Bootstrapping(state), Bootstrap::Probe { .. }) => {
+            let (disk, servers) = (state.disk, server.settings.servers());
+            match state.backup {
                 Some(backup) => BootstrapReply::Restored { disk, servers, backup },
                 None => BootstrapReply::Empty { disk, servers },
             }
         }
         (Phase::Bootstrapping(_), Bootstrap::Join { .. }) => {
-            BootstrapReply::Refused("it belongs to no cluster yet".to_owned())
+            BootstrapReply::Rejected("the server does not belong to a cluster yet".to_owned())
         }
         (Phase::Running(node), Bootstrap::Probe { servers, .. }) => {
-            // A member of this cluster may have moved, and be looked for where it was.
-            if let Some(asker) = servers.iter().find(|server| server.name == *asker) {
-                node.reachability.addresses.heard(asker);
+            // The peer may be a member that restarted at a new address.
+            if let Some(peer_server) = servers.iter().find(|server| server.name == *peer_server) {
+                node.reachability.addresses.set_announced(peer_server);
             }
-            BootstrapReply::Member { cluster: node.me.cluster, founding: node.founding.clone() }
+            BootstrapReply::Member { cluster: node.me.cluster, bootstrap: node.bootstrap_record.clone() }
         }
         (Phase::Running(_), Bootstrap::Join { address, .. }) if !operator::is_address(&address) => {
-            BootstrapReply::Refused(format!("{address:?} is no address: check --cluster"))
+            BootstrapReply::Rejected(format!("invalid address {address:?}: check --cluster"))
         }
-        (Phase::Running(node), Bootstrap::Join { disk, address }) => match may_replace(&node, asker, disk).await {
-            Ok(()) => {
-                // It may be wiped again before anybody takes it in. A copy that came later would drive out the disk
-                // that its server has by then.
-                let _wanted = Wanted { hub: &node.hub, nonce: Some(disk) };
-                node.enroll(asker, disk, &address).await
+        (Phase::Running(node), Bootstrap::Join { disk, address }) => {
+            match may_replace(&node, peer_server, disk).await {
+                Ok(()) => {
+                    // The peer may be wiped again before it joins. A delayed copy of this command would then evict its
+                    // newer disk.
+                    let _cancel = CancelOnDrop { registry: &node.registry, request_id: Some(disk) };
+                    node.join(peer_server, disk, &address).await
+                }
+                Err(reason) => BootstrapReply::Rejected(reason),
             }
-            Err(why) => BootstrapReply::Refused(why),
-        },
+        }
     }
 }
 
-/// Whether a new disk may take the place of the one that the server of that name has, or why not. As long as that one
-/// is up, somebody else asks in the server's name: one of another cluster with a wrong address in its list, or a second
-/// process. It would put the server out.
-async fn may_replace(node: &Arc<Node>, name: &Name, disk: Nonce) -> Result<(), String> {
+/// Checks that a new disk may replace the current replica of server `name`. If that replica is still up, the request
+/// comes from a second process or a misconfigured cluster, and accepting it would evict a healthy server.
+async fn may_replace(node: &Arc<Node>, name: &Name, disk: RequestId) -> Result<(), String> {
     let has_another = {
-        let office = node.office.post_office.lock();
-        // A disk that counts no more is told so by [`Node::enroll`].
-        !office.has_retired(disk) && office.server(name).is_some_and(|server| server.incarnation.is_some())
+        let state = node.store.state_machine.lock();
+        // A retired disk gets its answer from `Node::join`.
+        !state.has_retired(disk) && state.server(name).is_some_and(|server| server.replica_id.is_some())
     };
     if !has_another {
         return Ok(());
     }
-    let is_down = operator::ask_leader(node, Question::IsDown { server: name.clone() }).await;
-    is_down.map_err(|refusal| match refusal {
-        Refusal::ServerIsUp => format!(
-            "{name} was up with another disk a moment ago. If it still runs, stop it first, or check the names and addresses in \
-             --cluster"
+    let is_down = operator::ask_leader(node, LeaderRequest::IsDown { server: name.clone() }).await;
+    is_down.map_err(|code| match code {
+        ErrorCode::ServerIsUp => format!(
+            "{name} was recently up with a different disk. If it is still running, stop it first, or \
+                 check the names and addresses in --cluster"
         ),
-        _ => format!("there is no leader that could tell whether {name} still runs with another disk; ask again"),
+        _ => format!("no leader is available to check whether {name} is still running with a different disk; retry"),
     })
 }
 
@@ -439,17 +455,17 @@ mod tests {
             .collect()
     }
 
-    fn empty(disk: Nonce) -> io::Result<BootstrapReply> {
+    fn empty(disk: RequestId) -> io::Result<BootstrapReply> {
         Ok(BootstrapReply::Empty { disk, servers: servers() })
     }
 
-    fn decision(name: &str, set_aside: bool, answers: Vec<io::Result<BootstrapReply>>) -> (Decision, Vec<String>) {
-        decision_with(name, set_aside, None, answers)
+    fn decision(name: &str, quarantined: bool, answers: Vec<io::Result<BootstrapReply>>) -> (Decision, Vec<String>) {
+        decision_with(name, quarantined, None, answers)
     }
 
     fn decision_with(
         name: &str,
-        set_aside: bool,
+        quarantined: bool,
         backup: Option<u128>,
         answers: Vec<io::Result<BootstrapReply>>,
     ) -> (Decision, Vec<String>) {
@@ -457,74 +473,83 @@ mod tests {
         let others: Vec<_> = servers.iter().filter(|s| s.name != name).collect();
         let answers: Vec<_> = others.into_iter().zip(answers).collect();
         let mut problems = Vec::new();
-        let me = Standing { disk: 7, set_aside, backup, ..Standing::default() };
+        let me = BootstrapState { disk: 7, quarantined, backup, ..BootstrapState::default() };
         let decision = decide(&name, &me, &servers, &answers, 0, &mut problems);
         (decision, problems)
     }
 
-    fn restored(disk: Nonce, backup: u128) -> io::Result<BootstrapReply> {
+    fn restored(disk: RequestId, backup: u128) -> io::Result<BootstrapReply> {
         Ok(BootstrapReply::Restored { disk, servers: servers(), backup })
     }
 
     #[test]
-    fn a_restored_state_is_founded_with_only_if_all_have_it_and_joins_nothing() {
+    fn restored_servers_bootstrap_only_from_the_same_backup_and_never_join() {
         let decide = |backup, answers| decision_with("a", false, backup, answers);
-        let (found, _) = decide(Some(5), vec![restored(8, 5), restored(9, 5)]);
-        let Decision::Found(founders) = found else { panic!("{found:?}") };
-        assert_eq!(founders.iter().map(|f| (f.incarnation, f.disk)).collect::<Vec<_>>(), [(1, 7), (2, 8), (3, 9)]);
+        let (decided, _) = decide(Some(5), vec![restored(8, 5), restored(9, 5)]);
+        let Decision::Bootstrap(initial_members) = decided else { panic!("{decided:?}") };
+        assert_eq!(
+            initial_members.iter().map(|f| (f.replica_id, f.disk)).collect::<Vec<_>>(),
+            [(1, 7), (2, 8), (3, 9)]
+        );
         for (mine, answers, problem) in [
             (Some(5), vec![restored(8, 5), empty(9)], "c is empty"),
-            (Some(5), vec![restored(8, 6), restored(9, 5)], "b holds the state of another backup"),
-            (None, vec![empty(8), restored(9, 5)], "c holds a restored state, and this server none"),
+            (Some(5), vec![restored(8, 6), restored(9, 5)], "b was restored from a different backup"),
+            (None, vec![empty(8), restored(9, 5)], "c was restored from a backup, but this server was not"),
         ] {
-            let (found, problems) = decide(mine, answers);
-            assert_eq!(found, Decision::Wait);
+            let (decided, problems) = decide(mine, answers);
+            assert_eq!(decided, Decision::Wait);
             assert!(problems[0].contains(problem), "{problems:?}");
         }
         let member = |disk| {
-            let founder = FoundingMember { server: servers()[0].clone(), incarnation: 1, disk };
-            let founding = Founding { members: vec![founder], quotas: proto::Quotas::default() };
-            Ok(BootstrapReply::Member { cluster: ClusterId(1), founding: Some(founding) })
+            let initial_member = BootstrapMember { server: servers()[0].clone(), replica_id: 1, disk };
+            let bootstrap_record = BootstrapRecord { members: vec![initial_member], quotas: proto::Quotas::default() };
+            Ok(BootstrapReply::Member { cluster: ClusterId(1), bootstrap: Some(bootstrap_record) })
         };
         assert!(matches!(decide(Some(5), vec![restored(8, 5), member(7)]).0, Decision::Adopt(_)));
-        let (found, problems) = decide(Some(5), vec![restored(8, 5), member(6)]);
-        assert_eq!(found, Decision::Wait, "another cluster is none of its business");
-        assert!(problems[0].contains("belongs to a cluster already"), "{problems:?}");
+        let (decided, problems) = decide(Some(5), vec![restored(8, 5), member(6)]);
+        assert_eq!(decided, Decision::Wait, "a restored server never joins");
+        assert!(problems[0].contains("already belongs to a cluster"), "{problems:?}");
     }
 
     #[test]
-    fn founds_only_when_every_server_is_empty_and_only_the_first() {
-        let (found, _) = decision("a", false, vec![empty(8), empty(9)]);
-        let Decision::Found(founders) = found else { panic!("{found:?}") };
-        assert_eq!(founders.iter().map(|f| (f.incarnation, f.disk)).collect::<Vec<_>>(), [(1, 7), (2, 8), (3, 9)]);
+    fn first_server_bootstraps_only_when_all_are_empty() {
+        let (decided, _) = decision("a", false, vec![empty(8), empty(9)]);
+        let Decision::Bootstrap(initial_members) = decided else { panic!("{decided:?}") };
+        assert_eq!(
+            initial_members.iter().map(|f| (f.replica_id, f.disk)).collect::<Vec<_>>(),
+            [(1, 7), (2, 8), (3, 9)]
+        );
         assert_eq!(decision("b", false, vec![empty(8), empty(9)]).0, Decision::Wait);
         let silent = || Err(io::Error::from(io::ErrorKind::ConnectionRefused));
         assert_eq!(decision("a", false, vec![empty(8), silent()]).0, Decision::Wait);
-        assert_eq!(decision("a", false, vec![empty(8), Ok(BootstrapReply::SetAside)]).0, Decision::Wait);
+        assert_eq!(decision("a", false, vec![empty(8), Ok(BootstrapReply::Quarantined)]).0, Decision::Wait);
         assert_eq!(decision("a", true, vec![empty(8), empty(9)]).0, Decision::Wait);
     }
 
     #[test]
-    fn a_founding_that_nobody_took_up_is_void() {
-        let founder = |(server, disk): (ServerAddress, Nonce)| FoundingMember { server, incarnation: 1, disk };
-        let members = servers().into_iter().zip([7, 8, 9]).map(founder).collect();
-        let founding = Some(Founding { members, quotas: proto::Quotas::default() });
-        let me = Standing { disk: 17, set_aside: true, founding, ..Standing::default() };
+    fn unadopted_bootstrap_record_can_be_replaced() {
+        let initial_member =
+            |(server, disk): (ServerAddress, RequestId)| BootstrapMember { server, replica_id: 1, disk };
+        let members = servers().into_iter().zip([7, 8, 9]).map(initial_member).collect();
+        let bootstrap_record = Some(BootstrapRecord { members, quotas: proto::Quotas::default() });
+        let me = BootstrapState { disk: 17, quarantined: true, bootstrap_record, ..BootstrapState::default() };
         let (name, servers) = (Name::new("a").unwrap(), servers());
         let others = || servers.iter().filter(|s| s.name != name);
         let decide = |answers: Vec<io::Result<BootstrapReply>>| {
             decide(&name, &me, &servers, &others().zip(answers).collect::<Vec<_>>(), 0, &mut Vec::new())
         };
-        assert!(matches!(decide(vec![empty(8), empty(9)]), Decision::Found(founders) if founders[0].disk == 17));
-        assert_eq!(decide(vec![empty(8), empty(10)]), Decision::Wait, "c may have lost a disk that took it up");
+        assert!(
+            matches!(decide(vec![empty(8), empty(9)]), Decision::Bootstrap(initial_members) if initial_members[0].disk == 17)
+        );
+        assert_eq!(decide(vec![empty(8), empty(10)]), Decision::Wait, "c may have lost a disk that adopted the record");
         assert_eq!(decide(vec![empty(8), Err(io::ErrorKind::ConnectionRefused.into())]), Decision::Wait);
     }
 
     #[test]
-    fn refuses_to_found_with_servers_that_were_told_otherwise() {
+    fn mismatched_server_lists_block_bootstrap() {
         let other = Ok(BootstrapReply::Empty { disk: 9, servers: servers()[..2].to_vec() });
-        let (found, problems) = decision("a", false, vec![empty(8), other]);
-        assert_eq!(found, Decision::Wait);
+        let (decided, problems) = decision("a", false, vec![empty(8), other]);
+        assert_eq!(decided, Decision::Wait);
         assert!(problems[0].contains("--cluster"), "{problems:?}");
     }
 
@@ -534,13 +559,13 @@ mod tests {
             let server = servers()[0].clone();
             Ok(BootstrapReply::Member {
                 cluster: ClusterId(1),
-                founding: Some(Founding {
-                    members: vec![FoundingMember { server, incarnation: 1, disk }],
+                bootstrap: Some(BootstrapRecord {
+                    members: vec![BootstrapMember { server, replica_id: 1, disk }],
                     quotas: proto::Quotas::default(),
                 }),
             })
         };
-        assert!(matches!(decision("a", false, vec![empty(8), record(7)]).0, Decision::Adopt(i) if i.incarnation == 1));
+        assert!(matches!(decision("a", false, vec![empty(8), record(7)]).0, Decision::Adopt(i) if i.replica_id == 1));
         assert!(matches!(decision("a", false, vec![empty(8), record(6)]).0, Decision::Join(s) if &*s.name == "c"));
         assert!(matches!(decision("a", true, vec![record(6), empty(9)]).0, Decision::Join(s) if &*s.name == "b"));
     }

@@ -1,11 +1,11 @@
-//! A brake for whoever sends.
+//! Throttles sends when checkpoints fall behind.
 //!
-//! Bodies leave memory once they are in a checkpoint. If messages that nobody reads come faster than checkpoints are
-//! written, they fill the memory until the system kills the process. So while there is far more of them than
-//! `--body-memory` says, a home lets sends in at a pace that a slow disk keeps up with.
+//! Payloads can leave memory only once they are in a checkpoint. If unconsumed messages arrive faster than checkpoints
+//! are written, the process eventually runs out of memory. While cached payloads far exceed `--payload-cache`, sends
+//! are therefore admitted at a rate that a slow disk can sustain.
 //!
-//! Nobody waits for the checkpoint itself: a damaged one is never written, and one without room is put off for who
-//! knows how long.
+//! Sends never wait for the checkpoint itself: a damaged checkpoint is never written, and a full disk can delay one
+//! indefinitely.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,47 +18,46 @@ use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_runtime as runtime;
 
-/// Bytes of sends that are let in each second, over all clients.
-const PACE: u64 = 8 << 20;
-/// The longest that a send waits for that. If very many wait, more are let in.
+/// Admission rate while throttled, shared by all clients.
+const BYTES_PER_SECOND: u64 = 8 << 20;
+/// Upper bound on one send's delay. With very many waiters the rate is exceeded instead.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A rate limiter for sends, active only under memory pressure.
 #[derive(Debug, Default)]
-pub(super) struct Brake {
-    is_on: AtomicBool,
-    /// Bytes that were let in since the last pause. Whoever has it is the next.
-    passed: Mutex<u64>,
+pub(super) struct Throttle {
+    is_active: AtomicBool,
+    /// Bytes admitted since the last pause. The mutex also queues waiters in FIFO order.
+    admitted_bytes: Mutex<u64>,
 }
 
-impl Brake {
-    /// Whether sends have to wait.
-    pub fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
+impl Throttle {
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Looks how much there is in memory.
-    pub fn look(&self, node: &Node) {
-        let (limit, log) = (node.settings.body_memory_bytes, node.settings.checkpoint_log_bytes);
-        // As much again may come while a checkpoint is written, and while its file is written anew.
-        let most = limit.saturating_mul(2).saturating_add(log.saturating_mul(4));
-        let held = node.office.post_office.lock().totals().content_bytes_in_memory;
-        let was_on = self.is_on.swap(held > most, Ordering::Relaxed);
-        if held > most && !was_on {
+    /// Turns the throttle on or off according to the payload bytes in memory.
+    pub fn update(&self, node: &Node) {
+        let (limit, log) = (node.settings.payload_cache_bytes, node.settings.checkpoint_interval_bytes);
+        // Allow for payloads that arrive while a checkpoint is written or its file is compacted.
+        let max = limit.saturating_mul(2).saturating_add(log.saturating_mul(4));
+        let cached = node.store.state_machine.lock().totals().content_bytes_in_memory;
+        let was_active = self.is_active.swap(cached > max, Ordering::Relaxed);
+        if cached > max && !was_active {
             runtime::probe("sends let in slowly");
-            tracing::warn!(held, "checkpoints are slower than what comes, and memory fills up: sends have to wait");
+            tracing::warn!(cached, "checkpoints cannot keep up with incoming messages; throttling sends");
         }
     }
 
-    /// Waits until so many bytes of sends may be let in.
+    /// Waits until `bytes` may be admitted.
     async fn wait(&self, bytes: usize) {
         let turn = async {
-            let mut passed = self.passed.lock().await;
+            let mut passed = self.admitted_bytes.lock().await;
             *passed += bytes as u64;
-            let pause = Duration::from_millis(*passed * 1000 / PACE);
+            let pause = Duration::from_millis(*passed * 1000 / BYTES_PER_SECOND);
             if !pause.is_zero() {
                 *passed = 0;
-                if self.is_on() {
+                if self.is_active() {
                     runtime::sleep(pause).await;
                 }
             }
@@ -67,16 +66,16 @@ impl Brake {
     }
 }
 
-/// Waits until so many bytes of sends may be let in, and counts that they had to.
-pub(super) async fn hold_back(node: &Node, bytes: usize) {
-    node.metrics.hit(Limit::Bodies);
-    node.health.brake.wait(bytes).await;
+/// Waits until a send of `bytes` may be admitted, and records the limit hit.
+pub(super) async fn throttle_send(node: &Node, bytes: usize) {
+    node.metrics.hit(Limit::PayloadCache);
+    node.health.throttle.wait(bytes).await;
 }
 
-/// Whether a frame brings a message. Nothing else is held back: what is acknowledged makes room.
+/// Whether `frame` is a send. Other commands are never throttled, because acks free memory.
 pub(super) fn is_send(frame: &Frame) -> bool {
     let command = frame::take::<Command<'_>>(&frame.payload);
-    frame.kind == command::KIND && matches!(command, Ok((Command::Send { .. } | Command::Post { .. }, _)))
+    frame.kind == command::KIND && matches!(command, Ok((Command::Send { .. } | Command::SendWithOptions { .. }, _)))
 }
 
 #[cfg(test)]
@@ -84,19 +83,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn sends_are_let_in_at_its_pace_while_it_is_on_and_none_waits_for_long() {
-        const PART: usize = PACE as usize / 8;
-        let brake = Brake::default();
-        let begun = runtime::now();
-        let passed = || (runtime::now() - begun).as_secs_f64();
-        brake.wait(PART).await;
-        assert!(passed() < 0.01, "it is off");
-        brake.is_on.store(true, Ordering::Relaxed);
+    async fn active_throttle_limits_the_rate_and_bounds_the_wait() {
+        const PART: usize = BYTES_PER_SECOND as usize / 8;
+        let throttle = Throttle::default();
+        let start = runtime::now();
+        let passed = || (runtime::now() - start).as_secs_f64();
+        throttle.wait(PART).await;
+        assert!(passed() < 0.01, "the throttle is inactive");
+        throttle.is_active.store(true, Ordering::Relaxed);
         for _ in 0..4 {
-            brake.wait(PART).await;
+            throttle.wait(PART).await;
         }
         assert!((0.5..0.6).contains(&passed()), "{}", passed());
-        futures::future::join_all((0..100).map(|_| brake.wait(PART))).await;
+        futures::future::join_all((0..100).map(|_| throttle.wait(PART))).await;
         assert!((2.5..2.7).contains(&passed()), "{}", passed());
     }
 }

@@ -1,256 +1,274 @@
-//! What `/v1` asks of a server beyond [`super::desk`]: who is registered, sends by key, sends of many messages at once; and
-//! what all sends of clients without a session have in common.
+//! Client registration, and batched and idempotent sends, for sessionless requests.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::desk::{Failure, Place, Visit, draw};
+use super::desk::{RequestError, ServerSelector, Session, new_request_id};
 use super::hub::SendResult;
 use super::keys::Admission;
 use crate::metrics::limits::Limit;
-use restante_proto::client::{ClientRow, SendFailure};
+use restante_proto::client::{ClientInfo, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::sharing::{Recipients, Terms};
-use restante_proto::{Name, Nonce, Number, Position, Refusal, RegistrationId, SendOutcome, StreamId, Time};
+use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::{ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time};
 use restante_runtime as runtime;
-use restante_state::{Reading, StreamView};
+use restante_state::{ConsumerKind, ProducerView};
 
-/// A message that is to be sent.
+/// A message to send.
 #[derive(Debug, Clone)]
-pub struct Outgoing {
-    /// Who it goes to.
+pub struct OutgoingMessage {
+    /// The recipients.
     pub to: Recipients,
-    /// On which terms.
-    pub terms: Terms,
-    /// Headers and body.
+    /// TTL, delay and delivery receipt options.
+    pub options: SendOptions,
+    /// The encoded headers and payload.
     pub content: Bytes,
 }
 
-/// Where a message is that was accepted.
+/// Where an accepted message was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placed {
-    /// At that position of the one inbox that it was for.
-    At(Position),
-    /// In so many inboxes; so many did without, for they are full.
+pub enum Placement {
+    /// At this offset in the recipient's inbox.
+    At(Offset),
+    /// In `inboxes` inboxes. Another `full` recipients were skipped because their inboxes are full.
     In { inboxes: u32, full: u32 },
-    /// Nowhere yet: it comes at that time.
-    Later(Time),
+    /// Delayed until this cluster time.
+    Delayed(Time),
 }
 
-/// What became of each of several sends.
-pub type Outcomes = Vec<Result<Placed, Failure>>;
+/// The outcome of each send in a batch.
+pub type Outcomes = Vec<Result<Placement, RequestError>>;
 
-impl Outgoing {
-    /// To one client, without terms of its own.
+impl OutgoingMessage {
+    /// A message to one client with default options.
     pub fn plain(to: &Name, content: &Bytes) -> Self {
-        Self { to: Recipients::Client(to.clone()), terms: Terms::default(), content: content.clone() }
+        Self { to: Recipients::Client(to.clone()), options: SendOptions::default(), content: content.clone() }
     }
 
-    /// The command that sends it.
-    pub fn command(&self, stream: StreamId, number: Number, confirmed: Number) -> Command<'_> {
+    /// Builds the command that sends this message.
+    pub fn command(&self, producer: ProducerId, sequence: Sequence, confirmed: Sequence) -> Command<'_> {
         match &self.to {
-            Recipients::Client(to) if self.terms == Terms::default() => Command::Send { stream, number, confirmed, to },
-            to => Command::Post { stream, number, confirmed, to: to.target(), terms: self.terms },
+            Recipients::Client(to) if self.options == SendOptions::default() => {
+                Command::Send { producer, sequence, confirmed, to }
+            }
+            to => Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: self.options },
         }
     }
 
-    /// Who it goes to, for those who watch what passes.
+    /// Describes the recipients for logs and the flow sampler.
     pub fn describe(&self) -> String {
         match &self.to {
             Recipients::Client(name) => name.to_string(),
             Recipients::Clients(names) => format!("{} clients", names.len()),
-            Recipients::Channel(name) => format!("channel {name}"),
-            Recipients::Everybody => "everybody".to_owned(),
+            Recipients::Topic(name) => format!("topic {name}"),
+            Recipients::Broadcast => "everybody".to_owned(),
         }
     }
 }
 
-impl Placed {
-    /// The position in the one inbox that it was for.
-    pub fn position(self) -> Result<Position, Failure> {
+impl Placement {
+    /// Returns the offset of a message sent to a single inbox.
+    pub fn offset(self) -> Result<Offset, RequestError> {
         match self {
-            Self::At(position) => Ok(position),
-            // A send to one client has a position.
-            Self::In { .. } | Self::Later(_) => Err(Failure::Unknown),
+            Self::At(offset) => Ok(offset),
+            // Unreachable for an undelayed send to one client.
+            Self::In { .. } | Self::Delayed(_) => Err(RequestError::Unknown),
         }
     }
 }
 
-/// What a judged send came to.
-pub(super) fn placed(result: SendResult) -> Result<Placed, Failure> {
+/// Converts the state machine's result for a send.
+pub(super) fn placement_of(result: SendResult) -> Result<Placement, RequestError> {
     match result {
-        Ok(SendOutcome::Accepted(position)) => Ok(Placed::At(position)),
-        Ok(SendOutcome::Reached { inboxes, full }) => Ok(Placed::In { inboxes, full }),
-        Ok(SendOutcome::Scheduled(time)) => Ok(Placed::Later(time)),
-        Ok(SendOutcome::Refused(refusal)) => Err(Failure::Send(refusal)),
-        Err(failure) => Err(Failure::Stream(failure)),
+        Ok(SendOutcome::Accepted(offset)) => Ok(Placement::At(offset)),
+        Ok(SendOutcome::Reached { inboxes, full }) => Ok(Placement::In { inboxes, full }),
+        Ok(SendOutcome::Scheduled(time)) => Ok(Placement::Delayed(time)),
+        Ok(SendOutcome::Rejected(code)) => Err(RequestError::Send(code)),
+        Err(failure) => Err(RequestError::Producer(failure)),
     }
 }
 
-/// The stream of one request, if it needs one. It closes with the request, also if nobody waits for that any more, or if it opens
-/// only then: a sender may have so many, and those of requests that failed would stay until they were silent for long.
-struct Passing<'a> {
-    visit: &'a Visit,
-    /// Whose it is, and by which nonce it was asked for, unless it was refused.
-    asked: Option<(Name, Nonce)>,
-    stream: Option<StreamId>,
+/// A producer that lives for one request. Dropping it closes the producer, even one that only opens afterwards.
+/// Otherwise failed requests would use up the sender's producer quota until the idle timeout.
+struct TempProducer<'a> {
+    session: &'a Session,
+    /// The sender and request id of the open command, unless it was rejected.
+    opening: Option<(Name, RequestId)>,
+    producer: Option<ProducerId>,
 }
 
-impl<'a> Passing<'a> {
-    fn new(visit: &'a Visit) -> Self {
-        Self { visit, asked: None, stream: None }
+impl<'a> TempProducer<'a> {
+    fn new(session: &'a Session) -> Self {
+        Self { session, opening: None, producer: None }
     }
 
-    async fn open(&mut self, sender: &Name) -> Result<StreamId, Failure> {
-        let nonce = draw();
-        self.asked = Some((sender.clone(), nonce));
-        let opened = self.visit.open_stream(sender, nonce).await;
-        if opened.as_ref().is_err_and(|failure| *failure != Failure::Unknown) {
-            self.asked = None;
+    async fn open(&mut self, sender: &Name) -> Result<ProducerId, RequestError> {
+        let request_id = new_request_id();
+        self.opening = Some((sender.clone(), request_id));
+        let opened = self.session.open_producer(sender, request_id).await;
+        if opened.as_ref().is_err_and(|failure| *failure != RequestError::Unknown) {
+            self.opening = None;
         }
-        let (stream, ..) = opened?;
-        self.stream = Some(stream);
-        Ok(stream)
+        let (producer, ..) = opened?;
+        self.producer = Some(producer);
+        Ok(producer)
     }
 }
 
-impl Drop for Passing<'_> {
+impl Drop for TempProducer<'_> {
     fn drop(&mut self) {
-        let hub = &self.visit.node.hub;
-        match (self.stream, &self.asked) {
-            (Some(stream), _) => hub.tell(&Command::CloseStream { nonce: draw(), stream }),
-            (None, Some((sender, nonce))) => hub.close_once_opened(sender, *nonce, draw()),
+        let registry = &self.session.node.registry;
+        match (self.producer, &self.opening) {
+            (Some(producer), _) => {
+                registry.propose_and_forget(&Command::CloseProducer { request_id: new_request_id(), producer })
+            }
+            (None, Some((sender, request_id))) => registry.close_once_opened(sender, *request_id, new_request_id()),
             (None, None) => {}
         }
     }
 }
 
-impl Visit {
-    /// Registers a name, and says whether it was new. One that is registered keeps its home unless another one is named.
-    pub async fn enlist(&self, name: &Name, home: Option<&Name>) -> Result<(ClientRow, bool), Failure> {
-        let at = match home {
-            Some(home) => self.server(&Place::Server(home.clone())).await?.name,
+impl Session {
+    /// Registers `name` if necessary, and returns the client and whether it was created. An existing client keeps its
+    /// assigned server unless another is given.
+    pub async fn ensure_registered(
+        &self,
+        name: &Name,
+        assigned_server: Option<&Name>,
+    ) -> Result<(ClientInfo, bool), RequestError> {
+        let at = match assigned_server {
+            Some(assigned_server) => self.server(&ServerSelector::Server(assigned_server.clone())).await?.name,
             None => self.node.me.name.clone(),
         };
-        let nonce = draw();
-        let created = match self.ask(nonce, &Command::Register { nonce, name, home: &at }).await {
+        let request_id = new_request_id();
+        let created = match self.propose(request_id, &Command::Register { request_id, name, server: &at }).await {
             Ok(_) => true,
-            Err(Failure::Refused(Refusal::AlreadyRegistered { .. })) => false,
+            Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => false,
             Err(failure) => return Err(failure),
         };
-        if !created && home.is_some() {
-            self.set_home(name, &at, None).await?;
+        if !created && assigned_server.is_some() {
+            self.assign_server(name, &at, None).await?;
         }
-        let row = self.client(name).await.map_err(Failure::of_later_part)?;
-        Ok((row, created))
+        let client = self.client(name).await.map_err(RequestError::after_partial_success)?;
+        Ok((client, created))
     }
 
-    /// Ends a registration: its streams close, and what waits in its inbox is dropped.
-    pub async fn strike(&self, name: &Name, registration: Option<RegistrationId>) -> Result<(), Failure> {
-        // By its name alone a copy that comes late could end a newer one.
-        let held = self.registration(name).await?.registration;
-        if registration.is_some_and(|meant| meant != held) {
-            return Err(Failure::Refused(Refusal::RegistrationEnded));
+    /// Deregisters a client, closing its producers and dropping its backlog.
+    pub async fn deregister(&self, name: &Name, registration: Option<RegistrationId>) -> Result<(), RequestError> {
+        // Always name the registration: a delayed command with only the name could remove a newer registration.
+        let current = self.registration(name).await?.registration;
+        if registration.is_some_and(|expected| expected != current) {
+            return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
         }
-        let (nonce, registration) = (draw(), Some(held));
-        self.ask(nonce, &Command::Deregister { nonce, name, registration }).await.map(drop)
+        let (request_id, registration) = (new_request_id(), Some(current));
+        self.propose(request_id, &Command::Deregister { request_id, name, registration }).await.map(drop)
     }
 
-    /// Sends for somebody who has no stream, and wants to be told what becomes of it: on a stream of its own, which is closed as
-    /// soon as it is answered, so that the receipt comes into the sender's inbox. Names the stream.
-    pub async fn share_with_receipt(&self, sender: &Name, outgoing: &Outgoing) -> Result<(StreamId, Placed), Failure> {
-        let mut passing = Passing::new(self);
-        let stream = passing.open(sender).await?;
-        let placed = self.send((stream, Number(1), Number(0)), outgoing).await?;
-        Ok((stream, placed))
+    /// Sends a message that requests a delivery receipt. It uses a temporary producer, which is closed after the
+    /// publish ack so that the receipt goes to the sender's inbox. Returns that producer's id.
+    pub async fn send_with_receipt(
+        &self,
+        sender: &Name,
+        message: &OutgoingMessage,
+    ) -> Result<(ProducerId, Placement), RequestError> {
+        let mut temp = TempProducer::new(self);
+        let producer = temp.open(sender).await?;
+        let placed = self.send((producer, Sequence(1), Sequence(0)), message).await?;
+        Ok((producer, placed))
     }
 
-    /// A client.
-    pub async fn client(&self, name: &Name) -> Result<ClientRow, Failure> {
+    /// Looks up a client.
+    pub async fn client(&self, name: &Name) -> Result<ClientInfo, RequestError> {
         let view = self.registration(name).await?;
-        let reader = self.node.office.post_office.lock().reader(view.registration);
-        let online = reader.is_some_and(|reader| reader.attached && reader.reading == Reading::Session);
-        Ok(ClientRow {
+        let reader = self.node.store.state_machine.lock().consumer(view.registration);
+        let online = reader.is_some_and(|reader| reader.attached && reader.kind == ConsumerKind::Session);
+        Ok(ClientInfo {
             name: view.name,
             registration: view.registration,
-            home: view.home,
+            server: view.server,
             online,
             last_seen: view.last_seen,
-            waiting: view.waiting,
-            waiting_bytes: view.waiting_bytes,
-            streams: 0,
+            backlog: view.backlog,
+            backlog_bytes: view.backlog_bytes,
+            producers: 0,
         })
     }
 
-    /// Clients after a name, names ascending, and whether there are more. `local` asks for this server's copy as it is,
-    /// which costs nothing and may be a moment behind.
+    /// Lists up to `limit` clients after the name `after`, and whether more follow. With `local` the read barrier is
+    /// skipped, so the result may be slightly stale.
     pub async fn clients(
         &self,
         after: Option<&Name>,
         limit: usize,
         local: bool,
-    ) -> Result<(Vec<ClientRow>, bool), Failure> {
+    ) -> Result<(Vec<ClientInfo>, bool), RequestError> {
         if !local {
-            self.barrier().await?;
+            self.read_barrier().await?;
         }
-        Ok(self.node.office.post_office.lock().who(after, limit))
+        Ok(self.node.store.state_machine.lock().list_clients(after, limit))
     }
 
-    /// An open stream.
-    pub async fn stream(&self, stream: StreamId) -> Result<StreamView, Failure> {
-        self.barrier().await?;
-        let known = self.node.office.post_office.lock().stream_owner(stream);
-        known.ok_or(Failure::Stream(SendFailure::StreamClosed))
+    /// Looks up an open producer.
+    pub async fn producer(&self, producer: ProducerId) -> Result<ProducerView, RequestError> {
+        self.read_barrier().await?;
+        let known = self.node.store.state_machine.lock().producer(producer);
+        known.ok_or(RequestError::Producer(SendFailure::ProducerClosed))
     }
 
-    /// How many messages go in a batch: with a key each outcome is kept, so that none may leave the stream's window.
+    /// Maximum messages per batch. With an idempotency key every outcome must stay within the producer's
+    /// `max_in_flight`.
     pub fn batch_max(&self) -> usize {
-        limits::HTTP_BATCH_MAX.min(self.node.office.post_office.lock().quotas().stream_window as usize)
+        limits::HTTP_BATCH_MAX.min(self.node.store.state_machine.lock().quotas().producer_max_in_flight as usize)
     }
 
-    /// Sends in the order given, all on one stream, and tells what became of each. With a key, sending the same again has
-    /// the same outcomes.
-    pub async fn send_all(&self, sender: &Name, key: Option<&str>, sends: &[Outgoing]) -> Result<Outcomes, Failure> {
-        // Without a key nobody else knows of the stream.
-        let mut passing = Passing::new(self);
-        let stream = match key {
-            Some(key) => self.stream_of_key(sender, key).await?,
-            None => passing.open(sender).await?,
+    /// Sends messages in order on one producer and returns each outcome. With a `key`, a retry returns the same
+    /// outcomes.
+    pub async fn send_batch(
+        &self,
+        sender: &Name,
+        key: Option<&str>,
+        sends: &[OutgoingMessage],
+    ) -> Result<Outcomes, RequestError> {
+        let mut temp = TempProducer::new(self);
+        let producer = match key {
+            Some(key) => self.producer_for_key(sender, key).await?,
+            None => temp.open(sender).await?,
         };
         let mut outcomes = Vec::with_capacity(sends.len());
-        // One log entry reaches only so many inboxes. What was too much for it is sent again, with all that came behind it.
+        // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
         while outcomes.len() < sends.len() {
-            let (mut told, mut left) = (Vec::new(), Ok(()));
-            for (place, outgoing) in sends.iter().enumerate().skip(outcomes.len()) {
-                left = self.room_to_send(outgoing).await;
-                match left {
+            let (mut pending, mut capacity) = (Vec::new(), Ok(()));
+            for (index, message) in sends.iter().enumerate().skip(outcomes.len()) {
+                capacity = self.admit_send(message).await;
+                match capacity {
                     Ok(()) => {}
-                    // Nothing is on its way: the whole request may be asked again.
-                    Err(failure) if place == 0 => return Err(failure),
+                    // Nothing was sent, so the whole request is safe to retry.
+                    Err(failure) if index == 0 => return Err(failure),
                     Err(_) => break,
                 }
-                let number = Number(place as u64 + 1);
-                let send = outgoing.command(stream, number, Number(0));
-                told.push(self.node.hub.send_apart(&send, &outgoing.content).ok_or(Failure::Unknown)?);
+                let sequence = Sequence(index as u64 + 1);
+                let send = message.command(producer, sequence, Sequence(0));
+                pending
+                    .push(self.node.registry.send_sessionless(&send, &message.content).ok_or(RequestError::Unknown)?);
             }
-            for told in told {
-                outcomes.push(match self.within(told).await {
-                    Ok(Ok(Err(SendFailure::Unavailable(Refusal::Busy)))) => {
+            for pending in pending {
+                outcomes.push(match self.with_deadline(pending).await {
+                    Ok(Ok(Err(SendFailure::Unavailable(ErrorCode::Busy)))) => {
                         runtime::probe("the rest of a batch sent again");
-                        left = if self.is_over() { Err(Failure::Busy) } else { Ok(()) };
+                        capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
                         break;
                     }
-                    // Without a key the stream is this request's alone, and ends before it only with its sender's registration.
-                    Ok(Ok(Err(SendFailure::StreamClosed))) if key.is_none() => {
-                        Err(Failure::Refused(Refusal::RegistrationEnded))
+                    // A temporary producer closes early only when the sender is deregistered.
+                    Ok(Ok(Err(SendFailure::ProducerClosed))) if key.is_none() => {
+                        Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
                     }
-                    Ok(Ok(judged)) => placed(judged),
-                    Ok(Err(_)) | Err(_) => Err(Failure::Unknown),
+                    Ok(Ok(result)) => placement_of(result),
+                    Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
                 });
             }
-            // Those for which there was no room any more: whoever asks again is to ask for them only.
-            if let Err(failure) = left {
+            // The remaining messages were not admitted. The caller should retry only those.
+            if let Err(failure) = capacity {
                 runtime::probe("there was no room for the rest of a batch");
                 outcomes.resize(sends.len(), Err(failure));
             }
@@ -258,40 +276,41 @@ impl Visit {
         Ok(outcomes)
     }
 
-    /// The stream that belongs to a key. Its nonce is made of nothing but sender and key: servers that are asked at the
-    /// same time open the same one. Each sends the message there as number 1, and of one number only the first copy is
-    /// taken.
-    async fn stream_of_key(&self, sender: &Name, key: &str) -> Result<StreamId, Failure> {
-        let nonce = xxh3_128(format!("key {sender} {key}").as_bytes());
-        self.admit_key(sender, nonce)?;
-        let opened = self.open_stream(sender, nonce).await;
+    /// Opens the producer for an idempotency key. Its request id is a hash of sender and key, so all servers open the
+    /// same producer. Each sends the message as sequence 1, and only the first copy is stored.
+    async fn producer_for_key(&self, sender: &Name, key: &str) -> Result<ProducerId, RequestError> {
+        let request_id = xxh3_128(format!("key {sender} {key}").as_bytes());
+        self.admit_key(sender, request_id)?;
+        let opened = self.open_producer(sender, request_id).await;
         let mut keys = self.server.keys.lock();
         match &opened {
-            Ok((stream, ..)) => keys.opened(sender, nonce, *stream),
-            // It may be open, or open yet.
-            Err(Failure::Unknown) => {}
-            Err(_) => keys.failed(sender, nonce),
+            Ok((producer, ..)) => keys.opened(sender, request_id, *producer),
+            // The producer may be open already, or may still open.
+            Err(RequestError::Unknown) => {}
+            Err(_) => keys.failed(sender, request_id),
         }
-        opened.map(|(stream, ..)| stream)
+        opened.map(|(producer, ..)| producer)
     }
 
-    fn admit_key(&self, sender: &Name, nonce: Nonce) -> Result<(), Failure> {
+    fn admit_key(&self, sender: &Name, request_id: RequestId) -> Result<(), RequestError> {
         let (quota, idle, servers) = {
-            let office = self.node.office.post_office.lock();
-            let quotas = office.quotas();
-            (quotas.streams_per_client as usize, quotas.stream_idle_ms, office.servers().count().max(1))
+            let state = self.node.store.state_machine.lock();
+            let quotas = state.quotas();
+            (quotas.producers_per_client as usize, quotas.producer_idle_ms, state.servers().count().max(1))
         };
-        let most = quota / 2 / servers;
+        let max = quota / 2 / servers;
         let idle = std::time::Duration::from_millis(idle);
-        let admission = self.server.keys.lock().admit(sender, nonce, most, idle, runtime::now());
-        let Admission::Yes { close, unheard } = admission else {
+        let admission = self.server.keys.lock().admit(sender, request_id, max, idle, runtime::now());
+        let Admission::Admitted { close, unconfirmed } = admission else {
             self.node.metrics.hit(Limit::Keys);
-            return Err(Failure::TooManyKeys);
+            return Err(RequestError::TooManyKeys);
         };
-        unheard.into_iter().for_each(|nonce| self.node.hub.close_once_opened(sender, nonce, draw()));
-        for stream in close {
-            // It is closed before the new one opens: what one server says is carried out in its order.
-            self.node.hub.tell(&Command::CloseStream { nonce: draw(), stream });
+        unconfirmed
+            .into_iter()
+            .for_each(|request_id| self.node.registry.close_once_opened(sender, request_id, new_request_id()));
+        for producer in close {
+            // Commands from one server are applied in order, so this closes before the new producer opens.
+            self.node.registry.propose_and_forget(&Command::CloseProducer { request_id: new_request_id(), producer });
         }
         Ok(())
     }

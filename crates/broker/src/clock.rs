@@ -1,4 +1,4 @@
-//! The cluster's time, as a server knows it.
+//! This server's estimate of cluster time.
 
 use parking_lot::Mutex;
 
@@ -6,19 +6,19 @@ use restante_proto::Time;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// The cluster's clock on this server. Who follows has the time of the last entry applied, and its own time since then; who
-/// leads stamps the entries, and only its own time counts. Clocks that jump change nothing, since nobody looks at them.
+/// The cluster clock. A follower uses the time of the last applied entry plus the monotonic time since. The leader
+/// stamps entries from its own monotonic clock. Wall-clock jumps have no effect.
 #[derive(Debug)]
-pub(super) struct Clock(Mutex<Reading>);
+pub(super) struct ClusterClock(Mutex<Reading>);
 
 #[derive(Debug, Clone, Copy)]
 struct Reading {
-    /// What the time was at that instant.
+    /// Cluster time at the instant `at`.
     time: Time,
     at: Instant,
-    /// The time behind the last entry applied.
+    /// Cluster time after the last applied entry.
     applied: Time,
-    /// The last time that this server put on an entry, and the term in which it led.
+    /// The last time this server stamped on an entry, and the term in which it did.
     stamped: Time,
     term: u64,
 }
@@ -33,17 +33,16 @@ impl Reading {
     }
 
     fn applied(&mut self, time: Time, term: u64, now: Instant) {
-        // Not every entry has a time of its own.
+        // Not every entry carries a timestamp.
         if time <= self.applied {
             return;
         }
         self.applied = time;
-        // Whoever was elected since sets the clock, even back. While all others were down, the cluster's time stood
-        // still and this server's went on: if it led again before the others' had caught up, the cluster's would leap
-        // by as much.
+        // A later leader sets the clock, even backwards. Cluster time stops while a majority is down, but this clock
+        // keeps running; if this server led again with it, cluster time would jump forward.
         let is_newer = term > self.term;
-        // An entry takes a while from its stamp to here. Whoever set the clock by its own ones would lose that with each of
-        // them, and under load time would pass at half its speed.
+        // Ignore this server's own stamps. Resetting to them would lose the commit latency with every entry, and time
+        // would run at half speed under load.
         if is_newer || time > self.stamped {
             (self.time, self.at, self.stamped) = (time, now, time);
         }
@@ -55,22 +54,22 @@ impl Reading {
     }
 }
 
-impl Clock {
+impl ClusterClock {
     pub fn new(time: Time) -> Self {
         Self(Mutex::new(Reading::new(time, runtime::now())))
     }
 
-    /// An entry of that term was applied, and the cluster's time behind it is this.
+    /// Records the cluster time after applying an entry of `term`.
     pub fn applied(&self, time: Time, term: u64) {
         self.0.lock().applied(time, term, runtime::now());
     }
 
-    /// The time now.
+    /// The current cluster time.
     pub fn now(&self) -> Time {
         self.0.lock().at(runtime::now())
     }
 
-    /// The time of an entry that is proposed now, by the leader of that term.
+    /// Returns the timestamp for an entry proposed now by the leader of `term`.
     pub fn stamp(&self, term: u64) -> Time {
         self.0.lock().stamp(term, runtime::now())
     }
@@ -83,11 +82,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_loses_no_time_however_long_its_entries_take() {
+    fn leader_clock_does_not_lose_commit_latency() {
         let start = runtime::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut clock = Reading::new(Time(1000), start);
-        // An entry every millisecond, each of which is applied 5 ms after its stamp.
+        // One entry per millisecond, each applied 5 ms after it is stamped.
         for ms in 1..10_000 {
             assert_eq!(clock.stamp(1, at(ms)), Time(1000 + ms));
             clock.applied(Time((1000 + ms).saturating_sub(5)), 1, at(ms));
@@ -95,10 +94,10 @@ mod tests {
     }
 
     #[test]
-    fn who_follows_goes_by_the_leader() {
+    fn follower_clock_tracks_the_leader() {
         let start = runtime::now();
         let at = |ms| start + Duration::from_millis(ms);
-        // It led once, and its own clock is slow or fast.
+        // A former leader whose clock runs slow or fast.
         let mut clock = Reading::new(Time(0), start);
         clock.stamp(1, at(100));
         clock.applied(Time(100), 1, at(110));
@@ -107,21 +106,21 @@ mod tests {
             clock.applied(Time(time), 2, at(ms));
             assert_eq!(clock.at(at(ms + 1)), Time(time + 1));
         }
-        // An entry without a time: so a leader begins.
+        // A new leader's first entry has no timestamp.
         clock.applied(Time(2900), 3, at(9000));
         assert_eq!(clock.at(at(9000)), Time(8900));
     }
 
     #[test]
-    fn who_is_ahead_goes_by_the_next_leader_and_not_by_the_one_before() {
+    fn clock_is_reset_by_later_leaders_only() {
         let start = runtime::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut clock = Reading::new(Time(0), start);
-        // It has yet to apply what the leader before it has stamped.
+        // The previous leader's entries are applied after this server starts leading.
         clock.stamp(2, at(500));
         clock.applied(Time(400), 1, at(510));
         assert_eq!(clock.stamp(2, at(600)), Time(600));
-        // For a minute it reaches nobody, and all others are down.
+        // All other servers are down for a minute.
         clock.stamp(2, at(60_000));
         clock.applied(Time(700), 3, at(60_000));
         assert_eq!(clock.stamp(4, at(60_100)), Time(800));

@@ -1,9 +1,8 @@
-//! Deliveries: from the applied state of this server's own post office to the readers attached here.
+//! Delivers messages from the applied state to the consumers attached to this server.
 //!
-//! A reader has at most its window of unacknowledged messages out, counting acknowledgements as they are applied, so
-//! that a later reader's redelivery marks can tell what an earlier one may have seen. Contents that have left memory
-//! are read from the checkpoint beside the traffic. A message that is larger than a frame waits until there is room for
-//! it beside the others that wait for sockets.
+//! A consumer has at most `prefetch` unacked messages, counting only applied acks, so that the next consumer's
+//! redelivery marks cover everything this one may have seen. Evicted payloads are read from the checkpoint in the
+//! background. A message larger than a frame first reserves its size from the shared outbox budget.
 
 use std::io;
 use std::sync::Arc;
@@ -15,215 +14,218 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::follow;
-use super::hub::{Books, SessionId};
+use super::hub::{RegistryState, SessionId};
 use super::node::Node;
-use super::peek::{self, Room};
+use super::peek::{self, Permit};
 use restante_proto::client::Reply;
-use restante_proto::{Epoch, Position, RegistrationId};
+use restante_proto::{Epoch, Offset, RegistrationId};
 use restante_runtime as runtime;
-use restante_state::{Content, PostOffice, Waiting};
+use restante_state::{Content, PendingMessage, StateMachine};
 
-/// When what could not be read from disk is tried again.
-const AGAIN: Duration = Duration::from_millis(100);
-/// Readers for which contents are read at the same time.
-const FETCHES: usize = 8;
+/// Delay before retrying a failed checkpoint read.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum concurrent checkpoint reads.
+const MAX_CONCURRENT_READS: usize = 8;
 
-/// What is to be got before a reader has more.
+/// Something that must be obtained before a consumer can receive more.
 pub(super) struct Fetch {
     registration: RegistrationId,
     session: SessionId,
     epoch: Epoch,
-    wanted: Wanted,
+    need: Need,
 }
 
-enum Wanted {
-    /// Contents from disk. A large one has its room already.
-    Contents(Vec<Waiting>, Room),
-    /// Room for a message of so many bytes.
-    Room(u32),
+enum Need {
+    /// Payloads on disk. An oversized message already holds its permit.
+    Contents(Vec<PendingMessage>, Permit),
+    /// Outbox capacity for a message of this many bytes.
+    Capacity(u32),
 }
 
-/// Puts what the readers in `ready` may have into their sessions' outboxes. What has to be got first is returned.
-pub(super) fn deliver(office: &PostOffice, books: &mut Books) -> Vec<Fetch> {
+/// Fills the outboxes of all ready consumers. Returns the fetches needed to continue.
+pub(super) fn deliver(state_machine: &StateMachine, registry: &mut RegistryState) -> Vec<Fetch> {
     let mut fetches = Vec::new();
-    let mut ready = std::mem::take(&mut books.ready);
+    let mut ready = std::mem::take(&mut registry.ready);
     ready.sort_unstable();
     ready.dedup();
     for registration in ready.drain(..) {
-        while let Some(fetch) = deliver_frame(office, books, registration, None) {
+        while let Some(fetch) = deliver_frame(state_machine, registry, registration, None) {
             if let Some(fetch) = fetch {
                 fetches.push(fetch);
                 break;
             }
         }
     }
-    // Nothing that happened above makes a reader ready; the allocation is kept.
-    if books.ready.is_empty() {
-        books.ready = ready;
+    // Reuse the allocation. Nothing above marks a consumer ready.
+    if registry.ready.is_empty() {
+        registry.ready = ready;
     }
     fetches
 }
 
-/// One frame for one reader; `None` when there is nothing more for it now. `found`: the room that it has waited for.
+/// Delivers one frame. Returns `None` if the consumer can receive nothing now. `permit` is capacity that it has waited
+/// for.
 fn deliver_frame(
-    office: &PostOffice,
-    books: &mut Books,
+    state_machine: &StateMachine,
+    registry: &mut RegistryState,
     registration: RegistrationId,
-    found: Room,
+    permit: Permit,
 ) -> Option<Option<Fetch>> {
-    let reader = books.readers.get(&registration)?;
-    let (id, epoch, next) = (reader.session, reader.epoch, reader.next);
-    if reader.fetching {
+    let consumer = registry.consumers.get(&registration)?;
+    let (id, epoch, next) = (consumer.session, consumer.epoch, consumer.next);
+    if consumer.fetching {
         return None;
     }
-    let state = office.reader(registration).filter(|state| state.epoch == epoch)?;
-    let next = next.max(Position(state.acknowledged.0 + 1));
-    let out = office.unacknowledged(registration, Position(1), Position(next.0 - 1));
-    let room = u64::from(state.window).saturating_sub(out) as usize;
-    if let Some(reader) = books.readers.get_mut(&registration) {
-        reader.full = room == 0;
+    let state = state_machine.consumer(registration).filter(|state| state.epoch == epoch)?;
+    let next = next.max(Offset(state.acked.0 + 1));
+    let unacked = state_machine.unacked(registration, Offset(1), Offset(next.0 - 1));
+    let credit = u64::from(state.prefetch).saturating_sub(unacked) as usize;
+    if let Some(consumer) = registry.consumers.get_mut(&registration) {
+        consumer.full = credit == 0;
     }
-    let portions = books.shares();
-    let session = books.session(id)?;
-    if room == 0 || session.ending {
+    let sizes = registry.session_limits();
+    let session = registry.session(id)?;
+    if credit == 0 || session.ending {
         return None;
     }
-    // Whoever has waited for room would have to begin again, and others of its session may fill this each time.
-    if found.is_none() && session.out.len() > portions.outbox_bytes {
+    // Skip this check when holding a permit: other consumers on the session could refill the outbox every time and
+    // starve this one.
+    if permit.is_none() && session.out.len() > sizes.outbox_bytes {
         session.starve(registration);
-        books.handed.starve();
+        registry.delivered.record_stall();
         return None;
     }
-    let mut waiting = office.waiting(registration, next, room.min(portions.frame_messages), portions.frame_bytes);
-    let last = waiting.last()?.delivery.position;
-    // Only a message that travels alone may be larger than a frame.
-    let bytes = waiting.first()?.delivery.content_bytes;
-    let mut held = None;
-    if bytes as usize > portions.frame_bytes {
-        held = found.or_else(|| books.outboxes.clone().try_acquire_many_owned(bytes).ok());
-        if held.is_none() {
-            books.readers.get_mut(&registration)?.fetching = true;
-            books.handed.starve();
-            return Some(Some(Fetch { registration, session: id, epoch, wanted: Wanted::Room(bytes) }));
+    let mut messages = state_machine.backlog(registration, next, credit.min(sizes.frame_messages), sizes.frame_bytes);
+    let last = messages.last()?.delivery.offset;
+    // Only a frame with a single message can exceed the frame size.
+    let bytes = messages.first()?.delivery.content_bytes;
+    let mut reserved = None;
+    if bytes as usize > sizes.frame_bytes {
+        reserved = permit.or_else(|| registry.outbox_budget.clone().try_acquire_many_owned(bytes).ok());
+        if reserved.is_none() {
+            registry.consumers.get_mut(&registration)?.fetching = true;
+            registry.delivered.record_stall();
+            return Some(Some(Fetch { registration, session: id, epoch, need: Need::Capacity(bytes) }));
         }
     }
-    if let Some(reader) = books.readers.get_mut(&registration) {
-        reader.next = Position(last.0 + 1);
-        waiting.iter().filter(|w| w.asked).for_each(|w| reader.ask(w.delivery.position));
-        if waiting.iter().any(|w| matches!(w.content, Content::Stored(_))) {
-            reader.fetching = true;
-            return Some(Some(Fetch { registration, session: id, epoch, wanted: Wanted::Contents(waiting, held) }));
+    if let Some(consumer) = registry.consumers.get_mut(&registration) {
+        consumer.next = Offset(last.0 + 1);
+        messages.iter().filter(|w| w.wants_receipt).for_each(|w| consumer.note_receipt_requested(w.delivery.offset));
+        if messages.iter().any(|w| matches!(w.content, Content::Stored(_))) {
+            consumer.fetching = true;
+            return Some(Some(Fetch { registration, session: id, epoch, need: Need::Contents(messages, reserved) }));
         }
     }
-    let contents = waiting.iter_mut().filter_map(|w| match &mut w.content {
+    let contents = messages.iter_mut().filter_map(|w| match &mut w.content {
         Content::Memory(bytes) => Some(std::mem::take(bytes)),
         Content::Stored(_) => None,
     });
     let contents: Vec<Bytes> = contents.collect();
-    put(books, registration, epoch, waiting, &contents, held);
+    put(registry, registration, epoch, messages, &contents, reserved);
     Some(None)
 }
 
 fn put(
-    books: &mut Books,
+    registry: &mut RegistryState,
     registration: RegistrationId,
     epoch: Epoch,
-    waiting: Vec<Waiting>,
+    messages: Vec<PendingMessage>,
     contents: &[Bytes],
-    held: Room,
+    reserved: Permit,
 ) {
-    let Some(id) = books.readers.get(&registration).map(|r| r.session) else { return };
-    books.handed.note(waiting.len(), waiting.last().map(|w| w.since));
-    follow::handed(registration, &waiting);
-    let deliveries = waiting.into_iter().map(|w| w.delivery).collect();
-    if let Some(session) = books.session(id) {
+    let Some(id) = registry.consumers.get(&registration).map(|r| r.session) else { return };
+    registry.delivered.record(messages.len(), messages.last().map(|w| w.visible_since));
+    follow::delivered(registration, &messages);
+    let deliveries = messages.into_iter().map(|w| w.delivery).collect();
+    if let Some(session) = registry.session(id) {
         session.put_contents(&Reply::Deliver { registration, epoch, deliveries }, contents);
-        session.room.extend(held);
+        session.permits.extend(reserved);
     }
-    books.touch(id);
+    registry.mark_dirty(id);
 }
 
-/// Gets what readers need: contents from the checkpoint, or room. After a start everybody needs contents, and a disk
-/// that has to look for each of them answers several questions in the time of one.
+/// Runs fetches concurrently. After a restart every consumer needs payloads from disk, and parallel reads are faster.
 pub(super) async fn fetch_all(node: Arc<Node>, fetches: Option<UnboundedReceiver<Fetch>>) {
     let Some(mut fetches) = fetches else { return };
     let fetches = futures::stream::poll_fn(move |context| fetches.poll_recv(context));
-    let turns = Arc::new(Semaphore::new(FETCHES));
-    // Whoever waits for room keeps nobody from reading.
-    fetches.for_each_concurrent(None::<usize>, |wanted| fetch(node.clone(), wanted, turns.clone())).await;
+    let read_slots = Arc::new(Semaphore::new(MAX_CONCURRENT_READS));
+    // No limit here, so that fetches waiting for capacity do not block disk reads.
+    fetches.for_each_concurrent(None::<usize>, |need| fetch(node.clone(), need, read_slots.clone())).await;
 }
 
-/// Reads contents from the checkpoint, or finds room, and delivers.
-async fn fetch(node: Arc<Node>, fetch: Fetch, turns: Arc<Semaphore>) {
-    let Fetch { registration, session, epoch, wanted } = fetch;
-    let (waiting, held) = match wanted {
-        Wanted::Contents(waiting, held) => (waiting, held),
-        Wanted::Room(bytes) => {
-            let outboxes = node.hub.lock().outboxes.clone();
-            let found = outboxes.acquire_many_owned(bytes).await.ok();
-            return resume(&node, registration, session, epoch, found);
+/// Completes one fetch and resumes delivery.
+async fn fetch(node: Arc<Node>, fetch: Fetch, read_slots: Arc<Semaphore>) {
+    let Fetch { registration, session, epoch, need } = fetch;
+    let (messages, reserved) = match need {
+        Need::Contents(messages, reserved) => (messages, reserved),
+        Need::Capacity(bytes) => {
+            let outboxes = node.registry.lock().outbox_budget.clone();
+            let permit = outboxes.acquire_many_owned(bytes).await.ok();
+            return resume(&node, registration, session, epoch, permit);
         }
     };
-    let _turn = turns.acquire().await;
-    let first = waiting.first().map_or(Position(1), |first| first.delivery.position);
-    let checkpoint = node.office.checkpoint.clone();
+    let _slot = read_slots.acquire().await;
+    let first = messages.first().map_or(Offset(1), |first| first.delivery.offset);
+    let checkpoint = node.store.checkpoint.clone();
     let read = runtime::blocking(move || {
-        // `None` if one of them is gone since, and a checkpoint was written without it.
-        let contents: Option<Vec<Bytes>> = peek::read_back(&checkpoint, &waiting)?.into_iter().collect();
-        io::Result::Ok(contents.map(|contents| (waiting, contents)))
+        // `None` if a message was removed and a newer checkpoint no longer has it.
+        let contents: Option<Vec<Bytes>> = peek::read_contents(&checkpoint, &messages)?.into_iter().collect();
+        io::Result::Ok(contents.map(|contents| (messages, contents)))
     })
     .await;
     if let Err(error) = &read {
-        tracing::error!(%error, "waiting messages cannot be read back");
-        node.office.trouble.meet(error);
-        runtime::sleep(AGAIN).await;
+        tracing::error!(%error, "cannot read payloads from the checkpoint");
+        node.store.failure.record(error);
+        runtime::sleep(READ_RETRY_DELAY).await;
     }
-    let office = node.office.post_office.lock();
-    let mut books = node.hub.lock();
-    let Some(reader) = books.reader_on(registration, session, epoch) else { return };
-    reader.fetching = false;
+    let state_machine = node.store.state_machine.lock();
+    let mut registry = node.registry.lock();
+    let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return };
+    consumer.fetching = false;
     runtime::probe("bodies read back from the checkpoint");
     match read {
-        // What has expired since, or made room, must not come after the word that it was withdrawn.
-        Ok(Some((waiting, contents))) if waiting.iter().all(|w| office.waits(registration, w.delivery.position)) => {
-            put(&mut books, registration, epoch, waiting, &contents, held);
+        // A message that expired or was evicted meanwhile must not be delivered after its withdrawal notice.
+        Ok(Some((messages, contents)))
+            if messages.iter().all(|w| state_machine.is_pending(registration, w.delivery.offset)) =>
+        {
+            put(&mut registry, registration, epoch, messages, &contents, reserved);
         }
         Ok(_) => {
             runtime::probe("what was read back waited no more");
-            // Look again: what is gone is not in the inbox any more.
-            reader.next = first;
+            // Start again from the first message. Removed messages are no longer in the inbox.
+            consumer.next = first;
         }
-        // Nothing will be read here any more: whoever reads is about to be sent elsewhere.
-        Err(_) if node.office.damage().is_some() => {
-            reader.fetching = true;
+        // The checkpoint is damaged and the consumer is about to be redirected, so stop fetching.
+        Err(_) if node.store.damage().is_some() => {
+            consumer.fetching = true;
             return;
         }
-        // The file may have been opened again meanwhile, as it is when a flush has found no room.
-        Err(_) => reader.next = first,
+        // Retry: the file may have been reopened, as happens after a flush hits a full disk.
+        Err(_) => consumer.next = first,
     }
-    books.ready.push(registration);
-    let fetches = deliver(&office, &mut books);
-    node.note_handed(&mut books);
-    books.wake();
-    drop(books);
-    drop(office);
+    registry.ready.push(registration);
+    let fetches = deliver(&state_machine, &mut registry);
+    node.record_deliveries(&mut registry);
+    registry.wake();
+    drop(registry);
+    drop(state_machine);
     node.fetch(fetches);
 }
 
-/// Delivers to a reader that has waited for room.
-fn resume(node: &Node, registration: RegistrationId, session: SessionId, epoch: Epoch, found: Room) {
-    let office = node.office.post_office.lock();
-    let mut books = node.hub.lock();
-    let Some(reader) = books.reader_on(registration, session, epoch) else { return };
-    reader.fetching = false;
-    let wanted = deliver_frame(&office, &mut books, registration, found).flatten();
-    books.ready.push(registration);
-    let mut fetches = deliver(&office, &mut books);
-    fetches.extend(wanted);
-    node.note_handed(&mut books);
-    books.wake();
-    drop(books);
-    drop(office);
+/// Resumes delivery to a consumer that waited for outbox capacity.
+fn resume(node: &Node, registration: RegistrationId, session: SessionId, epoch: Epoch, permit: Permit) {
+    let state_machine = node.store.state_machine.lock();
+    let mut registry = node.registry.lock();
+    let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return };
+    consumer.fetching = false;
+    let need = deliver_frame(&state_machine, &mut registry, registration, permit).flatten();
+    registry.ready.push(registration);
+    let mut fetches = deliver(&state_machine, &mut registry);
+    fetches.extend(need);
+    node.record_deliveries(&mut registry);
+    registry.wake();
+    drop(registry);
+    drop(state_machine);
     node.fetch(fetches);
 }
 
@@ -232,38 +234,40 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::Portions;
-    use crate::hub::Hub;
+    use crate::BatchLimits;
+    use crate::hub::SessionRegistry;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
     use restante_proto::limits;
-    use restante_proto::{ClusterId, Id, Name, Number, Origin, Time};
+    use restante_proto::{ClusterId, Id, Name, Origin, Sequence, Time};
 
     #[test]
-    fn a_message_larger_than_a_frame_waits_for_room_and_has_it_until_it_is_sent() {
-        let origin = Origin { incarnation: 1, boot: 1 };
-        let portions = Portions { frame_bytes: 100, ..Portions::default() };
-        let hub = Hub::new(origin, Name::new("a").unwrap(), 1 << 20, usize::MAX, portions);
-        let (session, _) = hub.open_session(ClusterId(1)).unwrap();
-        hub.lock().route_nonce(3, session);
-        let (inbox, stream) = (Id::at(1, 0), Id::at(1, 1));
+    fn oversized_message_holds_its_permit_until_sent() {
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let sizes = BatchLimits { frame_bytes: 100, ..BatchLimits::default() };
+        let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, usize::MAX, sizes);
+        let (session, _) = registry.open_session(ClusterId(1)).unwrap();
+        registry.lock().route_request(3, session);
+        let (inbox, producer) = (Id::at(1, 0), Id::at(1, 1));
         let mut frames = BytesMut::new();
-        Command::Register { nonce: 1, name: "bob", home: "a" }.put(&mut frames, b"");
-        Command::OpenStream { nonce: 2, name: "bob" }.put(&mut frames, b"");
+        Command::Register { request_id: 1, name: "bob", server: "a" }.put(&mut frames, b"");
+        Command::OpenProducer { request_id: 2, name: "bob" }.put(&mut frames, b"");
         let (expected, resumes) = (Epoch(0), None);
-        Command::Attach { nonce: 3, name: "bob", home: "a", expected, resumes, window: 8 }.put(&mut frames, b"");
-        Command::Send { stream, number: Number(1), confirmed: Number(0), to: "bob" }.put(&mut frames, &[0; 101]);
+        Command::Attach { request_id: 3, name: "bob", server: "a", expected, resumes, prefetch: 8 }
+            .put(&mut frames, b"");
+        Command::Send { producer, sequence: Sequence(1), confirmed: Sequence(0), to: "bob" }
+            .put(&mut frames, &[0; 101]);
         let header = BatchHeader { origin, sequence: 1, bytes: frames.len() as u32, commands: 4 };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
-        let mut office = PostOffice::new();
-        office.apply_entry(1, &entry, &mut |effect| hub.effect(&effect)).unwrap();
+        let mut state_machine = StateMachine::new();
+        state_machine.apply_entry(1, &entry, &mut |effect| registry.effect(&effect)).unwrap();
 
-        let outboxes = hub.lock().outboxes.clone();
+        let outboxes = registry.lock().outbox_budget.clone();
         let all = outboxes.clone().try_acquire_many_owned(limits::OUTBOXES_BYTES_MAX as u32).unwrap();
-        assert!(matches!(deliver(&office, &mut hub.lock())[..], [Fetch { wanted: Wanted::Room(101), .. }]));
-        hub.lock().readers.get_mut(&inbox).unwrap().fetching = false;
-        assert!(matches!(deliver_frame(&office, &mut hub.lock(), inbox, Some(all)), Some(None)));
-        let sent = hub.outgoing(session, BytesMut::new());
+        assert!(matches!(deliver(&state_machine, &mut registry.lock())[..], [Fetch { need: Need::Capacity(101), .. }]));
+        registry.lock().consumers.get_mut(&inbox).unwrap().fetching = false;
+        assert!(matches!(deliver_frame(&state_machine, &mut registry.lock(), inbox, Some(all)), Some(None)));
+        let sent = registry.take_outgoing(session, BytesMut::new());
         assert!(sent.bytes.len() > 101);
         assert_eq!(outboxes.available_permits(), 0);
         drop(sent);

@@ -1,16 +1,16 @@
-//! What a server does for clients that have no session with it: one request, one answer. [`restante_http`] speaks for it.
+//! The request API that protocol adapters call.
 //!
-//! A request that changes something is a command of this server's own; one that reads waits for a barrier first, so that
-//! everything is in it that anybody was told before. While this server is out of touch with the leader it takes none.
+//! A write is proposed as a command. A read first waits for a read barrier, so it reflects every operation acked before
+//! it. Requests are rejected while the server has no contact with a leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::batches::comes_back;
-use super::clients::{Outgoing, Placed, placed};
+use super::batches::is_replay_unsafe;
+use super::clients::{OutgoingMessage, Placement, placement_of};
 use super::follow::SendId;
-use super::hub::{Hub, OwnSend};
+use super::hub::{PooledSend, SessionRegistry};
 use super::node::Node;
 use super::{Server, brake, operator};
 use crate::metrics::flow::Sender;
@@ -18,48 +18,48 @@ use crate::metrics::limits::Limit;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::peer::Question;
+use restante_proto::peer::LeaderRequest;
 use restante_proto::{
-    Epoch, Name, Nonce, Number, Position, Refusal, RegistrationId, SendRefusal, ServerAddress, StreamId,
+    Epoch, ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendRejection, Sequence, ServerAddress,
 };
 use restante_runtime as runtime;
 use restante_runtime::Instant;
-use restante_state::{Answer, Reading, RegistrationView};
+use restante_state::{ConsumerKind, RegistrationView, Response};
 
-/// How long a request may wait for the cluster, apart from a wait that it asks for. Beyond it the outcome is unknown.
-const PATIENCE: Duration = Duration::from_secs(4);
-/// How often something is tried again that others got in the way of.
-const ATTEMPTS: u32 = 8;
+/// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Attempts for an operation that conflicts with concurrent changes.
+const MAX_ATTEMPTS: u32 = 8;
 
-/// Where a server's clients without a session go. Cloning shares it.
-pub struct Desk(pub(super) Arc<Server>);
+/// A cheaply cloneable handle to a running server.
+pub struct Broker(pub(super) Arc<Server>);
 
-/// Why a request was not carried out, as far as is known.
+/// Why a request failed, and whether it had any effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
-    /// It was refused, and nothing was done.
-    Refused(Refusal),
-    /// A numbered send was refused for good, and used its number up.
-    Send(SendRefusal),
-    /// A numbered send was not taken, and its number is free.
-    Stream(SendFailure),
-    /// Nothing was done, and it may be asked again here or elsewhere.
-    Unavailable(Refusal),
-    /// The server that a client is to be moved to is down as well, and nothing was done.
-    Down(Name),
-    /// What is to be acknowledged is not there: the inbox ends here.
-    Beyond(Position),
-    /// The sender has used too many idempotency keys lately, and nothing was done.
+pub enum RequestError {
+    /// The request was rejected and had no effect.
+    Rejected(ErrorCode),
+    /// The send was rejected permanently, and its sequence number is used up.
+    Send(SendRejection),
+    /// The send was not stored, and its sequence number can be reused.
+    Producer(SendFailure),
+    /// The request had no effect. Retry here or on another server.
+    Unavailable(ErrorCode),
+    /// The server that the client should move to is also down. The request had no effect.
+    TargetDown(Name),
+    /// The ack names an offset beyond the end of the inbox, which is given here.
+    AckBeyondEnd(Offset),
+    /// The sender has too many recent idempotency keys. The request had no effect.
     TooManyKeys,
-    /// There was no room before its time was over, and nothing was done.
+    /// The request timed out under backpressure and had no effect.
     Busy,
-    /// Nobody knows whether it was carried out, or will be.
+    /// The request may or may not have taken effect, and still might.
     Unknown,
 }
 
-impl Failure {
-    /// The same of a later part of a request whose first part was carried out: that nothing was done is true of the later one only.
-    pub fn of_later_part(self) -> Self {
+impl RequestError {
+    /// Adjusts an error from a later step of a request whose first step succeeded: "no effect" is no longer true.
+    pub fn after_partial_success(self) -> Self {
         match self {
             Self::Unavailable(_) | Self::Busy => Self::Unknown,
             failure => failure,
@@ -67,455 +67,467 @@ impl Failure {
     }
 }
 
-/// A server, as a client names it.
+/// How a client identifies a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
-    /// By the port of its address. Of several, this server comes first, and then the order of names decides.
+pub enum ServerSelector {
+    /// By port. If several match, this server is preferred, then the first by name.
     Port(u16),
-    /// By its name.
+    /// By name.
     Server(Name),
 }
 
-/// What became of a wish to move.
+/// The result of [`Session::check_and_move`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Moved {
-    /// The client has another home.
+pub enum MoveOutcome {
+    /// The client was assigned to this server.
     To(ServerAddress),
-    /// Its home is up.
-    Working,
+    /// The client's assigned server is up, so nothing changed.
+    ServerUp,
 }
 
-/// A reader without a session.
+/// The state of a newly attached sessionless consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attachment {
     pub registration: RegistrationId,
     pub epoch: Epoch,
-    pub acknowledged: Position,
+    pub acked: Offset,
 }
 
-/// A request under way: a stopping server waits for it, within its farewell.
-pub struct Visit {
+/// A short-lived session for one request. A stopping server waits briefly for open sessions.
+pub struct Session {
     pub(super) node: Arc<Node>,
     pub(super) server: Arc<Server>,
     deadline: Instant,
 }
 
-impl Clone for Desk {
+impl Clone for Broker {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl Desk {
-    /// Begins a request.
-    pub fn visit(&self) -> Result<Visit, Failure> {
-        let Some(node) = self.0.node() else { return Err(Failure::Unavailable(Refusal::NoLeader)) };
+impl Broker {
+    /// Opens a session, or fails if this server is not serving clients.
+    pub fn connect(&self) -> Result<Session, RequestError> {
+        let Some(node) = self.0.node() else { return Err(RequestError::Unavailable(ErrorCode::NoLeader)) };
         {
-            let mut books = node.hub.lock();
-            if let Some(reason) = &books.closed_for {
-                return Err(Failure::Unavailable(reason.clone()));
+            let mut registry = node.registry.lock();
+            if let Some(reason) = &registry.unavailable {
+                return Err(RequestError::Unavailable(reason.clone()));
             }
-            books.apart.requests += 1;
+            registry.sessionless.requests += 1;
         }
-        Ok(Visit { node, server: self.0.clone(), deadline: runtime::now() + PATIENCE })
+        Ok(Session { node, server: self.0.clone(), deadline: runtime::now() + REQUEST_TIMEOUT })
     }
 
-    /// Whether that is a host by which the cluster's servers are reached.
-    pub fn is_host(&self, host: &str) -> bool {
+    /// Whether `host` is the host name of one of the cluster's servers.
+    pub fn is_cluster_host(&self, host: &str) -> bool {
         let is = |address: &str| address.rsplit_once(':').is_some_and(|(known, _)| known.eq_ignore_ascii_case(host));
-        is(&self.0.settings.listen) || self.0.knows(is)
+        is(&self.0.settings.listen) || self.0.has_server_address(is)
     }
 
-    /// Bytes of request bodies that may still be taken.
-    pub fn bodies(&self) -> &Arc<tokio::sync::Semaphore> {
-        &self.0.bodies
+    /// The memory budget for request bodies, one permit per byte.
+    pub fn request_body_budget(&self) -> &Arc<tokio::sync::Semaphore> {
+        &self.0.request_body_budget
     }
 
-    /// Connections that this server accepts.
-    pub fn connections(&self) -> usize {
+    /// The connection limit.
+    pub fn max_connections(&self) -> usize {
         self.0.settings.connections
     }
 
-    /// Whether there are few enough beyond them for its metrics.
-    pub fn may_be_watched(&self) -> bool {
-        self.0.connections.load(Ordering::Relaxed) <= self.connections() + limits::CONNECTIONS_WATCHING
+    /// Whether a connection beyond the limit may still be served for monitoring.
+    pub fn accepts_monitoring(&self) -> bool {
+        self.0.connections.load(Ordering::Relaxed) <= self.max_connections() + limits::METRICS_CONNECTIONS_RESERVED
     }
 }
 
-impl Drop for Visit {
+impl Drop for Session {
     fn drop(&mut self) {
-        self.node.hub.lock().apart.requests -= 1;
+        self.node.registry.lock().sessionless.requests -= 1;
     }
 }
 
-impl Visit {
-    /// Registers a name with that home; if it is registered, it has that home from now on.
-    pub async fn register(&self, name: &Name, home: &Place) -> Result<ServerAddress, Failure> {
-        let home = self.server(home).await?;
-        for _ in 0..ATTEMPTS {
-            let nonce = draw();
-            match self.ask(nonce, &Command::Register { nonce, name, home: &home.name }).await {
-                Ok(_) => return Ok(home),
-                Err(Failure::Refused(Refusal::AlreadyRegistered { .. })) => {}
+impl Session {
+    /// Registers `name` on the selected server, or reassigns it there if it is already registered.
+    pub async fn register(&self, name: &Name, assigned: &ServerSelector) -> Result<ServerAddress, RequestError> {
+        let assigned = self.server(assigned).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            let request_id = new_request_id();
+            match self.propose(request_id, &Command::Register { request_id, name, server: &assigned.name }).await {
+                Ok(_) => return Ok(assigned),
+                Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => {}
                 Err(failure) => return Err(failure),
             }
-            match self.set_home(name, &home.name, None).await {
-                Ok(()) => return Ok(home),
-                // It has ended in between.
-                Err(Failure::Refused(Refusal::NotRegistered)) => {}
+            match self.assign_server(name, &assigned.name, None).await {
+                Ok(()) => return Ok(assigned),
+                // The client was deregistered in between.
+                Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {}
                 Err(failure) => return Err(failure),
             }
         }
-        Err(Failure::Busy)
+        Err(RequestError::Busy)
     }
 
-    /// Moves a client to another home if the one it has is down.
-    pub async fn check_and_move(&self, name: &Name, to: &Place) -> Result<Moved, Failure> {
-        for _ in 0..ATTEMPTS {
-            let home = self.registration(name).await?.home;
-            if !self.is_down(&home).await? {
-                return Ok(Moved::Working);
+    /// Reassigns a client to `to` if its assigned server is down.
+    pub async fn check_and_move(&self, name: &Name, to: &ServerSelector) -> Result<MoveOutcome, RequestError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let assigned = self.registration(name).await?.server;
+            if !self.is_down(&assigned).await? {
+                return Ok(MoveOutcome::ServerUp);
             }
             let to = self.server(to).await?;
-            if to.name == home || self.is_down(&to.name).await? {
-                return Err(Failure::Down(to.name));
+            if to.name == assigned || self.is_down(&to.name).await? {
+                return Err(RequestError::TargetDown(to.name));
             }
-            match self.set_home(name, &to.name, Some(&home)).await {
-                Ok(()) => return Ok(Moved::To(to)),
-                // Somebody else moved it first.
-                Err(Failure::Refused(Refusal::HomeMoved { .. })) => {}
+            match self.assign_server(name, &to.name, Some(&assigned)).await {
+                Ok(()) => return Ok(MoveOutcome::To(to)),
+                // A concurrent request reassigned the client first.
+                Err(RequestError::Rejected(ErrorCode::ServerMismatch { .. })) => {}
                 Err(failure) => return Err(failure),
             }
         }
-        Err(Failure::Busy)
+        Err(RequestError::Busy)
     }
 
-    pub(super) async fn set_home(&self, name: &Name, home: &Name, instead_of: Option<&Name>) -> Result<(), Failure> {
-        let nonce = draw();
+    pub(super) async fn assign_server(
+        &self,
+        name: &Name,
+        assigned: &Name,
+        instead_of: Option<&Name>,
+    ) -> Result<(), RequestError> {
+        let request_id = new_request_id();
         let instead_of = instead_of.map(Name::as_str);
-        self.ask(nonce, &Command::SetHome { nonce, name, home, instead_of }).await.map(drop)
+        self.propose(request_id, &Command::AssignServer { request_id, name, server: assigned, instead_of })
+            .await
+            .map(drop)
     }
 
-    async fn is_down(&self, server: &Name) -> Result<bool, Failure> {
-        match operator::ask_leader(&self.node, Question::IsDown { server: server.clone() }).await {
+    async fn is_down(&self, server: &Name) -> Result<bool, RequestError> {
+        match operator::ask_leader(&self.node, LeaderRequest::IsDown { server: server.clone() }).await {
             Ok(()) => Ok(true),
-            Err(Refusal::ServerIsUp) => Ok(false),
-            Err(refusal) => Err(Failure::Unavailable(refusal)),
+            Err(ErrorCode::ServerIsUp) => Ok(false),
+            Err(code) => Err(RequestError::Unavailable(code)),
         }
     }
 
-    /// The server that is meant.
-    pub(super) async fn server(&self, place: &Place) -> Result<ServerAddress, Failure> {
-        if let Some(server) = self.find(place) {
+    /// Resolves a selector to a listed server.
+    pub(super) async fn server(&self, selector: &ServerSelector) -> Result<ServerAddress, RequestError> {
+        if let Some(server) = self.find_server(selector) {
             return Ok(server);
         }
-        // It may have been added, and this server has yet to hear of it.
-        self.barrier().await?;
-        self.find(place).ok_or(Failure::Refused(Refusal::NoSuchServer))
+        // The server may have been added by an entry that is not applied here yet.
+        self.read_barrier().await?;
+        self.find_server(selector).ok_or(RequestError::Rejected(ErrorCode::NoSuchServer))
     }
 
-    fn find(&self, place: &Place) -> Option<ServerAddress> {
+    fn find_server(&self, selector: &ServerSelector) -> Option<ServerAddress> {
         let listed = {
-            let office = self.node.office.post_office.lock();
-            let address = |(name, listed): (&Name, &restante_state::Listed)| ServerAddress {
+            let state = self.node.store.state_machine.lock();
+            let address = |(name, listed): (&Name, &restante_state::ServerEntry)| ServerAddress {
                 name: name.clone(),
                 address: listed.address.to_string(),
             };
-            office.servers().map(address).collect::<Vec<_>>()
+            state.servers().map(address).collect::<Vec<_>>()
         };
-        let is_meant = |server: &&ServerAddress| match place {
-            Place::Port(port) => server.address.rsplit_once(':').is_some_and(|(_, p)| p.parse() == Ok(*port)),
-            Place::Server(name) => server.name == *name,
+        let selects = |server: &&ServerAddress| match selector {
+            ServerSelector::Port(port) => server.address.rsplit_once(':').is_some_and(|(_, p)| p.parse() == Ok(*port)),
+            ServerSelector::Server(name) => server.name == *name,
         };
-        let mut meant = listed.iter().filter(is_meant);
-        let first = meant.next()?;
-        Some(meant.find(|server| server.name == self.node.me.name).unwrap_or(first).clone())
+        let mut selected = listed.iter().filter(selects);
+        let first = selected.next()?;
+        Some(selected.find(|server| server.name == self.node.me.name).unwrap_or(first).clone())
     }
 
-    /// Sends for somebody who has no stream: on one that this server has for them.
-    pub async fn share(&self, sender: &Name, outgoing: &Outgoing) -> Result<Placed, Failure> {
-        let window = u64::from(self.node.office.post_office.lock().quotas().stream_window);
-        let window = window.min(limits::HTTP_STREAM_WINDOW);
-        if self.node.metrics.flow.is_watched() {
-            let bytes = outgoing.content.len();
-            self.node.metrics.flow.note(Sender::Client(sender.clone()), &outgoing.describe(), bytes);
+    /// Sends a message on the pooled producer that this server keeps for `sender`.
+    pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Placement, RequestError> {
+        let window = u64::from(self.node.store.state_machine.lock().quotas().producer_max_in_flight);
+        let window = window.min(limits::HTTP_PRODUCER_IN_FLIGHT_MAX);
+        if self.node.metrics.sampler.is_watched() {
+            let bytes = message.content.len();
+            self.node.metrics.sampler.record(Sender::Client(sender.clone()), &message.describe(), bytes);
         }
         loop {
-            self.room_to_send(outgoing).await?;
-            // Before it looks, so that nothing that makes room is missed.
-            let room = self.node.hub.applied.notified();
-            let mut room = std::pin::pin!(room);
-            room.as_mut().enable();
-            let sent = self.node.hub.send_for(sender, outgoing, window, [draw(), draw()]);
+            self.admit_send(message).await?;
+            // Register for the notification before checking, so that no wakeup is lost.
+            let applied = self.node.registry.applied.notified();
+            let mut applied = std::pin::pin!(applied);
+            applied.as_mut().enable();
+            let sent = self.node.registry.send_pooled(sender, message, window, [new_request_id(), new_request_id()]);
             match sent {
-                OwnSend::Full => {
-                    self.node.metrics.hit(Limit::HttpStreams);
-                    self.within(room).await.map_err(|_| Failure::Busy)?;
+                PooledSend::Full => {
+                    self.node.metrics.hit(Limit::HttpProducers);
+                    self.with_deadline(applied).await.map_err(|_| RequestError::Busy)?;
                 }
-                OwnSend::Opening(opened) => match self.within(opened).await {
+                PooledSend::Opening(opened) => match self.with_deadline(opened).await {
                     Ok(Ok(Ok(()))) => {}
-                    Ok(Ok(Err(refusal))) => return Err(Failure::Refused(refusal)),
-                    // The stream was given up; there may be another one.
+                    Ok(Ok(Err(code))) => return Err(RequestError::Rejected(code)),
+                    // The producer was dropped from the pool. Try again with a new one.
                     Ok(Err(_)) => {}
-                    Err(_) => return Err(Failure::Busy),
+                    Err(_) => return Err(RequestError::Busy),
                 },
-                OwnSend::Sent(send, told) => match self.within(told).await {
-                    Ok(Ok(judged @ Ok(_))) => {
-                        tracing::debug!(%send, from = %sender, to = %outgoing.describe(), outcome = ?judged, "judged");
-                        return placed(judged);
+                PooledSend::Sent(send, pending) => match self.with_deadline(pending).await {
+                    Ok(Ok(result @ Ok(_))) => {
+                        tracing::debug!(%send, from = %sender, to = %message.describe(), outcome = ?result, "judged");
+                        return placement_of(result);
                     }
-                    // It was judged, once, and not taken: another stream takes it.
+                    // The send was definitely not stored, so retry it on a new producer.
                     Ok(Ok(Err(
-                        SendFailure::StreamClosed
+                        SendFailure::ProducerClosed
                         | SendFailure::Gap { .. }
-                        | SendFailure::WindowFull { .. }
-                        | SendFailure::Unavailable(Refusal::Busy),
+                        | SendFailure::TooManyInFlight { .. }
+                        | SendFailure::Unavailable(ErrorCode::Busy),
                     ))) => runtime::probe("a stream of the server's own opened again"),
-                    Ok(Ok(Err(_)) | Err(_)) | Err(_) => return Err(Failure::Unknown),
+                    Ok(Ok(Err(_)) | Err(_)) | Err(_) => return Err(RequestError::Unknown),
                 },
             }
             if runtime::now() >= self.deadline {
-                return Err(Failure::Busy);
+                return Err(RequestError::Busy);
             }
         }
     }
 
-    /// Opens a stream for somebody, and says which number comes next. The same nonce is the same stream, as long as it is
+    /// Opens a producer and returns its next sequence number. The same request id returns the same producer while it is
     /// open.
-    pub async fn open_stream(&self, name: &Name, nonce: Nonce) -> Result<(StreamId, RegistrationId, Number), Failure> {
-        let Answer::StreamOpened { stream, registration } =
-            self.ask(nonce, &Command::OpenStream { nonce, name }).await?
+    pub async fn open_producer(
+        &self,
+        name: &Name,
+        request_id: RequestId,
+    ) -> Result<(ProducerId, RegistrationId, Sequence), RequestError> {
+        let Response::ProducerOpened { producer, registration } =
+            self.propose(request_id, &Command::OpenProducer { request_id, name }).await?
         else {
-            return Err(Failure::Unknown);
+            return Err(RequestError::Unknown);
         };
-        let known = self.node.office.post_office.lock().stream_owner(stream);
-        Ok((stream, registration, Number(known.map_or(0, |known| known.last.0) + 1)))
+        let known = self.node.store.state_machine.lock().producer(producer);
+        Ok((producer, registration, Sequence(known.map_or(0, |known| known.last.0) + 1)))
     }
 
-    /// Closes a stream for ever.
-    pub async fn close_stream(&self, stream: StreamId) -> Result<(), Failure> {
-        let nonce = draw();
-        self.ask(nonce, &Command::CloseStream { nonce, stream }).await.map(drop)
+    /// Closes a producer permanently.
+    pub async fn close_producer(&self, producer: ProducerId) -> Result<(), RequestError> {
+        let request_id = new_request_id();
+        self.propose(request_id, &Command::CloseProducer { request_id, producer }).await.map(drop)
     }
 
-    /// A numbered send. Asked again it has the same outcome, whatever came of it the first time.
+    /// Sends with an explicit producer and sequence number. A retry returns the original outcome.
     pub async fn send(
         &self,
-        (stream, number, confirmed): (StreamId, Number, Number),
-        outgoing: &Outgoing,
-    ) -> Result<Placed, Failure> {
-        self.room_to_send(outgoing).await?;
-        if self.node.metrics.flow.is_watched() {
-            self.node.metrics.flow.note(Sender::Stream(stream), &outgoing.describe(), outgoing.content.len());
+        (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
+        message: &OutgoingMessage,
+    ) -> Result<Placement, RequestError> {
+        self.admit_send(message).await?;
+        if self.node.metrics.sampler.is_watched() {
+            self.node.metrics.sampler.record(Sender::Producer(producer), &message.describe(), message.content.len());
         }
-        let send = outgoing.command(stream, number, confirmed);
-        let told = self.node.hub.send_apart(&send, &outgoing.content);
-        let Some(told) = told else {
-            return Err(Failure::Refused(Refusal::Malformed("a session sends on this stream".to_owned())));
+        let send = message.command(producer, sequence, confirmed);
+        let pending = self.node.registry.send_sessionless(&send, &message.content);
+        let Some(pending) = pending else {
+            return Err(RequestError::Rejected(ErrorCode::Malformed(
+                "the producer is in use by a native connection".to_owned(),
+            )));
         };
-        match self.within(told).await {
-            Ok(Ok(judged)) => {
-                let send = SendId(stream, number);
-                tracing::debug!(%send, to = %outgoing.describe(), outcome = ?judged, "judged");
-                placed(judged)
+        match self.with_deadline(pending).await {
+            Ok(Ok(result)) => {
+                let send = SendId(producer, sequence);
+                tracing::debug!(%send, to = %message.describe(), outcome = ?result, "judged");
+                placement_of(result)
             }
-            Ok(Err(_)) | Err(_) => Err(Failure::Unknown),
+            Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
         }
     }
 
-    /// Becomes the reader of an inbox, in place of whoever is. With an epoch, only if that is the one in force. Without one
-    /// it is looked up, once: asked again after somebody else came, a copy that is late would fence whoever that was.
+    /// Attaches as the inbox's consumer, fencing the current one. If `epoch` is given it must be current. Otherwise the
+    /// epoch is read once and never refreshed, so that a delayed copy cannot fence a later consumer.
     pub async fn attach(
         &self,
         name: &Name,
-        nonce: Nonce,
+        request_id: RequestId,
         registration: Option<RegistrationId>,
         epoch: Option<Epoch>,
         window: u32,
-    ) -> Result<Attachment, Failure> {
+    ) -> Result<Attachment, RequestError> {
         let expected = match epoch {
             Some(epoch) => epoch,
             None => self.registration(name).await?.epoch,
         };
-        let command = Command::AttachApart { nonce, name, registration, expected, window };
-        match self.ask(nonce, &command).await? {
-            Answer::Attached { registration, epoch, acknowledged } => {
-                Ok(Attachment { registration, epoch, acknowledged })
-            }
-            _ => Err(Failure::Unknown),
+        let command = Command::AttachSessionless { request_id, name, registration, expected, prefetch: window };
+        match self.propose(request_id, &command).await? {
+            Response::Attached { registration, epoch, acked } => Ok(Attachment { registration, epoch, acked }),
+            _ => Err(RequestError::Unknown),
         }
     }
 
-    /// Who has a name now.
-    pub(super) async fn registration(&self, name: &Name) -> Result<RegistrationView, Failure> {
-        self.barrier().await?;
-        self.node.office.post_office.lock().registration(name).ok_or(Failure::Refused(Refusal::NotRegistered))
+    /// Looks up the current registration of `name`.
+    pub(super) async fn registration(&self, name: &Name) -> Result<RegistrationView, RequestError> {
+        self.read_barrier().await?;
+        self.node.store.state_machine.lock().registration(name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 
-    /// Stops reading. `delivered` is how far its process got.
+    /// Detaches a consumer. `delivered` is the last offset that its application received.
     pub async fn detach(
         &self,
         name: &Name,
         registration: RegistrationId,
         epoch: Epoch,
-        delivered: Option<Position>,
-    ) -> Result<(), Failure> {
+        delivered: Option<Offset>,
+    ) -> Result<(), RequestError> {
         if self.registration(name).await?.registration != registration {
-            return Err(Failure::Refused(Refusal::RegistrationEnded));
+            return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
         }
-        // A session's reader leaves by its session alone: nobody would tell that one, and it would wait for messages for ever. Who
-        // reads at an epoch by a session does so as long as that is in force.
-        let reader = self.node.office.post_office.lock().reader(registration);
-        if reader.is_some_and(|reader| reader.epoch == epoch && reader.reading == Reading::Session) {
-            return Err(Failure::Refused(Refusal::ReadBySession));
+        // A native consumer can be detached only through its own connection. It would not be notified otherwise, and
+        // would wait for messages forever.
+        let reader = self.node.store.state_machine.lock().consumer(registration);
+        if reader.is_some_and(|reader| reader.epoch == epoch && reader.kind == ConsumerKind::Session) {
+            return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
         }
-        let nonce = draw();
-        self.ask(nonce, &Command::Detach { nonce, registration, epoch, delivered }).await.map(drop)
+        let request_id = new_request_id();
+        self.propose(request_id, &Command::Detach { request_id, registration, epoch, delivered }).await.map(drop)
     }
 
-    /// Says that whoever attached does not read after all, for somebody who cannot wait. `delivered` is how far its
-    /// process got. If nothing comes of it, the next reader ends this one.
-    pub fn leave(&self, registration: RegistrationId, epoch: Epoch, delivered: Position) {
-        let (nonce, delivered) = (draw(), Some(delivered));
-        self.node.hub.tell(&Command::Detach { nonce, registration, epoch, delivered });
+    /// Detaches a consumer without waiting for the result. If the command is lost, the next attach fences the consumer.
+    pub fn detach_in_background(&self, registration: RegistrationId, epoch: Epoch, delivered: Offset) {
+        let (request_id, delivered) = (new_request_id(), Some(delivered));
+        self.node.registry.propose_and_forget(&Command::Detach { request_id, registration, epoch, delivered });
     }
 
-    /// Acknowledges, and says what is acknowledged by then.
-    pub async fn acknowledge(
+    /// Acks everything up to `up_to` plus `ranges`, and returns the new ack floor.
+    pub async fn ack(
         &self,
         name: &Name,
         (registration, epoch): (RegistrationId, Epoch),
-        up_to: Position,
-        ranges: Vec<(Position, Position)>,
-    ) -> Result<Position, Failure> {
+        up_to: Offset,
+        ranges: Vec<(Offset, Offset)>,
+    ) -> Result<Offset, RequestError> {
         let last = ranges.last().map_or(up_to, |(_, to)| *to);
-        if self.end(registration).is_none_or(|end| end < last) {
-            // This server may be behind.
-            self.barrier().await?;
-            if let Some(end) = self.end(registration).filter(|end| *end < last) {
-                return Err(Failure::Beyond(end));
+        if self.inbox_end(registration).is_none_or(|end| end < last) {
+            // The local state may be stale.
+            self.read_barrier().await?;
+            if let Some(end) = self.inbox_end(registration).filter(|end| *end < last) {
+                return Err(RequestError::AckBeyondEnd(end));
             }
         }
-        let nonce = draw();
-        let command = Command::AcknowledgeApart { nonce, name, registration, epoch, up_to, ranges };
-        // The one who reads is counted where it attached.
-        let before = self.node.office.post_office.lock().reader(registration);
-        match self.ask(nonce, &command).await? {
-            Answer::Acknowledged { up_to, .. } => {
-                if let Some(before) = before.filter(|before| before.reading == Reading::Nobody) {
-                    self.node.metrics.acknowledged.inc_by(up_to.0.saturating_sub(before.acknowledged.0));
+        let request_id = new_request_id();
+        let command = Command::AckSessionless { request_id, name, registration, epoch, up_to, ranges };
+        // Acks by an attached consumer are counted on the server where it attached.
+        let before = self.node.store.state_machine.lock().consumer(registration);
+        match self.propose(request_id, &command).await? {
+            Response::Acked { up_to, .. } => {
+                if let Some(before) = before.filter(|before| before.kind == ConsumerKind::None) {
+                    self.node.metrics.acked.inc_by(up_to.0.saturating_sub(before.acked.0));
                 }
                 Ok(up_to)
             }
-            _ => Err(Failure::Unknown),
+            _ => Err(RequestError::Unknown),
         }
     }
 
-    /// The last position of an inbox, as this server knows it.
-    fn end(&self, registration: RegistrationId) -> Option<Position> {
-        self.node.office.post_office.lock().reader(registration).map(|reader| reader.end)
+    /// The last offset of an inbox in the local state.
+    fn inbox_end(&self, registration: RegistrationId) -> Option<Offset> {
+        self.node.store.state_machine.lock().consumer(registration).map(|reader| reader.end)
     }
 
-    /// Another part of the same request, with time of its own for the cluster's answers.
-    pub(super) fn again(&self) -> Result<Self, Failure> {
-        Desk(self.server.clone()).visit()
+    /// Opens a session with a fresh timeout, for a later step of the same request.
+    pub(super) fn renew(&self) -> Result<Self, RequestError> {
+        Broker(self.server.clone()).connect()
     }
 
-    /// Everything that anybody was told before now is applied here.
-    pub(super) async fn barrier(&self) -> Result<(), Failure> {
+    /// Waits until every operation acked before now is applied on this server.
+    pub(super) async fn read_barrier(&self) -> Result<(), RequestError> {
         loop {
-            self.room().await?;
-            match self.within(self.node.catch_up()).await {
+            self.wait_for_capacity().await?;
+            match self.with_deadline(self.node.read_barrier()).await {
                 Ok(Ok(())) => return Ok(()),
-                // Clients are sent elsewhere from now on, or the state was replaced by a snapshot.
+                // The server became unavailable, or a snapshot replaced the state.
                 Ok(Err(_)) => {
-                    if let Some(reason) = self.node.hub.lock().closed_for.clone() {
-                        return Err(Failure::Unavailable(reason));
+                    if let Some(reason) = self.node.registry.lock().unavailable.clone() {
+                        return Err(RequestError::Unavailable(reason));
                     }
                 }
-                Err(_) => return Err(Failure::Unavailable(Refusal::NoLeader)),
+                Err(_) => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
             }
         }
     }
 
-    /// Proposes a command until it is answered. Asked again, its nonce tells it from another one.
-    pub(super) async fn ask(&self, nonce: Nonce, command: &Command<'_>) -> Result<Answer, Failure> {
-        self.room().await?;
-        let mut wanted = Wanted { hub: &self.node.hub, nonce: comes_back(command).then_some(nonce) };
-        let mut again = false;
+    /// Proposes a command and waits for its answer. Retries are deduplicated by request id.
+    pub(super) async fn propose(&self, request_id: RequestId, command: &Command<'_>) -> Result<Response, RequestError> {
+        self.wait_for_capacity().await?;
+        let mut cancel =
+            CancelOnDrop { registry: &self.node.registry, request_id: is_replay_unsafe(command).then_some(request_id) };
+        let mut retried = false;
         loop {
-            let answered = self.within(self.node.hub.ask(nonce, command)).await;
+            let answered = self.with_deadline(self.node.registry.propose(request_id, command)).await;
             if matches!(answered, Ok(Ok(_))) {
-                wanted.nonce = None;
+                cancel.request_id = None;
             }
             match answered {
-                // The first copy may have been carried out, and others came in between.
-                Ok(Ok(Answer::Refused(refusal))) if again && !matches!(refusal, Refusal::AlreadyRegistered { .. }) => {
-                    return Err(Failure::Unknown);
+                // The first attempt may have succeeded, with the rejection caused by later changes.
+                Ok(Ok(Response::Rejected(code))) if retried && !matches!(code, ErrorCode::AlreadyRegistered { .. }) => {
+                    return Err(RequestError::Unknown);
                 }
-                Ok(Ok(Answer::Refused(refusal))) => return Err(Failure::Refused(refusal)),
+                Ok(Ok(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
                 Ok(Ok(answer)) => return Ok(answer),
-                // The state was replaced by a snapshot, and what came of it was not told.
-                Ok(Err(_)) if runtime::now() < self.deadline && may_be_repeated(command) => again = true,
-                Ok(Err(_)) | Err(_) => return Err(Failure::Unknown),
+                // A snapshot replaced the state, so the answer was lost.
+                Ok(Err(_)) if runtime::now() < self.deadline && is_retry_safe(command) => retried = true,
+                Ok(Err(_)) | Err(_) => return Err(RequestError::Unknown),
             }
         }
     }
 
-    /// Waits until messages are taken. The rest goes on with a full disk: what is read and acknowledged makes room on it.
-    pub(super) async fn room_to_send(&self, outgoing: &Outgoing) -> Result<(), Failure> {
+    /// Applies admission control to a send. Only sends are rejected on a full disk, because consuming and acking free
+    /// space.
+    pub(super) async fn admit_send(&self, message: &OutgoingMessage) -> Result<(), RequestError> {
         if self.node.log.disk_full() {
             runtime::probe("a full disk refused a send by HTTP");
             self.node.metrics.hit(Limit::Disk);
-            return Err(Failure::Unavailable(Refusal::DiskFull));
+            return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }
-        if self.node.health.brake.is_on() {
-            let held_back = brake::hold_back(&self.node, outgoing.content.len());
-            self.within(held_back).await.map_err(|_| Failure::Busy)?;
+        if self.node.health.throttle.is_active() {
+            let throttled = brake::throttle_send(&self.node, message.content.len());
+            self.with_deadline(throttled).await.map_err(|_| RequestError::Busy)?;
         }
-        self.room().await
+        self.wait_for_capacity().await
     }
 
-    /// Waits until commands are taken.
-    async fn room(&self) -> Result<(), Failure> {
-        if self.node.hub.has_room() {
+    /// Waits until the pending commands are below their byte limit.
+    async fn wait_for_capacity(&self) -> Result<(), RequestError> {
+        if self.node.registry.has_capacity() {
             return Ok(());
         }
         self.node.metrics.hit(Limit::Pending);
-        self.within(self.node.hub.room_apart()).await.map_err(|_| Failure::Busy)
+        self.with_deadline(self.node.registry.wait_for_capacity_unordered()).await.map_err(|_| RequestError::Busy)
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_expired(&self) -> bool {
         runtime::now() >= self.deadline
     }
 
-    pub(super) async fn within<F: Future>(&self, future: F) -> Result<F::Output, tokio::time::error::Elapsed> {
+    pub(super) async fn with_deadline<F: Future>(&self, future: F) -> Result<F::Output, tokio::time::error::Elapsed> {
         runtime::timeout(self.deadline.saturating_duration_since(runtime::now()), future).await
     }
 }
 
-/// A request that has no answer yet. If it would do harm when it comes late, it is taken back as soon as nobody waits for it: its time is
-/// over, or its client has gone, and may ask again elsewhere.
-pub(super) struct Wanted<'a> {
-    pub hub: &'a Hub,
-    /// `None` if there is nothing to take back.
-    pub nonce: Option<Nonce>,
+/// Cancels an unanswered replay-unsafe command when its caller times out or disconnects, since the caller may retry
+/// elsewhere.
+pub(super) struct CancelOnDrop<'a> {
+    pub registry: &'a SessionRegistry,
+    /// `None` if there is nothing to cancel.
+    pub request_id: Option<RequestId>,
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(nonce) = self.nonce {
-            self.hub.take_back(nonce);
+        if let Some(request_id) = self.request_id {
+            self.registry.cancel(request_id);
         }
     }
 }
 
-/// Whether a command may be carried out once more, with whatever others did in between. What is named by a name alone may have
-/// ended by then, and be another one of that name.
-fn may_be_repeated(command: &Command<'_>) -> bool {
-    !matches!(command, Command::Deregister { registration: None, .. } | Command::DeleteChannel { .. })
+/// Whether a command is safe to propose again. One that names its target only by name could hit a newer object of that
+/// name.
+fn is_retry_safe(command: &Command<'_>) -> bool {
+    !matches!(command, Command::Deregister { registration: None, .. } | Command::DeleteTopic { .. })
 }
 
-pub(super) fn draw() -> Nonce {
+pub(super) fn new_request_id() -> RequestId {
     rand::RngExt::random(&mut runtime::rng())
 }

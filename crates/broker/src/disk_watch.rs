@@ -1,50 +1,48 @@
-//! What a server knows of its disk; and noticing that it hangs: something waits to be written, and nothing gets done.
+//! Disk health flags and stall detection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::brake::Brake;
+use super::brake::Throttle;
 use restante_runtime::Instant;
 
-/// What is known of the disk, by whoever noticed it.
+/// The condition of the disk, updated by the tasks that observe it.
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {
-    hangs: AtomicBool,
-    refused: Mutex<Option<Instant>>,
+    stalled: AtomicBool,
+    append_rejected_at: Mutex<Option<Instant>>,
     damage: Mutex<Option<String>>,
-    /// For when it writes checkpoints more slowly than messages come.
-    pub brake: Brake,
+    /// Active while checkpoints cannot keep up with incoming messages.
+    pub throttle: Throttle,
 }
 
 impl DiskHealth {
-    /// Whether the disk hangs.
-    pub fn hangs(&self) -> bool {
-        self.hangs.load(Ordering::Relaxed)
+    pub fn stalled(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed)
     }
 
-    /// Says whether it hangs.
-    pub fn set_hangs(&self, hangs: bool) {
-        self.hangs.store(hangs, Ordering::Relaxed);
+    pub fn set_stalled(&self, stalled: bool) {
+        self.stalled.store(stalled, Ordering::Relaxed);
     }
 
-    /// When a leader's entries last found no room, if none did since.
-    pub fn refused(&self) -> Option<Instant> {
-        *self.refused.lock()
+    /// When the leader's entries were last rejected for lack of space, unless an append has succeeded since.
+    pub fn append_rejected_at(&self) -> Option<Instant> {
+        *self.append_rejected_at.lock()
     }
 
-    /// A leader's entries found no room at this moment; or they did.
-    pub fn set_refused(&self, at: Option<Instant>) {
-        *self.refused.lock() = at;
+    /// Records a rejected append, or a successful one with `None`.
+    pub fn set_append_rejected_at(&self, at: Option<Instant>) {
+        *self.append_rejected_at.lock() = at;
     }
 
-    /// Damage that was found, and that is to be set aside.
+    /// Detected damage that is waiting to be quarantined.
     pub fn damage(&self) -> Option<String> {
         self.damage.lock().clone()
     }
 
-    /// Says that damage was found. False if some was before.
+    /// Records damage. Returns `false` if damage was already recorded.
     pub fn set_damage(&self, reason: &str) -> bool {
         let mut damage = self.damage.lock();
         let is_first = damage.is_none();
@@ -53,23 +51,22 @@ impl DiskHealth {
     }
 }
 
-/// How long the log has been waiting for its disk. Looked at every so often.
+/// Measures how long the WAL has had pending writes without making progress.
 #[derive(Debug, Default)]
-pub(super) struct DiskWatch {
-    /// The batches that had been written at the last look, and when that was.
+pub(super) struct StallDetector {
+    /// The count of written batches at the last observation, and its time.
     seen: Option<(u64, Instant)>,
     waited: Duration,
 }
 
-impl DiskWatch {
-    /// Looks at the log's progress ([`restante_storage::Log::progress`]): how long its disk has done nothing, although
-    /// something waits. `round` is the usual time between two looks. More than twice that is not counted at once: a
-    /// process that itself stood still would otherwise blame its disk.
-    pub fn look(&mut self, (batches, waiting): (u64, bool), now: Instant, round: Duration) -> Duration {
+impl StallDetector {
+    /// Takes a sample of the WAL's progress and returns how long the disk has been stalled. One sample adds at most
+    /// twice `interval`, so that a paused process does not blame its disk.
+    pub fn observe(&mut self, (batches, has_pending): (u64, bool), now: Instant, interval: Duration) -> Duration {
         let before = self.seen.replace((batches, now));
         self.waited = match before {
-            Some((seen, at)) if waiting && seen == batches => {
-                self.waited + now.saturating_duration_since(at).min(round * 2)
+            Some((seen, at)) if has_pending && seen == batches => {
+                self.waited + now.saturating_duration_since(at).min(interval * 2)
             }
             _ => Duration::ZERO,
         };
@@ -82,18 +79,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_hangs_that_does_nothing_although_something_waits() {
-        const ROUND: Duration = Duration::from_millis(10);
+    fn stall_time_grows_only_while_writes_are_pending() {
+        const INTERVAL: Duration = Duration::from_millis(10);
         let start = restante_runtime::now();
-        let at = |rounds: u32| start + ROUND * rounds;
-        let mut watch = DiskWatch::default();
-        assert_eq!(watch.look((5, true), at(0), ROUND), Duration::ZERO);
-        assert_eq!(watch.look((5, true), at(1), ROUND), ROUND);
-        assert_eq!(watch.look((5, true), at(2), ROUND), ROUND * 2);
-        assert_eq!(watch.look((6, true), at(3), ROUND), Duration::ZERO, "it does something");
-        assert_eq!(watch.look((6, true), at(4), ROUND), ROUND);
-        assert_eq!(watch.look((6, false), at(5), ROUND), Duration::ZERO, "it has nothing to do");
-        assert_eq!(watch.look((6, true), at(6), ROUND), ROUND, "half a round too much at most");
-        assert_eq!(watch.look((6, true), at(600), ROUND), ROUND * 3, "the process stood still, and not the disk");
+        let at = |rounds: u32| start + INTERVAL * rounds;
+        let mut watch = StallDetector::default();
+        assert_eq!(watch.observe((5, true), at(0), INTERVAL), Duration::ZERO);
+        assert_eq!(watch.observe((5, true), at(1), INTERVAL), INTERVAL);
+        assert_eq!(watch.observe((5, true), at(2), INTERVAL), INTERVAL * 2);
+        assert_eq!(watch.observe((6, true), at(3), INTERVAL), Duration::ZERO, "the disk made progress");
+        assert_eq!(watch.observe((6, true), at(4), INTERVAL), INTERVAL);
+        assert_eq!(watch.observe((6, false), at(5), INTERVAL), Duration::ZERO, "no writes are pending");
+        assert_eq!(watch.observe((6, true), at(6), INTERVAL), INTERVAL, "overestimates by less than one interval");
+        assert_eq!(watch.observe((6, true), at(600), INTERVAL), INTERVAL * 3, "a process pause is not a disk stall");
     }
 }

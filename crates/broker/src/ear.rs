@@ -1,88 +1,88 @@
-//! What applying an entry brings, on its way to the books of the home server and to what is counted.
+//! Routes the effects of applied entries to sessions and metrics.
 
 use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::clock::Clock;
+use super::clock::ClusterClock;
 use super::delivery;
-use super::hub::Hub;
+use super::hub::SessionRegistry;
 use crate::metrics::Metrics;
-use crate::metrics::tally::Tally;
-use crate::raft::{Listener, LogId};
+use crate::metrics::tally::Counters;
+use crate::raft::LogId;
 use restante_proto::Origin;
 use restante_runtime as runtime;
-use restante_state::{BatchVerdict, Effect, PostOffice};
+use restante_state::{BatchOutcome, Effect, StateMachine};
 
-/// See the module.
-pub(super) struct Ear {
+/// Receives callbacks from the Raft apply task.
+pub(super) struct ApplyListener {
     origin: Origin,
-    hub: Arc<Hub>,
-    clock: Arc<Clock>,
+    registry: Arc<SessionRegistry>,
+    clock: Arc<ClusterClock>,
     fetches: UnboundedSender<delivery::Fetch>,
     metrics: Arc<Metrics>,
-    tally: Tally,
+    counters: Counters,
 }
 
-impl Ear {
-    /// The ear of the server whose batches have that origin.
+impl ApplyListener {
+    /// Creates the listener for the server whose batches carry `origin`.
     pub fn new(
         origin: Origin,
-        hub: Arc<Hub>,
-        clock: Arc<Clock>,
+        registry: Arc<SessionRegistry>,
+        clock: Arc<ClusterClock>,
         fetches: UnboundedSender<delivery::Fetch>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        Self { origin, hub, clock, fetches, metrics, tally: Tally::new(origin) }
+        Self { origin, registry, clock, fetches, metrics, counters: Counters::new(origin) }
     }
 }
 
-impl Listener for Ear {
+impl crate::raft::ApplyListener for ApplyListener {
     fn effect(&self, effect: Effect<'_>) {
-        if let Effect::Batch { origin, sequence, verdict: BatchVerdict::Applied } = effect
+        if let Effect::Batch { origin, sequence, outcome: BatchOutcome::Applied } = effect
             && origin == self.origin
         {
             self.metrics.batch_applied(sequence, runtime::now());
         }
-        self.tally.effect(&self.metrics, &effect);
-        self.hub.effect(&effect);
+        self.counters.effect(&self.metrics, &effect);
+        self.registry.effect(&effect);
     }
 
-    fn applied(&self, office: &PostOffice, id: LogId) {
-        self.clock.applied(office.time(), id.leader_id.term);
-        self.tally.applied(&self.metrics);
-        let mut books = self.hub.lock();
-        for fetch in delivery::deliver(office, &mut books) {
-            // The receiver goes with the node.
+    fn applied(&self, state: &StateMachine, id: LogId) {
+        self.clock.applied(state.time(), id.leader_id.term);
+        self.counters.applied(&self.metrics);
+        let mut registry = self.registry.lock();
+        for fetch in delivery::deliver(state, &mut registry) {
+            // The receiver is dropped only when the node stops.
             let _ = self.fetches.send(fetch);
         }
-        self.metrics.note_handed(&mut books.handed, self.clock.now());
-        books.wake();
-        let presence = books.journal.applied(id.index);
-        // Whoever forwards also watches the oldest batch that is on its way. Most entries bring it nothing.
-        let forward = books.batches.can_leave() || books.batches.oldest_forwarded().is_some();
-        drop(books);
+        self.metrics.record_deliveries(&mut registry.delivered, self.clock.now());
+        registry.wake();
+        let presence = registry.journal.applied(id.index);
+        // Wake the forwarder only if it can send a batch or must update its resend timer.
+        let forward = registry.batcher.can_forward() || registry.batcher.oldest_forwarded().is_some();
+        drop(registry);
         if presence {
-            self.hub.presence.notify_waiters();
+            self.registry.presence.notify_waiters();
         }
         if forward {
-            self.hub.forward.notify_one();
+            self.registry.forward.notify_one();
         }
-        self.hub.applied.notify_waiters();
-        self.hub.makes_room();
+        self.registry.applied.notify_waiters();
+        self.registry.notify_capacity();
     }
 
-    fn installed(&self, office: &PostOffice, last: Option<LogId>) {
-        self.clock.applied(office.time(), last.map_or(0, |id| id.leader_id.term));
-        self.tally.installed();
-        let mut books = self.hub.lock();
-        let applied = office.last_sequence(books.batches.origin);
-        books.installed(applied, office);
-        books.journal.installed(office.applied());
-        drop(books);
-        self.hub.presence.notify_waiters();
-        self.hub.forward.notify_one();
-        self.hub.applied.notify_waiters();
-        self.hub.makes_room();
+    fn installed(&self, state: &StateMachine, last: Option<LogId>) {
+        self.clock.applied(state.time(), last.map_or(0, |id| id.leader_id.term));
+        self.counters.installed();
+        let mut registry = self.registry.lock();
+        let applied = state.last_sequence(registry.batcher.origin);
+        registry.on_snapshot_installed(applied, state);
+        registry.journal.installed(state.applied());
+        drop(registry);
+        self.registry.presence.notify_waiters();
+        self.registry.forward.notify_one();
+        self.registry.applied.notify_waiters();
+        self.registry.notify_capacity();
     }
 }

@@ -1,59 +1,60 @@
-//! Why a member ends by itself, or does not start: its data is damaged, so that it is set aside, or something else.
+//! Why a node exits or fails to start.
 
 use std::io;
 use std::sync::Arc;
 
 use super::node::Node;
-use super::{Abort, ServerError, can_be_helped, disk_failed};
-use crate::raft::{Cause, Trouble};
+use super::{AbortOnDrop, ServerError, disk_failed, is_operator_fixable};
+use crate::raft::{FailureCause, StorageFailure};
 use restante_runtime as runtime;
-use restante_storage::{LogError, OpenError, StorageError};
+use restante_storage::{OpenError, StorageError, WalError};
 
-/// Why a node ended by itself.
+/// Why a node exited without being asked to.
 #[derive(Debug)]
-pub(super) enum Ended {
-    /// Its data is damaged: the reason, for people.
+pub(super) enum ExitReason {
+    /// The data is damaged and must be quarantined. Holds a human-readable reason.
     Damaged(String),
-    /// It cannot go on.
+    /// A fatal error.
     Failed(ServerError),
 }
 
-/// Why a server cannot start with what is on its disk.
+/// Why a server cannot start from its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its data is damaged: the reason, for people.
+    /// The data is damaged and must be quarantined. Holds a human-readable reason.
     #[error("{0}")]
     Damaged(String),
-    /// Something else.
+    /// Any other error.
     #[error(transparent)]
     Other(ServerError),
 }
 
-impl Ended {
-    /// What a node ends with when Raft has stopped. openraft tells what failed as a text only; what the disk did to our
-    /// own storage says whether it was that.
-    pub fn by(trouble: &Trouble, fatal: &dyn std::fmt::Display) -> Self {
-        match trouble.met() {
-            Some(Cause::Damage(reason)) => Self::Damaged(reason),
-            Some(Cause::Full(reason)) => Self::Failed(disk_failed(io::Error::new(io::ErrorKind::StorageFull, reason))),
-            Some(Cause::Failure(reason)) => Self::Failed(ServerError::Disk(reason)),
+impl ExitReason {
+    /// Classifies a Raft shutdown. openraft reports errors only as text, so the recorded storage failure decides.
+    pub fn from_storage(failure: &StorageFailure, fatal: &dyn std::fmt::Display) -> Self {
+        match failure.cause() {
+            Some(FailureCause::Damage(reason)) => Self::Damaged(reason),
+            Some(FailureCause::Full(reason)) => {
+                Self::Failed(disk_failed(io::Error::new(io::ErrorKind::StorageFull, reason)))
+            }
+            Some(FailureCause::Failure(reason)) => Self::Failed(ServerError::Disk(reason)),
             None => Self::Failed(ServerError::Stopped(fatal.to_string())),
         }
     }
 }
 
-impl From<Ended> for StartError {
-    fn from(ended: Ended) -> Self {
-        match ended {
-            Ended::Damaged(reason) => Self::Damaged(reason),
-            Ended::Failed(error) => Self::Other(error),
+impl From<ExitReason> for StartError {
+    fn from(exit: ExitReason) -> Self {
+        match exit {
+            ExitReason::Damaged(reason) => Self::Damaged(reason),
+            ExitReason::Failed(error) => Self::Other(error),
         }
     }
 }
 
 impl From<io::Error> for StartError {
     fn from(error: io::Error) -> Self {
-        if can_be_helped(&error) {
+        if is_operator_fixable(&error) {
             return Self::Other(disk_failed(error));
         }
         match error.kind() {
@@ -63,12 +64,12 @@ impl From<io::Error> for StartError {
     }
 }
 
-impl From<LogError> for StartError {
-    fn from(error: LogError) -> Self {
+impl From<WalError> for StartError {
+    fn from(error: WalError) -> Self {
         match error {
-            LogError::Damaged { .. } => Self::Damaged(error.to_string()),
-            LogError::NewerFormat { path: file, found, known } => Self::newer(file, found, known),
-            LogError::Io(error) => error.into(),
+            WalError::Damaged { .. } => Self::Damaged(error.to_string()),
+            WalError::NewerFormat { path: file, on_read_error: found, known } => Self::newer(file, found, known),
+            WalError::Io(error) => error.into(),
         }
     }
 }
@@ -88,21 +89,21 @@ impl StartError {
     }
 }
 
-/// Starts a task that a node cannot do without. If it panics, the node ends: else it would lead on and look well.
-pub(super) fn spawn(node: &Arc<Node>, task: impl Future<Output = ()> + Send + 'static) -> Abort<()> {
-    let mourner = Mourner(node.clone());
-    Abort(runtime::spawn(async move {
-        let _mourner = mourner;
+/// Spawns a task that the node depends on. A panic stops the node, which would otherwise keep leading and look healthy.
+pub(super) fn spawn_critical(node: &Arc<Node>, task: impl Future<Output = ()> + Send + 'static) -> AbortOnDrop<()> {
+    let guard = PanicGuard(node.clone());
+    AbortOnDrop(runtime::spawn(async move {
+        let _guard = guard;
         task.await;
     }))
 }
 
-struct Mourner(Arc<Node>);
+struct PanicGuard(Arc<Node>);
 
-impl Drop for Mourner {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.fail(Ended::Failed(ServerError::Stopped("one of its tasks panicked".to_owned())));
+            self.0.fail(ExitReason::Failed(ServerError::Stopped("a background task panicked".to_owned())));
         }
     }
 }
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_told_from_one_that_failed() {
+    fn full_disk_is_distinguished_from_failed_disk() {
         let of = |kind: io::ErrorKind| StartError::from(io::Error::from(kind));
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::PermissionDenied] {
             assert!(matches!(of(kind), StartError::Other(ServerError::Data(OpenError::Io(_)))), "{kind}");

@@ -1,17 +1,17 @@
-//! Following one message through the logs of all servers, with `--log restante=debug`.
+//! Debug logging that traces one message across servers, enabled by `--log restante=debug`.
 //!
-//! A send is named by its stream and its number, as `STREAM.NUMBER`, which is what every server knows of it: the home that took
-//! it (beside the request's id, if it came by HTTP), the leader that proposed it, and the home that handed it to its reader.
+//! A send is identified as `PRODUCER.SEQUENCE` by the server that receives it, the leader that proposes it and the
+//! server that delivers it.
 
 use std::fmt;
 
 use restante_proto::batch::Batch;
 use restante_proto::command::Command;
-use restante_proto::{Number, RegistrationId, StreamId, frame};
-use restante_state::{Waiting, check_command};
+use restante_proto::{ProducerId, RegistrationId, Sequence, frame};
+use restante_state::{PendingMessage, check_command};
 
-/// A send's name in the logs.
-pub(super) struct SendId(pub StreamId, pub Number);
+/// Identifies a send in log output.
+pub(super) struct SendId(pub ProducerId, pub Sequence);
 
 impl fmt::Display for SendId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -19,45 +19,47 @@ impl fmt::Display for SendId {
     }
 }
 
-/// Whether anybody reads it: decoding each send once more is not for nothing.
-fn is_on() -> bool {
+/// Whether tracing is enabled. It decodes every send again, so it is skipped otherwise.
+fn is_enabled() -> bool {
     tracing::enabled!(tracing::Level::DEBUG)
 }
 
-/// A session's send was taken.
-pub(super) fn taken(command: &Command<'_>) {
-    if let Command::Send { stream, number, .. } | Command::Post { stream, number, .. } = command
-        && is_on()
+/// Logs a send received from a native client.
+pub(super) fn received(command: &Command<'_>) {
+    if let Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. } = command
+        && is_enabled()
     {
-        tracing::debug!(send = %SendId(*stream, *number), "taken from a client");
+        tracing::debug!(send = %SendId(*producer, *sequence), "received from a client");
     }
 }
 
-/// The leader proposes these batches as one entry.
+/// Logs the sends in a proposed entry.
 pub(super) fn proposed(batches: &[Batch]) {
-    if !is_on() {
+    if !is_enabled() {
         return;
     }
     for batch in batches {
         let mut frames = batch.frames.clone();
         while let Ok(Some(split)) = frame::split_bytes(&mut frames) {
-            if let Ok((Command::Send { stream, number, .. } | Command::Post { stream, number, .. }, _)) =
-                check_command(split.kind, &split.payload)
+            if let Ok((
+                Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. },
+                _,
+            )) = check_command(split.kind, &split.payload)
             {
-                let origin = batch.header.origin.incarnation;
-                tracing::debug!(send = %SendId(stream, number), origin, "proposed");
+                let origin = batch.header.origin.replica_id;
+                tracing::debug!(send = %SendId(producer, sequence), origin, "proposed");
             }
         }
     }
 }
 
-/// Messages are handed to their reader.
-pub(super) fn handed(registration: RegistrationId, waiting: &[Waiting]) {
-    if !is_on() {
+/// Logs messages delivered to a consumer.
+pub(super) fn delivered(registration: RegistrationId, messages: &[PendingMessage]) {
+    if !is_enabled() {
         return;
     }
-    for Waiting { delivery, .. } in waiting {
-        let (send, position) = (SendId(delivery.stream, delivery.number), delivery.position);
-        tracing::debug!(%send, %registration, %position, from = %delivery.from, "handed to its reader");
+    for PendingMessage { delivery, .. } in messages {
+        let (send, offset) = (SendId(delivery.producer, delivery.sequence), delivery.offset);
+        tracing::debug!(%send, %registration, %offset, from = %delivery.from, "delivered to the consumer");
     }
 }

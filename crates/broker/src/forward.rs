@@ -1,4 +1,4 @@
-//! From a home server to the leader: batches in order, again whenever what was under way may be lost.
+//! Forwards batches to the leader in order, and resends them whenever they may have been lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,69 +6,69 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::node::Node;
-use crate::raft::link::{Link, LinkError, transit};
-use restante_proto::Incarnation;
+use crate::raft::link::{Link, LinkError, transfer_time};
+use restante_proto::ReplicaId;
 use restante_proto::batch::Batch;
 use restante_proto::frame;
 use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// A batch that is not applied so long after it was forwarded is forwarded again; large ones have more time, by their
-/// bytes. Batches are applied once, so this costs a little traffic at worst.
-const AGAIN: Duration = Duration::from_secs(1);
-/// How long to wait after the leader could not be reached.
-const PAUSE: Duration = Duration::from_millis(20);
+/// A batch not applied within this time, plus an allowance for its size, is resent. Batches are deduplicated, so a
+/// needless resend only costs bandwidth.
+const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before retrying after the leader was unreachable.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Forwards for ever.
+/// Runs the forwarder until Raft stops.
 pub(super) async fn forward(node: Arc<Node>) {
     let mut leader = node.leader();
-    let mut link: Option<(Incarnation, Link)> = None;
-    // The oldest batch that was forwarded, and since when it is the oldest. Kept over the turns of the loop, which
-    // other traffic may wake at any time.
+    let mut link: Option<(ReplicaId, Link)> = None;
+    // The oldest batch in flight and when it became the oldest. Kept across iterations, because other traffic wakes the
+    // loop.
     let mut oldest: Option<(u64, Instant)> = None;
     loop {
-        let (forwarded, bytes) = node.hub.forwarded();
-        let patience = AGAIN + transit(bytes as u64);
+        let (forwarded, bytes) = node.registry.forwarded();
+        let timeout = RESEND_TIMEOUT + transfer_time(bytes as u64);
         oldest = match (forwarded, oldest) {
             (Some(sequence), Some((known, since))) if sequence == known => Some((known, since)),
             (Some(sequence), _) => Some((sequence, runtime::now())),
             (None, _) => None,
         };
         if let Some((sequence, since)) = oldest
-            && runtime::now() >= since + patience
+            && runtime::now() >= since + timeout
         {
             runtime::probe("batches forwarded again for lack of news");
-            tracing::debug!(sequence, "a batch was not applied in time: forwarding again");
+            tracing::debug!(sequence, "batch not applied in time; resending");
             oldest = None;
             link = None;
-            node.hub.rewind();
+            node.registry.rewind();
         }
         if leader.refresh() {
             link = None;
-            if node.hub.forwarded().0.is_some() {
+            if node.registry.forwarded().0.is_some() {
                 runtime::probe("batches forwarded again to a new leader");
             }
-            node.hub.rewind();
+            node.registry.rewind();
         }
         let current = leader.current();
         if current.is_none() || link.as_ref().is_some_and(|(to, _)| Some(*to) != current) {
             link = None;
         }
-        let looked = runtime::now();
+        let checked_at = runtime::now();
         let step = match current {
             None => Step::Wait,
-            Some(to) if to == node.me.incarnation => local(&node).await,
+            Some(to) if to == node.me.replica_id => local(&node).await,
             Some(to) => remote(&node, to, &mut link).await,
         };
-        // A home that hears the leader, and finds no way to it, is of no use to its clients.
-        let in_reach = link.is_some() || current.is_none_or(|to| to == node.me.incarnation);
-        node.heard.set_in_reach(in_reach);
+        // A server that hears the leader but cannot connect to it must stop serving clients.
+        let reachable = link.is_some() || current.is_none_or(|to| to == node.me.replica_id);
+        node.leader_contact.set_reachable(reachable);
         match step {
-            Step::Again => continue,
-            Step::Pause => {
-                node.hub.rewind();
-                runtime::sleep(PAUSE).await;
+            Step::Continue => continue,
+            Step::Retry => {
+                node.registry.rewind();
+                runtime::sleep(RETRY_DELAY).await;
                 continue;
             }
             Step::Wait => {}
@@ -79,91 +79,91 @@ pub(super) async fn forward(node: Arc<Node>) {
                 None => std::future::pending().await,
             }
         };
-        // What could have gone when it was looked for waits for something else: for a leader, or until fewer are on their way. What has
-        // come due since goes in the next turn.
-        let held = node.hub.held_until().filter(|until| *until > looked);
+        // Ignore a linger deadline that had already passed: that batch is waiting for a leader or for the in-flight
+        // limit, and sleeping on it would spin.
+        let linger_deadline = node.registry.linger_deadline().filter(|until| *until > checked_at);
         tokio::select! {
             biased;
             changed = leader.changed() => {
                 if !changed {
                     return;
                 }
-                // What was under way may have died with the old leader.
+                // Batches in flight may have been lost with the old leader.
                 link = None;
-                node.hub.rewind();
+                node.registry.rewind();
             }
-            () = node.hub.forward.notified() => {}
-            // The leader says something only when it takes no more.
+            () = node.registry.forward.notified() => {}
+            // The leader writes to this connection only to reject further batches.
             () = answer => {
                 link = None;
-                node.hub.rewind();
-                runtime::sleep(PAUSE).await;
+                node.registry.rewind();
+                runtime::sleep(RETRY_DELAY).await;
             }
-            () = runtime::sleep_until(oldest.map_or_else(runtime::now, |(_, since)| since + patience)), if oldest.is_some() => {}
-            // What lay there in the hope of company goes alone.
-            () = runtime::sleep_until(held.unwrap_or_else(runtime::now)), if held.is_some() => {}
+            () = runtime::sleep_until(oldest.map_or_else(runtime::now, |(_, since)| since + timeout)), if oldest.is_some() => {}
+            // The linger timer expired: flush the ack-only batch.
+            () = runtime::sleep_until(linger_deadline.unwrap_or_else(runtime::now)), if linger_deadline.is_some() => {}
         }
     }
 }
 
 enum Step {
-    /// There may be more.
-    Again,
-    /// It failed: try everything again in a moment.
-    Pause,
-    /// Nothing to do now.
+    /// More batches may be ready.
+    Continue,
+    /// Forwarding failed: rewind and retry after a delay.
+    Retry,
+    /// Nothing to forward.
     Wait,
 }
 
 async fn local(node: &Arc<Node>) -> Step {
-    match node.hub.next_batch(runtime::now()) {
-        // It stays in the books until there is room again, or another server leads.
-        Some(batch) if !node.log.takes(batch.frames.len() as u64) => Step::Pause,
+    match node.registry.next_batch(runtime::now()) {
+        // The batch stays in the batcher until the disk has space or another server leads.
+        Some(batch) if !node.log.has_space_for(batch.frames.len() as u64) => Step::Retry,
         Some(batch) => {
-            node.metrics.batch_begun(batch.header.sequence, runtime::now());
+            node.metrics.batch_started(batch.header.sequence, runtime::now());
             node.proposer.propose(batch).await;
-            Step::Again
+            Step::Continue
         }
         None => Step::Wait,
     }
 }
 
-async fn remote(node: &Arc<Node>, to: Incarnation, link: &mut Option<(Incarnation, Link)>) -> Step {
+async fn remote(node: &Arc<Node>, to: ReplicaId, link: &mut Option<(ReplicaId, Link)>) -> Step {
     if link.is_none() {
         match open(node, to).await {
             Ok(opened) => {
-                // A new connection starts with what was not applied: the old one's fate is not known.
-                node.hub.rewind();
+                // Resend everything unapplied: it is unknown what the old connection delivered.
+                node.registry.rewind();
                 *link = Some((to, opened));
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot reach the leader");
-                return Step::Pause;
+                return Step::Retry;
             }
         }
     }
-    let Some(batch) = node.hub.next_batch(runtime::now()) else { return Step::Wait };
-    node.metrics.batch_begun(batch.header.sequence, runtime::now());
-    let Some((_, open)) = link else { return Step::Again };
+    let Some(batch) = node.registry.next_batch(runtime::now()) else { return Step::Wait };
+    node.metrics.batch_started(batch.header.sequence, runtime::now());
+    let Some((_, open)) = link else { return Step::Continue };
     match send(open, &batch).await {
-        Ok(()) => Step::Again,
+        Ok(()) => Step::Continue,
         Err(_) => {
             *link = None;
-            Step::Pause
+            Step::Retry
         }
     }
 }
 
-async fn open(node: &Arc<Node>, to: Incarnation) -> Result<Link, LinkError> {
+async fn open(node: &Arc<Node>, to: ReplicaId) -> Result<Link, LinkError> {
     let Some(member) = node.member(to) else {
-        return Err(LinkError::Protocol(format!("the leader's incarnation {to} is not in the membership")));
+        return Err(LinkError::Protocol(format!("the leader's replica id {to} is not in the membership")));
     };
     let hello = node.me.hello(to, Purpose::Forward);
-    node.reachability.addresses.dial(&*node.host.network, &member, &hello, node.reachability.connect).await
+    node.reachability.addresses.dial(&*node.host.network, &member, &hello, node.reachability.connect_timeout).await
 }
 
 async fn send(link: &mut Link, batch: &Batch) -> std::io::Result<()> {
     let mut head = BytesMut::with_capacity(64);
     frame::put_head(&mut head, peer::FORWARD, &batch.header, batch.frames.len());
-    link.writer.send_with(&mut head, std::slice::from_ref(&batch.frames), AGAIN).await
+    link.writer.send_with_bodies(&mut head, std::slice::from_ref(&batch.frames), RESEND_TIMEOUT).await
 }

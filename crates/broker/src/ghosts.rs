@@ -1,6 +1,6 @@
-//! Readers that a server has by all accounts, and does not know of: they were attached to the process that it was before it
-//! stopped, or by a copy of their request that came late. Who came back has another epoch by now, or another home; of the others
-//! nobody would ever say that they are gone.
+//! Detaches consumers that the replicated state places on this server but that have no connection here.
+//!
+//! They were attached before a restart, or by a delayed copy of an attach. Nothing else would ever mark them offline.
 
 use std::time::Duration;
 
@@ -9,40 +9,39 @@ use restante_proto::{Id, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// How often this server looks, and how long readers have to come back to it after it has started.
-const ROUND: Duration = Duration::from_secs(1);
-/// How many of its clients it looks at each time.
-const CLIENTS: usize = 1000;
+/// Time between sweeps, which is also how long consumers have to reconnect after a restart.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Clients examined per sweep.
+const SWEEP_PAGE_SIZE: usize = 1000;
 
-/// How far the search has come.
-pub(super) struct Ghosts {
-    looked: Instant,
+/// The progress of the sweep.
+pub(super) struct StaleConsumerReaper {
+    last_sweep: Instant,
     after: RegistrationId,
-    /// What was said last of those who are gone.
-    said: u64,
+    /// The batch that holds the last proposed detach.
+    last_batch: u64,
 }
 
-impl Ghosts {
-    /// Begins with the first client.
+impl StaleConsumerReaper {
     pub fn new() -> Self {
-        Self { looked: runtime::now(), after: Id(0), said: 0 }
+        Self { last_sweep: runtime::now(), after: Id(0), last_batch: 0 }
     }
 
-    /// Says of some of those who are not here that they are gone, if it is time to look.
-    pub fn look(&mut self, node: &Node) {
-        // A state that is behind lists readers who have moved on.
-        if node.hub.lock().closed_for.is_some() {
-            self.looked = runtime::now();
+    /// Sweeps the next page of clients if the interval has passed.
+    pub fn tick(&mut self, node: &Node) {
+        // While the server is unavailable its state may be stale and list consumers that have moved.
+        if node.registry.lock().unavailable.is_some() {
+            self.last_sweep = runtime::now();
         }
-        if runtime::now().saturating_duration_since(self.looked) < ROUND {
+        if runtime::now().saturating_duration_since(self.last_sweep) < SWEEP_INTERVAL {
             return;
         }
-        self.looked = runtime::now();
-        // Entries are applied under this lock, and the books are told of them under it: neither is ahead of the other.
-        let office = node.office.post_office.lock();
-        let (attached, next) = office.readers_at(&node.me.name, self.after, CLIENTS);
+        self.last_sweep = runtime::now();
+        // Holding the state lock keeps the registry consistent with the state, because apply updates both under it.
+        let state = node.store.state_machine.lock();
+        let (attached, next) = state.consumers_at(&node.me.name, self.after, SWEEP_PAGE_SIZE);
         self.after = next.unwrap_or(Id(0));
-        if node.hub.end_ghosts(&mut self.said, &attached) {
+        if node.registry.detach_stale_consumers(&mut self.last_batch, &attached) {
             runtime::probe("a reader gone that nobody knew of");
         }
     }

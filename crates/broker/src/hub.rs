@@ -1,10 +1,10 @@
-//! The books of a home server: which session waits for what, and which commands are on their way.
+//! The session registry: tracks this server's sessions and routes results back to them.
 //!
-//! Commands of all sessions gather in [`super::batches`]. What applying brought is routed to sessions: sends by stream,
-//! other commands by nonce, deliveries by registration.
+//! Commands from all sessions go into one batcher. Effects of applied entries are routed by producer for sends, by
+//! request id for other commands, and by registration for deliveries.
 //!
-//! One lock holds it all; it is never held across an await. Where the post office's lock is needed too, that one is
-//! taken first.
+//! One mutex guards everything and is never held across an await. When the state machine lock is also needed, take that
+//! one first.
 
 mod apart;
 mod effects;
@@ -21,400 +21,397 @@ use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-use self::apart::Apart;
-pub(super) use self::apart::{OwnSend, SendResult};
-use self::reader::Reader;
-use super::batches::Batches;
-use super::outbox::Session;
-use super::portions::Portions;
-use super::presence::Journal;
-use crate::metrics::Handed;
+use self::apart::SessionlessWaiters;
+pub(super) use self::apart::{PooledSend, SendResult};
+use self::reader::LocalConsumer;
+use super::batches::Batcher;
+use super::outbox::Outbox;
+use super::portions::BatchLimits;
+use super::presence::PresenceJournal;
+use crate::metrics::DeliveryStats;
 use restante_proto::batch::Batch;
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::limits;
 use restante_proto::{
-    ClusterId, Epoch, Name, Nonce, Number, Origin, Position, Refusal, RegistrationId, SendOutcome, ServerAddress,
-    StreamId,
+    ClusterId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence,
+    ServerAddress,
 };
 use restante_runtime::Instant;
-use restante_state::{Answer, BatchVerdict, Effect, PostOffice};
+use restante_state::{BatchOutcome, Effect, Response, StateMachine};
 
-/// Names a client's connection.
+/// Identifies a session on this server. Later sessions have larger ids.
 pub(super) type SessionId = u64;
 
-/// See the module.
-pub(super) struct Hub {
-    state: Mutex<Books>,
-    /// There is something to forward.
+/// The registry's state and the notifications that tasks wait on.
+pub(super) struct SessionRegistry {
+    state: Mutex<RegistryState>,
+    /// Notified when there may be a batch to forward.
     pub forward: Notify,
-    /// An entry was applied: a sender without a session may have room on its stream.
+    /// Notified after each applied entry, which may free a slot on a pooled producer.
     pub applied: Notify,
-    /// An entry was applied, which makes room for commands: see [`Hub::room`].
-    made_room: Notify,
-    /// Whose commands wait for that, in the order in which they came.
-    line: tokio::sync::Mutex<()>,
-    /// Some client took what waited for it.
-    pub taken: Notify,
-    /// Something changed of who is there.
+    /// Notified when the pending bytes may have dropped below their limit.
+    capacity_freed: Notify,
+    /// Queues sessions that wait for capacity in FIFO order.
+    capacity_queue: tokio::sync::Mutex<()>,
+    /// Notified when a session whose reads were paused has drained its outbox.
+    pub outbox_drained: Notify,
+    /// Notified on presence changes.
     pub presence: Notify,
 }
 
-/// What the lock holds.
-pub(super) struct Books {
-    /// Commands on their way into the log.
-    pub batches: Batches,
-    /// So many bytes of them are too many: no more are taken.
+/// The state behind the registry's mutex.
+pub(super) struct RegistryState {
+    /// Commands that are not yet applied.
+    pub batcher: Batcher,
+    /// Backpressure starts when unapplied commands exceed this many bytes.
     pending_bytes_max: usize,
-    /// This server's name.
-    home: Name,
+    server_name: Name,
     next_session: SessionId,
-    sessions: BTreeMap<SessionId, Session>,
-    streams: FxHashMap<StreamId, Route>,
-    /// Streams that are closed, while sends on them may be on their way.
-    closed: BTreeSet<StreamId>,
-    nonces: FxHashMap<Nonce, Waiter>,
-    /// Readers attached here.
-    pub readers: BTreeMap<RegistrationId, Reader>,
-    /// Readers that may have something to be delivered.
+    sessions: BTreeMap<SessionId, Outbox>,
+    producers: FxHashMap<ProducerId, Route>,
+    /// Closed producers whose routes are kept because sends may still be in flight.
+    closed: BTreeSet<ProducerId>,
+    waiters: FxHashMap<RequestId, Waiter>,
+    /// Consumers attached through this server's sessions.
+    pub consumers: BTreeMap<RegistrationId, LocalConsumer>,
+    /// Consumers that may have messages to deliver.
     pub ready: Vec<RegistrationId>,
     barriers: Vec<(u64, oneshot::Sender<()>)>,
-    /// Who waits without a session.
-    pub apart: Apart,
-    /// What changed of who is there.
-    pub journal: Journal,
-    /// What was handed to readers, until it is counted.
-    pub handed: Handed,
-    /// How much is delivered at once.
-    pub portions: Portions,
-    /// A permit for each byte of what is large and waits for sockets, over all sessions.
-    pub outboxes: Arc<Semaphore>,
-    /// Sequence of the batch of this server that is being applied.
+    /// Waiters that belong to sessionless requests.
+    pub sessionless: SessionlessWaiters,
+    /// Recent presence changes.
+    pub journal: PresenceJournal,
+    /// Delivery statistics not yet added to the metrics.
+    pub delivered: DeliveryStats,
+    /// Size limits for deliveries.
+    pub batch_limits: BatchLimits,
+    /// Memory budget for large replies and messages in all outboxes, one permit per byte.
+    pub outbox_budget: Arc<Semaphore>,
+    /// Sequence of this server's batch that is being applied.
     applying: u64,
-    /// Sessions to be woken at the end of what is being done.
-    touched: Vec<SessionId>,
-    /// Why clients are sent elsewhere, if they are.
-    pub closed_for: Option<Refusal>,
-    /// The cluster's servers, as clients are told of them.
+    /// Sessions with new output, to be woken by `wake`.
+    dirty: Vec<SessionId>,
+    /// Why this server is not serving clients, or `None` if it is.
+    pub unavailable: Option<ErrorCode>,
+    /// The server list published to clients.
     servers: Vec<ServerAddress>,
 }
 
-/// Where a stream's receipts go.
+/// The session that receives a producer's publish acks.
 #[derive(Debug, Clone, Copy)]
 struct Route {
     session: SessionId,
-    /// No send on it is in a later batch than this.
+    /// An upper bound on the batch that holds the producer's last send.
     last: u64,
 }
 
 enum Waiter {
     Session(SessionId),
-    /// This server itself. The same request may have been asked more than once.
-    Server(Vec<oneshot::Sender<Answer>>),
-    /// The stream that this server opens for a sender.
-    Sender(Name),
+    /// Callers inside this server. Several may wait for the same request id.
+    Server(Vec<oneshot::Sender<Response>>),
+    /// The pooled producer being opened for this sender.
+    PooledProducer(Name),
 }
 
-impl Hub {
+impl SessionRegistry {
     pub fn new(
         origin: Origin,
-        home: Name,
+        server_name: Name,
         pending_bytes_max: usize,
         batch_commands: usize,
-        portions: Portions,
+        batch_limits: BatchLimits,
     ) -> Self {
-        let state = Books {
-            batches: Batches::new(origin, batch_commands),
+        let state = RegistryState {
+            batcher: Batcher::new(origin, batch_commands),
             pending_bytes_max,
-            home,
+            server_name,
             next_session: 1,
             sessions: BTreeMap::new(),
-            streams: FxHashMap::default(),
+            producers: FxHashMap::default(),
             closed: BTreeSet::new(),
-            nonces: FxHashMap::default(),
-            readers: BTreeMap::new(),
+            waiters: FxHashMap::default(),
+            consumers: BTreeMap::new(),
             ready: Vec::new(),
             barriers: Vec::new(),
-            apart: Apart::new(portions.http_streams),
-            journal: Journal::default(),
-            handed: Handed::default(),
-            portions,
-            outboxes: Arc::new(Semaphore::new(limits::OUTBOXES_BYTES_MAX)),
+            sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),
+            journal: PresenceJournal::default(),
+            delivered: DeliveryStats::default(),
+            batch_limits,
+            outbox_budget: Arc::new(Semaphore::new(limits::OUTBOXES_BYTES_MAX)),
             applying: 0,
-            touched: Vec::new(),
-            closed_for: None,
+            dirty: Vec::new(),
+            unavailable: None,
             servers: Vec::new(),
         };
-        let [forward, applied, made_room, taken, presence] = [(); 5].map(|()| Notify::new());
+        let [forward, applied, capacity_freed, outbox_drained, presence] = [(); 5].map(|()| Notify::new());
         Self {
             state: Mutex::new(state),
             forward,
             applied,
-            made_room,
-            line: tokio::sync::Mutex::default(),
-            taken,
+            capacity_freed,
+            capacity_queue: tokio::sync::Mutex::default(),
+            outbox_drained,
             presence,
         }
     }
 
-    /// The books.
-    pub fn lock(&self) -> MutexGuard<'_, Books> {
+    pub fn lock(&self) -> MutexGuard<'_, RegistryState> {
         self.state.lock()
     }
 
-    /// A new session, which is welcomed, unless clients are sent elsewhere.
-    pub fn open_session(&self, cluster: ClusterId) -> Result<(SessionId, Arc<Notify>), Refusal> {
-        let mut books = self.lock();
-        if let Some(reason) = &books.closed_for {
+    /// Opens a session and queues its welcome, or fails if the server is unavailable.
+    pub fn open_session(&self, cluster: ClusterId) -> Result<(SessionId, Arc<Notify>), ErrorCode> {
+        let mut registry = self.lock();
+        if let Some(reason) = &registry.unavailable {
             return Err(reason.clone());
         }
-        let welcome = books.welcome(cluster);
-        let id = books.next_session;
-        books.next_session += 1;
+        let welcome = registry.welcome(cluster);
+        let id = registry.next_session;
+        registry.next_session += 1;
         let wake = Arc::new(Notify::new());
-        let session = Session::new(wake.clone());
-        books.sessions.insert(id, session);
-        books.reply(id, &welcome);
-        books.wake();
+        let session = Outbox::new(wake.clone());
+        registry.sessions.insert(id, session);
+        registry.reply(id, &welcome);
+        registry.wake();
         Ok((id, wake))
     }
 
-    /// Forgets a session. Readers that were attached through it are detached: nobody knows what they received.
+    /// Closes a session and reports its consumers as lost, since it is unknown what they received.
     pub fn close_session(&self, id: SessionId) {
-        let mut books = self.lock();
-        let Some(session) = books.sessions.remove(&id) else { return };
-        for stream in session.streams {
-            if books.streams.get(&stream).is_some_and(|route| route.session == id) {
-                books.streams.remove(&stream);
-                books.closed.remove(&stream);
+        let mut registry = self.lock();
+        let Some(session) = registry.sessions.remove(&id) else { return };
+        for producer in session.producers {
+            if registry.producers.get(&producer).is_some_and(|route| route.session == id) {
+                registry.producers.remove(&producer);
+                registry.closed.remove(&producer);
             }
         }
         for registration in session.registrations {
-            if let Some(reader) = books.readers.get(&registration)
-                && reader.session == id
+            if let Some(consumer) = registry.consumers.get(&registration)
+                && consumer.session == id
             {
-                let epoch = reader.epoch;
-                books.readers.remove(&registration);
-                let home = books.home.clone();
-                books.batches.push(&Command::Vanished { registration, epoch, home: &home });
+                let epoch = consumer.epoch;
+                registry.consumers.remove(&registration);
+                let server_name = registry.server_name.clone();
+                registry.batcher.push(&Command::ConsumerLost { registration, epoch, server: &server_name });
             }
         }
-        drop(books);
+        drop(registry);
         self.forward.notify_one();
     }
 
-    /// Proposes a command of the server's own and waits for its answer.
-    pub fn ask(&self, nonce: Nonce, command: &Command<'_>) -> oneshot::Receiver<Answer> {
+    /// Proposes a command and returns a receiver for its answer.
+    pub fn propose(&self, request_id: RequestId, command: &Command<'_>) -> oneshot::Receiver<Response> {
         let (answer, receiver) = oneshot::channel();
-        let mut books = self.lock();
-        match books.nonces.get_mut(&nonce) {
+        let mut registry = self.lock();
+        match registry.waiters.get_mut(&request_id) {
             Some(Waiter::Server(waiting)) => waiting.push(answer),
-            _ => drop(books.nonces.insert(nonce, Waiter::Server(vec![answer]))),
+            _ => drop(registry.waiters.insert(request_id, Waiter::Server(vec![answer]))),
         }
-        // It is wanted after all.
-        books.apart.abandoned.remove(&nonce);
-        books.batches.push(command);
-        drop(books);
+        // A retry revives an abandoned request.
+        registry.sessionless.abandoned.remove(&request_id);
+        registry.batcher.push(command);
+        drop(registry);
         self.forward.notify_one();
         receiver
     }
 
-    /// Proposes a command of the server's own that has no answer.
-    pub fn tell(&self, command: &Command<'_>) {
-        self.lock().batches.push(command);
+    /// Proposes a command without waiting for an answer.
+    pub fn propose_and_forget(&self, command: &Command<'_>) {
+        self.lock().batcher.push(command);
         self.forward.notify_one();
     }
 
-    /// As [`Self::tell`], for what is said again as long as it is so: not while it is on its way. `last` remembers that, and
-    /// begins with 0. Where nothing can be committed for a while, all of it would pile up.
-    pub fn tell_again(&self, last: &mut u64, command: &Command<'_>) {
-        let mut books = self.lock();
-        if books.batches.is_applied(*last) {
-            *last = books.batches.push(command);
-            drop(books);
+    /// Proposes a periodically repeated command unless its previous copy is still unapplied, so that copies do not pile
+    /// up without a quorum. `last` tracks that copy's batch and starts at 0.
+    pub fn propose_unless_pending(&self, last: &mut u64, command: &Command<'_>) {
+        let mut registry = self.lock();
+        if registry.batcher.is_applied(*last) {
+            *last = registry.batcher.push(command);
+            drop(registry);
             self.forward.notify_one();
         }
     }
 
-    /// Resolves when everything that was accepted by anybody before now is applied here: a read after it is
-    /// linearizable. It puts a batch through the log, which is the simplest proof of being up to date.
+    /// Returns a receiver that resolves once everything committed before this call is applied here, which makes a
+    /// following read linearizable. It works by sending a tick through the log.
     pub fn barrier(&self) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
-        let mut books = self.lock();
-        let sequence = books.batches.push(&Command::Tick);
-        books.barriers.push((sequence, done));
-        drop(books);
+        let mut registry = self.lock();
+        let sequence = registry.batcher.push(&Command::Tick);
+        registry.barriers.push((sequence, done));
+        drop(registry);
         self.forward.notify_one();
         receiver
     }
 
-    /// Takes the next batch to forward, if there is one. It stays in the books until it is applied.
+    /// Returns the next batch to forward. The batcher keeps it until it is applied.
     pub fn next_batch(&self, now: Instant) -> Option<Batch> {
-        self.lock().batches.next(now)
+        self.lock().batcher.next(now)
     }
 
-    /// When there is one even if nothing more comes.
-    pub fn held_until(&self) -> Option<Instant> {
-        self.lock().batches.held_until()
+    /// When the open batch stops lingering.
+    pub fn linger_deadline(&self) -> Option<Instant> {
+        self.lock().batcher.linger_deadline()
     }
 
-    /// Forwards everything again that is not yet applied: what was under way may be lost.
+    /// Resends all unapplied batches, because they may have been lost.
     pub fn rewind(&self) {
-        self.lock().batches.rewind();
+        self.lock().batcher.rewind();
         self.forward.notify_one();
     }
 
-    /// Of the batches that were forwarded and are not applied: the sequence of the oldest, and the bytes of all.
+    /// Returns the sequence of the oldest batch in flight and the total bytes in flight.
     pub fn forwarded(&self) -> (Option<u64>, usize) {
-        let books = self.lock();
-        (books.batches.oldest_forwarded(), books.batches.forwarded_bytes())
+        let registry = self.lock();
+        (registry.batcher.oldest_forwarded(), registry.batcher.forwarded_bytes())
     }
 
-    /// One effect of an entry; see [`crate::raft::Listener`].
+    /// Routes one effect of an applied entry.
     pub fn effect(&self, effect: &Effect<'_>) {
         self.lock().effect(effect);
     }
 
-    /// Sends clients elsewhere from now on, or serves them again.
-    pub fn close_for(&self, reason: Option<Refusal>) {
-        let mut books = self.lock();
+    /// With `Some`, redirects all sessions and stops serving. With `None`, resumes serving.
+    pub fn set_unavailable(&self, reason: Option<ErrorCode>) {
+        let mut registry = self.lock();
         if let Some(reason) = &reason {
-            if *reason == Refusal::NoLeader {
-                books.take_back_from_sessions();
+            if *reason == ErrorCode::NoLeader {
+                registry.cancel_session_commands();
             }
-            books.move_sessions(reason);
-            books.wake();
-            // Whoever waits for one learns at once that it does not come here.
-            books.barriers.clear();
+            registry.redirect_sessions(reason);
+            registry.wake();
+            // Fail pending read barriers immediately.
+            registry.barriers.clear();
         }
-        books.closed_for = reason;
-        books.apart.wake_all();
+        registry.unavailable = reason;
+        registry.sessionless.wake_all();
         self.presence.notify_waiters();
     }
 
-    /// There are other servers by now: clients are told, so that they find the cluster even if all are replaced that
-    /// were there when they came.
+    /// Pushes a changed server list to all sessions, so that clients can find the cluster even after all its original
+    /// servers are replaced.
     pub fn set_servers(&self, servers: Vec<ServerAddress>) {
-        let mut books = self.lock();
-        if books.servers == servers {
+        let mut registry = self.lock();
+        if registry.servers == servers {
             return;
         }
-        books.servers = servers;
-        let reply = Reply::Servers { servers: books.servers.clone() };
-        let ids: Vec<_> = books.sessions.keys().copied().collect();
-        ids.into_iter().for_each(|id| books.reply(id, &reply));
-        books.wake();
+        registry.servers = servers;
+        let reply = Reply::Servers { servers: registry.servers.clone() };
+        let ids: Vec<_> = registry.sessions.keys().copied().collect();
+        ids.into_iter().for_each(|id| registry.reply(id, &reply));
+        registry.wake();
     }
 
-    /// Sessions that are open.
     pub fn sessions(&self) -> usize {
         self.lock().sessions.len()
     }
 }
 
-impl Books {
-    /// The cluster's servers, as clients are told of them.
+impl RegistryState {
+    /// The server list published to clients.
     pub fn servers(&self) -> &[ServerAddress] {
         &self.servers
     }
 
-    /// What a client is told first. A server that is out of touch does not name the cluster: the founding record may be on
-    /// its disk alone, and be gone with it; who has heard of a leader knows that a majority has it.
+    /// Builds the first reply of a session. The cluster id is omitted without leader contact: the bootstrap record may
+    /// exist only on this disk, whereas a leader proves that a majority has it.
     pub fn welcome(&self, cluster: ClusterId) -> Reply {
-        let cluster = (self.closed_for != Some(Refusal::NoLeader)).then_some(cluster);
-        Reply::Welcome { cluster, server: self.home.clone(), servers: self.servers.clone() }
+        let cluster = (self.unavailable != Some(ErrorCode::NoLeader)).then_some(cluster);
+        Reply::Welcome { cluster, server: self.server_name.clone(), servers: self.servers.clone() }
     }
 
-    /// Of two sessions the newer one wins: an older one may still be reading what its client sent before it moved on.
-    pub fn route_stream(&mut self, stream: StreamId, id: SessionId) {
-        self.apart.give_up(stream);
-        let known = self.streams.get(&stream).map(|route| route.session);
+    /// Routes a producer's publish acks to a session. The newer session wins, because an older one may still be reading
+    /// frames sent before the client reconnected.
+    pub fn route_producer(&mut self, producer: ProducerId, id: SessionId) {
+        self.sessionless.abandon_sends(producer);
+        let known = self.producers.get(&producer).map(|route| route.session);
         if known.is_some_and(|known| known > id && self.sessions.contains_key(&known)) {
             return;
         }
-        // The open batch may be full, so that what comes next goes into the one behind it.
-        let route = Route { session: id, last: self.batches.next_sequence() + 1 };
-        self.streams.insert(stream, route);
+        // The open batch may be full, in which case the send goes into the next one.
+        let route = Route { session: id, last: self.batcher.next_sequence() + 1 };
+        self.producers.insert(producer, route);
         if known != Some(id)
             && let Some(session) = self.sessions.get_mut(&id)
         {
-            session.streams.insert(stream);
+            session.producers.insert(producer);
         }
     }
 
-    /// The session that asked.
-    pub fn route_nonce(&mut self, nonce: Nonce, id: SessionId) {
-        if let Some(Waiter::Session(known)) = self.nonces.get(&nonce)
+    /// Routes the answer to a request to a session. The newer session wins.
+    pub fn route_request(&mut self, request_id: RequestId, id: SessionId) {
+        if let Some(Waiter::Session(known)) = self.waiters.get(&request_id)
             && *known > id
             && self.sessions.contains_key(known)
         {
             return;
         }
-        self.nonces.insert(nonce, Waiter::Session(id));
+        self.waiters.insert(request_id, Waiter::Session(id));
     }
 
-    /// Delivers nothing more to a reader.
-    pub fn forget_reader(&mut self, registration: RegistrationId, epoch: Epoch) {
-        if self.readers.get(&registration).is_some_and(|r| r.epoch == epoch) {
-            self.remove_reader(registration);
+    /// Stops delivering to the consumer with this epoch.
+    pub fn forget_consumer(&mut self, registration: RegistrationId, epoch: Epoch) {
+        if self.consumers.get(&registration).is_some_and(|r| r.epoch == epoch) {
+            self.remove_consumer(registration);
         }
     }
 
-    /// Its session reads that inbox no more. Over a connection that lasts, many may be read one after the other.
-    fn remove_reader(&mut self, registration: RegistrationId) {
-        let removed = self.readers.remove(&registration);
-        if let Some(session) = removed.and_then(|reader| self.sessions.get_mut(&reader.session)) {
+    /// Also removes the inbox from its session, since a long-lived connection may consume many inboxes in turn.
+    fn remove_consumer(&mut self, registration: RegistrationId) {
+        let removed = self.consumers.remove(&registration);
+        if let Some(session) = removed.and_then(|consumer| self.sessions.get_mut(&consumer.session)) {
             session.registrations.remove(&registration);
         }
     }
 
-    /// A session's state, if it is still there.
-    pub fn session(&mut self, id: SessionId) -> Option<&mut Session> {
+    pub fn session(&mut self, id: SessionId) -> Option<&mut Outbox> {
         self.sessions.get_mut(&id)
     }
 
-    /// A reply to a session.
+    /// Appends a reply to a session's outbox.
     pub fn reply(&mut self, id: SessionId, reply: &Reply) {
         self.reply_with(id, reply, &[]);
     }
 
-    /// [`Self::reply`], with contents behind it.
+    /// Appends a reply followed by `contents`.
     pub fn reply_with(&mut self, id: SessionId, reply: &Reply, contents: &[u8]) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.put(reply, contents);
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
-    /// Notes that a session has something to send.
-    pub fn touch(&mut self, id: SessionId) {
-        if self.touched.last() != Some(&id) {
-            self.touched.push(id);
+    /// Marks a session as having new output.
+    pub fn mark_dirty(&mut self, id: SessionId) {
+        if self.dirty.last() != Some(&id) {
+            self.dirty.push(id);
         }
     }
 
-    /// Wakes the writers of the sessions that have something to send.
+    /// Wakes the writers of all sessions with new output.
     pub fn wake(&mut self) {
-        let mut touched = std::mem::take(&mut self.touched);
-        touched.sort_unstable();
-        touched.dedup();
-        for id in touched.drain(..) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.sort_unstable();
+        dirty.dedup();
+        for id in dirty.drain(..) {
             if let Some(session) = self.sessions.get_mut(&id) {
-                session.flush_receipts();
+                session.flush_publish_acks();
                 session.wake.notify_one();
             }
         }
-        self.touched = touched;
+        self.dirty = dirty;
     }
 
-    fn batch_applied(&mut self, sequence: u64, verdict: &BatchVerdict) {
-        self.batches.judged(sequence, verdict);
-        if *verdict == BatchVerdict::Applied {
+    fn on_batch_applied(&mut self, sequence: u64, verdict: &BatchOutcome) {
+        self.batcher.on_verdict(sequence, verdict);
+        if *verdict == BatchOutcome::Applied {
             self.applying = sequence;
             self.forget_closed(sequence);
             for (at, done) in std::mem::take(&mut self.barriers) {
                 if at <= sequence {
-                    // Whoever asked may have given up.
+                    // The caller may have timed out.
                     let _ = done.send(());
                 } else {
                     self.barriers.push((at, done));
@@ -423,165 +420,177 @@ impl Books {
         }
     }
 
-    /// Forgets the routes of closed streams whose sends were all applied before this batch.
+    /// Drops the routes of closed producers whose sends were all applied before batch `sequence`.
     fn forget_closed(&mut self, sequence: u64) {
-        let Self { closed, streams, sessions, .. } = self;
-        closed.retain(|stream| match streams.get(stream) {
+        let Self { closed, producers, sessions, .. } = self;
+        closed.retain(|producer| match producers.get(producer) {
             Some(route) if route.last < sequence => {
                 if let Some(session) = sessions.get_mut(&route.session) {
-                    session.streams.remove(stream);
+                    session.producers.remove(producer);
                 }
-                streams.remove(stream);
+                producers.remove(producer);
                 false
             }
             route => route.is_some(),
         });
     }
 
-    fn sent(&mut self, id: SessionId, stream: StreamId, number: Number, result: &Result<SendOutcome, SendFailure>) {
+    fn on_sent(
+        &mut self,
+        id: SessionId,
+        producer: ProducerId,
+        sequence: Sequence,
+        result: &Result<SendOutcome, SendFailure>,
+    ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         match result {
-            Ok(outcome) => session.receipt(stream, number, *outcome),
+            Ok(outcome) => session.publish_ack(producer, sequence, *outcome),
             Err(failure) => {
                 let reason = failure.clone();
-                if reason == SendFailure::StreamClosed {
-                    self.closed.insert(stream);
+                if reason == SendFailure::ProducerClosed {
+                    self.closed.insert(producer);
                 }
-                session.put(&Reply::SendFailed { stream, number, reason }, &[]);
+                session.put(&Reply::SendFailed { producer, sequence, reason }, &[]);
             }
         }
-        self.touch(id);
+        self.mark_dirty(id);
     }
 
-    fn answered(&mut self, nonce: Nonce, answer: &Answer) {
-        let id = match self.nonces.remove(&nonce) {
-            None => return self.opened_for_nobody(nonce, answer),
+    fn on_answered(&mut self, request_id: RequestId, answer: &Response) {
+        let id = match self.waiters.remove(&request_id) {
+            None => return self.on_unclaimed_answer(request_id, answer),
             Some(Waiter::Server(waiting)) => {
                 for waiter in waiting {
-                    // Whoever asked may have given up.
+                    // The caller may have timed out.
                     let _ = waiter.send(answer.clone());
                 }
                 return;
             }
-            Some(Waiter::Sender(sender)) => {
+            Some(Waiter::PooledProducer(sender)) => {
                 let opened = match answer {
-                    Answer::StreamOpened { stream, .. } => Ok(*stream),
-                    Answer::Refused(refusal) => Err(refusal.clone()),
-                    other => Err(Refusal::Malformed(format!("a stream was asked for, and the answer is {other:?}"))),
+                    Response::ProducerOpened { producer, .. } => Ok(*producer),
+                    Response::Rejected(code) => Err(code.clone()),
+                    other => Err(ErrorCode::Malformed(format!("unexpected answer to opening a producer: {other:?}"))),
                 };
-                return self.apart.streams.opened(&sender, nonce, opened);
+                return self.sessionless.producers.opened(&sender, request_id, opened);
             }
             Some(Waiter::Session(id)) => id,
         };
         if !self.sessions.contains_key(&id) {
-            // An attachment whose client went away while it was on its way. If it reads here by now, this was a late copy; if it
-            // does so elsewhere, what is said of this home does not count.
-            if let Answer::Attached { registration, epoch, .. } = answer
-                && self.readers.get(registration).is_none_or(|reader| reader.epoch != *epoch)
+            // The session closed while its attach was in flight, so report the consumer as lost. Skip that if it has
+            // reattached here. If it reattached elsewhere, the state machine ignores the report.
+            if let Response::Attached { registration, epoch, .. } = answer
+                && self.consumers.get(registration).is_none_or(|consumer| consumer.epoch != *epoch)
             {
-                let (registration, epoch, home) = (*registration, *epoch, self.home.clone());
-                self.batches.push(&Command::Vanished { registration, epoch, home: &home });
+                let (registration, epoch, server_name) = (*registration, *epoch, self.server_name.clone());
+                self.batcher.push(&Command::ConsumerLost { registration, epoch, server: &server_name });
             }
             return;
         }
         let reply = match answer {
-            Answer::Registered { registration } => Reply::Registered { nonce, registration: *registration },
-            Answer::Deregistered => Reply::Deregistered { nonce },
-            Answer::StreamOpened { stream, registration } => {
-                self.route_stream(*stream, id);
-                Reply::StreamOpened { nonce, stream: *stream, registration: *registration }
+            Response::Registered { registration } => Reply::Registered { request_id, registration: *registration },
+            Response::Deregistered => Reply::Deregistered { request_id },
+            Response::ProducerOpened { producer, registration } => {
+                self.route_producer(*producer, id);
+                Reply::ProducerOpened { request_id, producer: *producer, registration: *registration }
             }
-            Answer::StreamClosed => Reply::StreamClosed { nonce },
-            Answer::Attached { registration, epoch, acknowledged } => {
-                if self.is_read_by_a_newer(*registration, *epoch, id) {
+            Response::ProducerClosed => Reply::ProducerClosed { request_id },
+            Response::Attached { registration, epoch, acked } => {
+                if self.is_held_by_newer_session(*registration, *epoch, id) {
                     return;
                 }
-                let next = Position(acknowledged.0 + 1);
-                self.remove_reader(*registration);
-                self.readers.insert(
+                let next = Offset(acked.0 + 1);
+                self.remove_consumer(*registration);
+                self.consumers.insert(
                     *registration,
-                    Reader { session: id, epoch: *epoch, next, fetching: false, full: false, asked: None },
+                    LocalConsumer {
+                        session: id,
+                        epoch: *epoch,
+                        next,
+                        fetching: false,
+                        full: false,
+                        receipt_range: None,
+                    },
                 );
                 if let Some(session) = self.sessions.get_mut(&id) {
                     session.registrations.insert(*registration);
                 }
                 self.ready.push(*registration);
-                Reply::Attached { nonce, registration: *registration, epoch: *epoch, acknowledged: *acknowledged }
+                Reply::Attached { request_id, registration: *registration, epoch: *epoch, acked: *acked }
             }
-            Answer::Detached => Reply::Detached { nonce },
-            Answer::Done => Reply::Done { nonce },
-            // These are asked by servers only.
-            Answer::Enrolled { .. }
-            | Answer::ServerAdded
-            | Answer::ServerRemoved
-            | Answer::ServerDrained
-            | Answer::HomeSet { .. }
-            | Answer::Acknowledged { .. } => return,
-            Answer::Refused(refusal) => Reply::Refused { nonce: Some(nonce), refusal: refusal.clone() },
+            Response::Detached => Reply::Detached { request_id },
+            Response::Done => Reply::Done { request_id },
+            // Only servers propose the commands that have these answers.
+            Response::Joined { .. }
+            | Response::ServerAdded
+            | Response::ServerRemoved
+            | Response::ServerDrained
+            | Response::ServerAssigned { .. }
+            | Response::Acked { .. } => return,
+            Response::Rejected(code) => Reply::Rejected { request_id: Some(request_id), error_code: code.clone() },
         };
         self.reply(id, &reply);
     }
 
-    /// The reader of an inbox, as long as it is the one that attached on this session. A client that lost its connection before it
-    /// was answered has the same epoch on the next one, and begins there with what it has not acknowledged: what was read from disk
-    /// for the old session would come before that.
-    pub(super) fn reader_on(
+    /// Returns the consumer only if it is still attached through `session`. A client that reconnects before its attach
+    /// is answered keeps its epoch but restarts from its ack floor, so payloads fetched for the old session would
+    /// arrive out of order.
+    pub(super) fn consumer_on(
         &mut self,
         registration: RegistrationId,
         session: SessionId,
         epoch: Epoch,
-    ) -> Option<&mut Reader> {
-        self.readers.get_mut(&registration).filter(|reader| reader.session == session && reader.epoch == epoch)
+    ) -> Option<&mut LocalConsumer> {
+        self.consumers.get_mut(&registration).filter(|consumer| consumer.session == session && consumer.epoch == epoch)
     }
 
-    /// Whether a session that came after this one has the inbox, at that very epoch. A client asks the same again on each
-    /// connection, and what it had sent on the one before may be read long after it was answered on the new one: taken for
-    /// an attachment, it would leave the inbox with a connection that is dead.
-    fn is_read_by_a_newer(&self, registration: RegistrationId, epoch: Epoch, id: SessionId) -> bool {
-        self.readers.get(&registration).is_some_and(|reader| reader.epoch == epoch && reader.session > id)
+    /// Whether a newer session holds the inbox at the same epoch. A client repeats its attach on each connection, and
+    /// the copy from an old connection can arrive late. Honouring it would bind the inbox to a dead connection.
+    fn is_held_by_newer_session(&self, registration: RegistrationId, epoch: Epoch, id: SessionId) -> bool {
+        self.consumers.get(&registration).is_some_and(|consumer| consumer.epoch == epoch && consumer.session > id)
     }
 
-    /// As far as everybody knows, a reader is not here any more. If its client is here after all, it has to come again:
-    /// what is delivered to it now would not be marked for the next reader.
-    fn left(&mut self, registration: RegistrationId, epoch: Epoch) {
-        if let Some(reader) = self.readers.get(&registration)
-            && reader.epoch == epoch
+    /// Handles the state machine recording that a consumer left this server. A session that still has it must
+    /// reconnect, because further deliveries would not be marked as redelivered for the next consumer.
+    fn on_consumer_left(&mut self, registration: RegistrationId, epoch: Epoch) {
+        if let Some(consumer) = self.consumers.get(&registration)
+            && consumer.epoch == epoch
         {
-            let id = reader.session;
-            self.remove_reader(registration);
-            self.move_session(id, &Refusal::ReadElsewhere);
+            let id = consumer.session;
+            self.remove_consumer(registration);
+            self.redirect_session(id, &ErrorCode::AttachedElsewhere);
         }
     }
 
-    fn move_session(&mut self, id: SessionId, reason: &Refusal) {
-        self.reply(id, &Reply::Move { reason: reason.clone() });
+    fn redirect_session(&mut self, id: SessionId, reason: &ErrorCode) {
+        self.reply(id, &Reply::Redirect { reason: reason.clone() });
         if let Some(session) = self.sessions.get_mut(&id) {
             session.ending = true;
         }
     }
 
-    fn move_sessions(&mut self, reason: &Refusal) {
+    fn redirect_sessions(&mut self, reason: &ErrorCode) {
         let ids: Vec<_> = self.sessions.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.move_session(id, reason));
+        ids.into_iter().for_each(|id| self.redirect_session(id, reason));
     }
 
-    /// The state was replaced by a snapshot: what was applied in between is not told any more. Batches up to
-    /// `applied` are in it; clients ask again, and get the first answers again.
-    pub fn installed(&mut self, applied: u64, office: &PostOffice) {
-        self.batches.applied_up_to(applied);
-        self.nonces.clear();
-        self.apart.installed(applied, office);
-        for (sender, nonce) in self.apart.streams.opening() {
-            self.batches.push(&Command::OpenStream { nonce, name: &sender });
-            self.nonces.insert(nonce, Waiter::Sender(sender));
+    /// Handles a snapshot that covers this server's batches up to `applied`. Their effects are lost, so sessions are
+    /// redirected; their retries are deduplicated and return the original answers.
+    pub fn on_snapshot_installed(&mut self, applied: u64, state: &StateMachine) {
+        self.batcher.applied_up_to(applied);
+        self.waiters.clear();
+        self.sessionless.on_snapshot_installed(applied, state);
+        for (sender, request_id) in self.sessionless.producers.opening() {
+            self.batcher.push(&Command::OpenProducer { request_id, name: &sender });
+            self.waiters.insert(request_id, Waiter::PooledProducer(sender));
         }
-        for (nonce, (sender, _)) in &self.apart.abandoned {
-            self.batches.push(&Command::OpenStream { nonce: *nonce, name: sender });
+        for (request_id, (sender, _)) in &self.sessionless.abandoned {
+            self.batcher.push(&Command::OpenProducer { request_id: *request_id, name: sender });
         }
         self.barriers.clear();
-        self.readers.clear();
+        self.consumers.clear();
         self.ready.clear();
-        self.move_sessions(&Refusal::NoLeader);
+        self.redirect_sessions(&ErrorCode::NoLeader);
         self.wake();
     }
 }

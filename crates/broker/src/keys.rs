@@ -1,134 +1,144 @@
-//! Idempotency keys: which streams hold them.
+//! Tracks the producers that hold idempotency keys.
 //!
-//! A send with a key is number 1 of a stream whose nonce is made of sender and key. The stream is replicated, so a
-//! repeat gets the first outcome from any server, and through failovers; it holds until the stream is closed, which the
-//! cluster does once it was silent for long. Streams are few (a quota of each client's), so that keys may take half of
-//! a sender's, shared among the servers alike: beyond, of those that came by this server the one makes room that was
-//! last used longest ago, once it has held for [`limits::IDEMPOTENCY_WINDOW_MIN`] since. So does that of all senders'
-//! where there are [`limits::IDEMPOTENCY_KEYS_MAX`].
+//! A keyed send is sequence 1 of a producer whose request id is derived from sender and key. Producers are replicated,
+//! so a retry on any server gets the original outcome until the producer is closed by its idle timeout.
+//!
+//! Keys may use half of a sender's producer quota, split evenly among the servers. Beyond that, or beyond
+//! [`limits::IDEMPOTENCY_KEYS_MAX`] in total, the least recently used key is evicted, provided that it has been unused
+//! for [`limits::IDEMPOTENCY_WINDOW_MIN`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use restante_proto::limits;
-use restante_proto::{Name, Nonce, StreamId};
+use restante_proto::{Name, ProducerId, RequestId};
 use restante_runtime::Instant;
 
-/// What this server knows of keys.
+/// The idempotency keys recently used through this server.
 #[derive(Debug, Default)]
-pub(super) struct Keys {
-    senders: BTreeMap<Name, VecDeque<Held>>,
-    /// Whose each is, over all senders, the oldest first.
-    ages: BTreeMap<(Instant, Nonce), Name>,
+pub(super) struct IdempotencyKeys {
+    senders: BTreeMap<Name, VecDeque<KeyEntry>>,
+    /// All keys ordered by last use, with their senders.
+    ages: BTreeMap<(Instant, RequestId), Name>,
 }
 
 #[derive(Debug)]
-struct Held {
-    nonce: Nonce,
-    stream: Option<StreamId>,
-    /// When it was last used here.
-    since: Instant,
+struct KeyEntry {
+    request_id: RequestId,
+    producer: Option<ProducerId>,
+    last_used: Instant,
 }
 
 /// Whether a key may be used.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// It may; and these streams are to be closed for it.
-    Yes {
-        /// The oldest ones.
-        close: Vec<StreamId>,
-        /// The nonces of those of which nobody heard whether they opened: whoever asked was gone before.
-        unheard: Vec<Nonce>,
+    /// The key is admitted, and the caller must close the evicted producers.
+    Admitted {
+        close: Vec<ProducerId>,
+        /// Request ids of evicted producers whose open was never confirmed.
+        unconfirmed: Vec<RequestId>,
     },
-    /// Too many are held, all of them too young to go.
+    /// The limit is reached and no key is old enough to evict.
     Full,
 }
 
-impl Keys {
-    /// A key of that sender is to be used, of whose keys `most` may be held here. `idle` is how long a stream lives
-    /// without being used.
-    pub fn admit(&mut self, sender: &Name, nonce: Nonce, most: usize, idle: Duration, now: Instant) -> Admission {
-        // The cluster has closed those by itself.
+impl IdempotencyKeys {
+    /// Admits a key for `sender`, who may hold `max` keys here. `idle` is the producer idle timeout.
+    pub fn admit(
+        &mut self,
+        sender: &Name,
+        request_id: RequestId,
+        max: usize,
+        idle: Duration,
+        now: Instant,
+    ) -> Admission {
+        // The cluster has already closed these producers.
         while self.age_of_oldest(now) > idle {
             self.take_oldest();
         }
-        let age = |held: &Held| now.saturating_duration_since(held.since);
-        let (mut close, mut unheard) = (Vec::new(), Vec::new());
+        let age = |entry: &KeyEntry| now.saturating_duration_since(entry.last_used);
+        let (mut close, mut unconfirmed) = (Vec::new(), Vec::new());
         let mut none = VecDeque::new();
         let keys = self.senders.get_mut(sender).unwrap_or(&mut none);
-        if let Some(known) = keys.iter().position(|held| held.nonce == nonce) {
-            // Its stream is used again, and whoever asks again may do so once more.
-            if let Some(held) = keys.remove(known) {
-                self.ages.remove(&(held.since, nonce));
-                self.ages.insert((now, nonce), sender.clone());
-                keys.push_back(Held { since: now, ..held });
+        if let Some(known) = keys.iter().position(|entry| entry.request_id == request_id) {
+            // Reuse restarts the key's window.
+            if let Some(entry) = keys.remove(known) {
+                self.ages.remove(&(entry.last_used, request_id));
+                self.ages.insert((now, request_id), sender.clone());
+                keys.push_back(KeyEntry { last_used: now, ..entry });
             }
-            return Admission::Yes { close, unheard };
+            return Admission::Admitted { close, unconfirmed };
         }
-        // More than one where a sender's share has become smaller. All of them or none: whose key is forgotten is closed by nobody.
-        let over = (keys.len() + 1).saturating_sub(most.max(1));
-        if keys.iter().take(over).any(|held| age(held) < limits::IDEMPOTENCY_WINDOW_MIN) {
+        // More than one key is evicted if the sender's share has shrunk. Evict all or none, because a forgotten key's
+        // producer would not be closed.
+        let over = (keys.len() + 1).saturating_sub(max.max(1));
+        if keys.iter().take(over).any(|entry| age(entry) < limits::IDEMPOTENCY_WINDOW_MIN) {
             return Admission::Full;
         }
-        for held in keys.drain(..over) {
-            self.ages.remove(&(held.since, held.nonce));
-            match held.stream {
-                Some(stream) => close.push(stream),
-                None => unheard.push(held.nonce),
+        for entry in keys.drain(..over) {
+            self.ages.remove(&(entry.last_used, entry.request_id));
+            match entry.producer {
+                Some(producer) => close.push(producer),
+                None => unconfirmed.push(entry.request_id),
             }
         }
         if self.ages.len() >= limits::IDEMPOTENCY_KEYS_MAX {
             if self.age_of_oldest(now) < limits::IDEMPOTENCY_WINDOW_MIN {
                 return Admission::Full;
             }
-            // One of which nobody heard whether it opened is closed once it was silent for long.
-            close.extend(self.take_oldest().and_then(|held| held.stream));
+            // An unconfirmed producer is left to the idle timeout.
+            close.extend(self.take_oldest().and_then(|entry| entry.producer));
         }
-        self.ages.insert((now, nonce), sender.clone());
-        self.senders.entry(sender.clone()).or_default().push_back(Held { nonce, stream: None, since: now });
+        self.ages.insert((now, request_id), sender.clone());
+        self.senders.entry(sender.clone()).or_default().push_back(KeyEntry {
+            request_id,
+            producer: None,
+            last_used: now,
+        });
         debug_assert_eq!(
             self.ages.len(),
             self.senders.values().map(VecDeque::len).sum::<usize>(),
-            "keys are counted as they are"
+            "the two indexes disagree"
         );
-        Admission::Yes { close, unheard }
+        Admission::Admitted { close, unconfirmed }
     }
 
-    /// How long the oldest of all is held; no time if there is none.
+    /// Age of the least recently used key, or zero if there is none.
     fn age_of_oldest(&self, now: Instant) -> Duration {
         self.ages.keys().next().map_or(Duration::ZERO, |(since, _)| now.saturating_duration_since(*since))
     }
 
-    /// Forgets the oldest of all.
-    fn take_oldest(&mut self) -> Option<Held> {
-        let ((_, nonce), sender) = self.ages.pop_first()?;
+    /// Removes the least recently used key.
+    fn take_oldest(&mut self) -> Option<KeyEntry> {
+        let ((_, request_id), sender) = self.ages.pop_first()?;
         let keys = self.senders.get_mut(&sender)?;
-        let place = keys.iter().position(|held| held.nonce == nonce)?;
-        let held = keys.remove(place);
+        let index = keys.iter().position(|entry| entry.request_id == request_id)?;
+        let entry = keys.remove(index);
         if keys.is_empty() {
             self.senders.remove(&sender);
         }
-        held
+        entry
     }
 
-    /// A key's stream is open.
-    pub fn opened(&mut self, sender: &Name, nonce: Nonce, stream: StreamId) {
-        let held = self.senders.get_mut(sender).and_then(|keys| keys.iter_mut().find(|held| held.nonce == nonce));
-        if let Some(held) = held {
-            held.stream = Some(stream);
+    /// Records the producer that was opened for a key.
+    pub fn opened(&mut self, sender: &Name, request_id: RequestId, producer: ProducerId) {
+        let entry =
+            self.senders.get_mut(sender).and_then(|keys| keys.iter_mut().find(|entry| entry.request_id == request_id));
+        if let Some(entry) = entry {
+            entry.producer = Some(producer);
         }
     }
 
-    /// A key's stream could not be opened.
-    pub fn failed(&mut self, sender: &Name, nonce: Nonce) {
+    /// Forgets a key whose producer could not be opened.
+    pub fn failed(&mut self, sender: &Name, request_id: RequestId) {
         let Some(keys) = self.senders.get_mut(sender) else { return };
         let ages = &mut self.ages;
-        keys.retain(|held| {
-            let stays = held.nonce != nonce || held.stream.is_some();
-            if !stays {
-                ages.remove(&(held.since, held.nonce));
+        keys.retain(|entry| {
+            let keep = entry.request_id != request_id || entry.producer.is_some();
+            if !keep {
+                ages.remove(&(entry.last_used, entry.request_id));
             }
-            stays
+            keep
         });
         if keys.is_empty() {
             self.senders.remove(sender);
@@ -142,47 +152,50 @@ mod tests {
     use restante_proto::Id;
 
     #[test]
-    fn keys_have_a_share_and_the_oldest_makes_room_once_it_has_held_long_enough() {
+    fn oldest_key_of_a_sender_is_evicted_after_the_minimum_window() {
         let begin = restante_runtime::now();
         let (alice, hour) = (Name::new("alice").unwrap(), Duration::from_secs(3600));
-        let mut keys = Keys::default();
-        let admit =
-            |keys: &mut Keys, nonce, seconds| keys.admit(&alice, nonce, 2, hour, begin + Duration::from_secs(seconds));
-        let yes =
-            |close: &[u64]| Admission::Yes { close: close.iter().map(|id| Id(*id)).collect(), unheard: Vec::new() };
-        assert_eq!(admit(&mut keys, 1, 0), yes(&[]));
+        let mut keys = IdempotencyKeys::default();
+        let admit = |keys: &mut IdempotencyKeys, request_id, seconds| {
+            keys.admit(&alice, request_id, 2, hour, begin + Duration::from_secs(seconds))
+        };
+        let admitted = |close: &[u64]| Admission::Admitted {
+            close: close.iter().map(|id| Id(*id)).collect(),
+            unconfirmed: Vec::new(),
+        };
+        assert_eq!(admit(&mut keys, 1, 0), admitted(&[]));
         keys.opened(&alice, 1, Id(11));
-        assert_eq!(admit(&mut keys, 1, 1), yes(&[]), "the same key again");
-        assert_eq!(admit(&mut keys, 2, 2), yes(&[]));
+        assert_eq!(admit(&mut keys, 1, 1), admitted(&[]), "the same key again");
+        assert_eq!(admit(&mut keys, 2, 2), admitted(&[]));
         keys.opened(&alice, 2, Id(12));
         assert_eq!(admit(&mut keys, 3, 3), Admission::Full);
-        assert_eq!(admit(&mut keys, 3, 301), yes(&[11]));
+        assert_eq!(admit(&mut keys, 3, 301), admitted(&[11]));
         keys.failed(&alice, 3);
-        assert_eq!(admit(&mut keys, 4, 302), yes(&[]));
-        assert_eq!(admit(&mut keys, 5, 303), yes(&[12]));
-        assert_eq!(admit(&mut keys, 4, 600), yes(&[]), "it is asked again, and holds from then on");
-        assert_eq!(admit(&mut keys, 6, 605), Admission::Yes { close: Vec::new(), unheard: vec![5] });
-        assert_eq!(admit(&mut keys, 7, 10_000), yes(&[]), "the cluster has closed them all");
+        assert_eq!(admit(&mut keys, 4, 302), admitted(&[]));
+        assert_eq!(admit(&mut keys, 5, 303), admitted(&[12]));
+        assert_eq!(admit(&mut keys, 4, 600), admitted(&[]), "reuse restarts the window");
+        assert_eq!(admit(&mut keys, 6, 605), Admission::Admitted { close: Vec::new(), unconfirmed: vec![5] });
+        assert_eq!(admit(&mut keys, 7, 10_000), admitted(&[]), "all keys have timed out");
         assert_eq!(keys.ages.len(), 1);
     }
 
     #[test]
-    fn where_all_senders_together_have_too_many_the_oldest_of_all_makes_room() {
+    fn global_limit_evicts_the_oldest_key() {
         let (begin, hour) = (restante_runtime::now(), Duration::from_secs(3600));
         let names: Vec<Name> = (0..256).map(|n| Name::new(&format!("s{n}")).unwrap()).collect();
-        let mut keys = Keys::default();
-        let most = limits::IDEMPOTENCY_KEYS_MAX;
-        let yes = |close| Admission::Yes { close, unheard: Vec::new() };
-        for n in 0..most {
-            let (sender, nonce, at) = (&names[n % names.len()], n as Nonce, Duration::from_millis(n as u64));
-            assert_eq!(keys.admit(sender, nonce, most, hour, begin + at), yes(Vec::new()));
-            keys.opened(sender, nonce, Id(n as u64));
+        let mut keys = IdempotencyKeys::default();
+        let max = limits::IDEMPOTENCY_KEYS_MAX;
+        let admitted = |close| Admission::Admitted { close, unconfirmed: Vec::new() };
+        for n in 0..max {
+            let (sender, request_id, at) = (&names[n % names.len()], n as RequestId, Duration::from_millis(n as u64));
+            assert_eq!(keys.admit(sender, request_id, max, hour, begin + at), admitted(Vec::new()));
+            keys.opened(sender, request_id, Id(n as u64));
         }
         let alice = Name::new("alice").unwrap();
-        let mut admit = |seconds| keys.admit(&alice, Nonce::MAX, most, hour, begin + Duration::from_secs(seconds));
+        let mut admit = |seconds| keys.admit(&alice, RequestId::MAX, max, hour, begin + Duration::from_secs(seconds));
         assert_eq!(admit(100), Admission::Full);
-        assert_eq!(admit(300), yes(vec![Id(0)]));
-        assert_eq!(admit(301), yes(Vec::new()), "the same key again");
-        assert_eq!((keys.ages.len(), keys.senders.len()), (most, names.len() + 1));
+        assert_eq!(admit(300), admitted(vec![Id(0)]));
+        assert_eq!(admit(301), admitted(Vec::new()), "the same key again");
+        assert_eq!((keys.ages.len(), keys.senders.len()), (max, names.len() + 1));
     }
 }

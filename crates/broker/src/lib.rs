@@ -1,12 +1,4 @@
-//! One server: its port, its clients, its part in the cluster.
-//!
-//! Reading order: [`run`] here; [`bootstrap`] (founding, joining); [`node`] (what runs once there is an incarnation)
-//! with what [`stored`] finds on the disk; [`listener`] and [`session`] (connections); [`hub`] and [`outbox`] (the
-//! books of a home server: who waits for what); [`delivery`]; [`batches`], [`forward`] and [`proposer`] (commands on
-//! their way into the log); [`desk`] and [`peek`] (clients without a session; [`clients`] and [`sharing`] for `/v1`),
-//! whose part of the books is `hub::apart`; [`overview`] and [`observer`] (what is told and counted); [`membership`],
-//! [`moving`] and [`operator`]; [`upkeep`], [`disk_watch`] and [`brake`]; [`scrub`]; [`ending`]; [`status`];
-//! [`backup`], and [`restored`] for what came of one.
+//! A Restante server: startup, shutdown and the state shared by its tasks.
 
 mod asking;
 pub mod backup;
@@ -57,76 +49,79 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub use asking::{Asked, request_headers};
-pub use clients::{Outgoing, Placed};
-pub use desk::Place;
-pub use desk::{Desk, Failure, Moved, Visit};
+pub use asking::{RequestOutcome, request_headers};
+pub use clients::{OutgoingMessage, Placement};
+pub use desk::ServerSelector;
+pub use desk::{Broker, MoveOutcome, RequestError, Session};
 pub use ending::StartError;
 pub use listener::{HttpConnection, HttpHandler};
-pub use overview::{Counts, FeedPermit};
-pub use peek::Look;
-pub use peek::Seen;
-pub use portions::Portions;
-pub use presence::Changed;
-pub use settings::{BadSettings, Settings};
-pub use stored::Stored;
+pub use overview::{PushPermit, Usage};
+pub use peek::InboxPage;
+pub use peek::PeekOptions;
+pub use portions::BatchLimits;
+pub use presence::PresenceChanges;
+pub use settings::{Settings, SettingsError};
+pub use stored::RecoveredState;
 
 use crate::metrics::Metrics;
-use crate::metrics::traffic::Counted;
+use crate::metrics::traffic::CountingNetwork;
 use restante_proto::ServerAddress;
 use restante_proto::limits;
-use restante_proto::peer::PeerRefusal;
+use restante_proto::peer::PeerRejection;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Host, Instant, WatchReceiver, watch};
 use restante_storage::{DataDirectory, OpenError, is_full};
 
-/// How long a server that stops waits for the answers that it gave by HTTP to be taken.
-const ANSWERS: Duration = Duration::from_secs(3);
-/// So many times a server starts anew at once when its data turns out damaged. Then it waits before it does, a second longer each time:
-/// a disk that spoils whatever is written to it would soon be full of what was set aside, and the cluster's list of disks long.
-const AT_ONCE: u32 = 8;
-/// The longest of these waits, in seconds.
-const PATIENT: u32 = 300;
+/// How long a stopping server waits for HTTP responses to be read.
+const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Restarts after a quarantine that happen without delay. Each further one waits a second longer, so that a disk that
+/// corrupts every write does not fill up with quarantined data or flood the cluster with replicas.
+const IMMEDIATE_RESTARTS: u32 = 8;
+/// Upper bound on that delay.
+const RESTART_DELAY_MAX_SECS: u32 = 300;
 
-/// Why a server stopped without having been asked to.
+/// Why a server stopped without being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The settings contradict each other.
+    /// The settings are invalid.
     #[error(transparent)]
-    Settings(#[from] BadSettings),
-    /// The port could not be taken, or another system call that is not the disk's failed.
+    Settings(#[from] SettingsError),
+    /// Binding the port, or another system call unrelated to the disk, failed.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The data directory could not be opened.
     #[error(transparent)]
     Data(#[from] OpenError),
-    /// The data directory belongs to a server of another name.
+    /// The data directory belongs to a server with a different name.
     #[error("the data directory {directory} belongs to server {owner}, not to {name}: check --name and --data")]
     OtherServer {
-        /// The directory.
+        /// The directory's path.
         directory: String,
-        /// Whose it is.
+        /// The server that owns the directory.
         owner: String,
-        /// Who was to use it.
+        /// The name that this server was started with.
         name: String,
     },
-    /// The other servers go on without this disk: with another one under this name, or without this server.
-    #[error("{0}; what it holds is kept. To join again, add the server if it was removed, and start with an empty one")]
-    Retired(PeerRefusal),
-    /// The disk failed: a write or a sync of the log or the checkpoint. It is not tried again.
-    #[error("the disk failed: {0}; what was accepted is safe on the other servers")]
+    /// This replica was replaced, or its server was removed from the cluster.
+    #[error(
+        "{0}; its data is left untouched. To rejoin, add the server again if it was removed, and start it \
+         with an empty data directory"
+    )]
+    Retired(PeerRejection),
+    /// A write or fsync of the WAL or checkpoint failed. Such failures are never retried.
+    #[error("disk failure: {0}; acked messages are safe on the other servers")]
     Disk(String),
-    /// Consensus stopped.
-    #[error("the server cannot go on: {0}; what was accepted is safe on the other servers")]
+    /// Raft or a background task stopped.
+    #[error("fatal error: {0}; acked messages are safe on the other servers")]
     Stopped(String),
 }
 
-/// Serves until `shutdown` resolves or something makes it stop; never exits the process.
+/// Runs a server until `shutdown` resolves or a fatal error occurs. Never exits the process.
 ///
-/// Stopping in good order hands leadership over and lets clients move first.
+/// A graceful shutdown transfers leadership and redirects clients first.
 ///
 /// # Errors
-/// [`ServerError`] says what made it stop.
+/// The [`ServerError`] that stopped the server.
 pub async fn run(
     settings: Settings,
     mut host: Host,
@@ -138,7 +133,7 @@ pub async fn run(
         return Err(io::Error::other("a server needs a disk").into());
     };
     let metrics = Arc::new(Metrics::default());
-    host.network = Arc::new(Counted::new(host.network, metrics.traffic.clone()));
+    host.network = Arc::new(CountingNetwork::new(host.network, metrics.traffic.clone()));
     let directory = open_directory(disk.clone()).await?;
     if let Some(identity) = directory.identity()
         && identity.name != settings.name
@@ -151,16 +146,16 @@ pub async fn run(
     }
     let port = host.network.listen(&settings.listen).await?;
     tracing::info!(name = %settings.name, address = port.address(), data = disk.describe(), "listening");
-    if settings.is_hidden_at(&port.address()) {
+    if settings.resolves_to_loopback(&port.address()) {
         tracing::warn!(
             listen = settings.listen,
             address = port.address(),
-            "to this machine that name means the machine itself, so that no other one reaches this server: give --listen an IP address, \
-             or 0.0.0.0 for all"
+            "the listen address resolves to loopback, so other machines cannot reach this server; \
+                 pass --listen an IP address, or 0.0.0.0 for all interfaces"
         );
     }
     let (closing, closed) = watch(false);
-    let (leave, leaving) = watch(false);
+    let (stop, stopping) = watch(false);
     let server = Arc::new(Server {
         serve_http,
         settings,
@@ -171,32 +166,32 @@ pub async fn run(
         started_unix_ms: runtime::unix_millis(),
         requests: std::sync::atomic::AtomicU64::new(0),
         phase: Mutex::new(Phase::Starting),
-        heard: Mutex::default(),
-        known: Mutex::default(),
-        refused: Mutex::default(),
+        announced_addresses: Mutex::default(),
+        known_servers: Mutex::default(),
+        rejection_logged_at: Mutex::default(),
         closed,
-        leaving,
+        stopping,
         connections: std::sync::atomic::AtomicUsize::new(0),
-        visitors: std::sync::atomic::AtomicUsize::new(0),
-        bodies: Arc::new(tokio::sync::Semaphore::new(limits::HTTP_BODIES_BYTES_MAX)),
-        answers: Arc::new(tokio::sync::Semaphore::new(limits::HTTP_ANSWERS_BYTES_MAX)),
-        feeds: Arc::new(tokio::sync::Semaphore::new(limits::HTTP_FEEDS_MAX)),
+        http_connections: std::sync::atomic::AtomicUsize::new(0),
+        request_body_budget: Arc::new(tokio::sync::Semaphore::new(limits::HTTP_BODIES_BYTES_MAX)),
+        response_body_budget: Arc::new(tokio::sync::Semaphore::new(limits::HTTP_RESPONSES_BYTES_MAX)),
+        push_slots: Arc::new(tokio::sync::Semaphore::new(limits::HTTP_PUSH_CONNECTIONS_MAX)),
         keys: Mutex::default(),
     });
-    let accepting = Abort(runtime::spawn(listener::accept(server.clone(), port)));
+    let accepting = AbortOnDrop(runtime::spawn(listener::accept(server.clone(), port)));
     let stopped = {
-        let lives = live(&server, directory);
-        futures::pin_mut!(lives, shutdown);
-        match futures::future::select(lives, shutdown).await {
+        let supervisor = supervise(&server, directory);
+        futures::pin_mut!(supervisor, shutdown);
+        match futures::future::select(supervisor, shutdown).await {
             futures::future::Either::Left((ended, _)) => ended,
             futures::future::Either::Right(((), _)) => {
                 tracing::info!("stopping");
-                let _ = openraft_rt::watch::WatchSender::send(&leave, true);
+                let _ = openraft_rt::watch::WatchSender::send(&stop, true);
                 if let Some(node) = server.node() {
                     node.stop().await;
                 }
-                // Answers that were given have yet to be taken.
-                let _ = runtime::timeout(ANSWERS, listener::until_no_visitors(&server)).await;
+                // Let HTTP clients read their last responses.
+                let _ = runtime::timeout(HTTP_DRAIN_TIMEOUT, listener::wait_for_http_connections(&server)).await;
                 Ok(())
             }
         }
@@ -210,39 +205,38 @@ pub async fn run(
     stopped
 }
 
-/// Opens the data directory. One whose own files are damaged is set aside like any other damage.
+/// Opens the data directory, quarantining it if its metadata files are damaged.
 async fn open_directory(disk: Arc<dyn Disk>) -> Result<DataDirectory, OpenError> {
     runtime::blocking(move || match DataDirectory::open(disk.clone()) {
         Err(damaged @ OpenError::Damaged { .. }) => {
             runtime::probe("a damaged directory set aside");
-            tracing::error!(%damaged, "setting the data aside");
-            DataDirectory::open_set_aside(disk, &damaged.to_string())
+            tracing::error!(%damaged, "the data directory is damaged; quarantining it");
+            DataDirectory::quarantine_and_open(disk, &damaged.to_string())
         }
         opened => opened,
     })
     .await
 }
 
-/// Lives with one disk after another: a disk that turns out damaged is set aside, and the server starts anew on an
-/// empty one.
-async fn live(server: &Arc<Server>, mut directory: DataDirectory) -> Result<(), ServerError> {
-    let mut spoilt = 0;
+/// Runs one node after another. When a node's data is damaged it is quarantined, and the server rejoins with an empty
+/// disk.
+async fn supervise(server: &Arc<Server>, mut directory: DataDirectory) -> Result<(), ServerError> {
+    let mut quarantines = 0;
     loop {
         let identity = match directory.identity() {
             Some(identity) => identity.clone(),
             None => {
                 let Some(identity) = bootstrap::find_identity(server, &directory).await? else {
-                    let renewed = runtime::blocking(move || directory.renew().map(|()| directory));
+                    let renewed = runtime::blocking(move || directory.renew_disk_id().map(|()| directory));
                     directory = renewed.await.map_err(disk_failed)?;
                     continue;
                 };
-                // The log first: where there is an identity there has to be a log, so that a lost one is told from
-                // a new one.
+                // Create the WAL before the identity, so that an identity without a WAL always means data loss.
                 match node::create_log(server).await {
                     Ok(()) => {}
-                    // What was left there of an earlier life before its identity was written.
+                    // Leftovers of an earlier start that never wrote its identity.
                     Err(ending::StartError::Damaged(reason)) => {
-                        directory = set_aside(directory, reason, &mut spoilt).await?;
+                        directory = quarantine(directory, reason, &mut quarantines).await?;
                         continue;
                     }
                     Err(ending::StartError::Other(error)) => return Err(error),
@@ -255,38 +249,41 @@ async fn live(server: &Arc<Server>, mut directory: DataDirectory) -> Result<(), 
         };
         let reason = match node::Node::start(server, &directory, &identity).await {
             Ok(node) => {
-                // Until Raft answers, it says that nobody is a member. A server that is to be removed, and whose vote
-                // is needed until then, would take that for its end. An error shows in what follows.
+                // Raft reports an empty membership until it has started. A removed server whose vote is still needed
+                // would mistake that for its retirement. Errors surface in `run`.
                 let _ = node.raft.is_initialized().await;
                 *server.phase.lock() = Phase::Running(node.clone());
-                let asking = Abort(runtime::spawn(bootstrap::ask_whether_it_counts(node.clone(), directory.disk_id())));
+                let retirement_watch =
+                    AbortOnDrop(runtime::spawn(bootstrap::watch_for_retirement(node.clone(), directory.disk_id())));
                 let ended = node.run().await;
-                drop(asking);
-                node.office.checkpoint.end();
+                drop(retirement_watch);
+                node.store.checkpoint.release();
                 *server.phase.lock() = Phase::Starting;
                 match ended {
-                    ending::Ended::Damaged(reason) => {
+                    ending::ExitReason::Damaged(reason) => {
                         let known = status::servers_of(&node).into_iter().map(|row| row.server);
-                        *server.known.lock() = known.filter(|other| other.name != server.settings.name).collect();
-                        // A connection may still have the node, and what that node does to its log is not to reach the next one.
-                        node.log.end().await;
+                        *server.known_servers.lock() =
+                            known.filter(|other| other.name != server.settings.name).collect();
+                        // A connection may still hold the old node. Close its WAL so that it cannot touch the next
+                        // node's files.
+                        node.log.release().await;
                         reason
                     }
-                    ending::Ended::Failed(error) => return Err(error),
+                    ending::ExitReason::Failed(error) => return Err(error),
                 }
             }
             Err(ending::StartError::Damaged(reason)) => reason,
             Err(ending::StartError::Other(error)) => return Err(error),
         };
-        directory = set_aside(directory, reason, &mut spoilt).await?;
+        directory = quarantine(directory, reason, &mut quarantines).await?;
     }
 }
 
-/// `times`: how often that was done.
-async fn set_aside(
+/// Quarantines the directory's contents. `count` tracks how often this has happened.
+async fn quarantine(
     mut directory: DataDirectory,
     reason: String,
-    times: &mut u32,
+    count: &mut u32,
 ) -> Result<DataDirectory, ServerError> {
     runtime::probe("damaged data set aside");
     runtime::observe(|| Event {
@@ -294,68 +291,67 @@ async fn set_aside(
         who: None,
         detail: format!("incarnation=none votes=false: {reason}"),
     });
-    tracing::error!(reason, "this server's data is damaged: setting it aside, joining again with an empty disk");
-    let set = runtime::blocking(move || directory.set_aside(&reason).map(|()| directory));
+    tracing::error!(reason, "this server's data is damaged; quarantining it and rejoining with an empty disk");
+    let set = runtime::blocking(move || directory.quarantine(&reason).map(|()| directory));
     let directory = set.await.map_err(disk_failed)?;
-    *times += 1;
-    if *times > AT_ONCE {
-        runtime::sleep(Duration::from_secs((*times - AT_ONCE).min(PATIENT).into())).await;
+    *count += 1;
+    if *count > IMMEDIATE_RESTARTS {
+        runtime::sleep(Duration::from_secs((*count - IMMEDIATE_RESTARTS).min(RESTART_DELAY_MAX_SECS).into())).await;
     }
     Ok(directory)
 }
 
-/// Whether it is enough to make room, or to give the server leave, and to start it again: then the disk has not failed.
-fn can_be_helped(error: &io::Error) -> bool {
+/// Whether the error is a full disk or missing permission, which the operator can fix, rather than a disk failure.
+fn is_operator_fixable(error: &io::Error) -> bool {
     is_full(error) || error.kind() == io::ErrorKind::PermissionDenied
 }
 
 fn disk_failed(error: io::Error) -> ServerError {
-    if can_be_helped(&error) { OpenError::Io(error).into() } else { ServerError::Disk(error.to_string()) }
+    if is_operator_fixable(&error) { OpenError::Io(error).into() } else { ServerError::Disk(error.to_string()) }
 }
 
-/// A number from 0 to 1.
-fn draw_part() -> f64 {
+/// Returns a uniformly random number in `0.0..=1.0`.
+fn random_fraction() -> f64 {
     f64::from(rand::Rng::next_u32(&mut runtime::rng())) / f64::from(u32::MAX)
 }
 
-/// What all tasks of a server share.
+/// Process-wide state, which outlives any one node.
 struct Server {
     serve_http: HttpHandler,
     settings: Settings,
     host: Host,
     disk: Arc<dyn Disk>,
-    /// What is counted since it started.
     metrics: Arc<Metrics>,
     started: Instant,
     started_unix_ms: u64,
-    /// Requests by HTTP that came without an id.
+    /// Counter for generating HTTP request ids.
     requests: std::sync::atomic::AtomicU64,
     phase: Mutex<Phase>,
-    /// Where servers said that they are which were looked for elsewhere, while this one belonged to no cluster.
-    heard: Mutex<Vec<ServerAddress>>,
-    /// The other servers, as a disk knew them that was set aside since this one started.
-    known: Mutex<Vec<ServerAddress>>,
-    /// When it was logged last that another server is refused.
-    refused: Mutex<Option<Instant>>,
-    /// Turns true when the server has stopped: connections end.
+    /// Addresses that peers announced during bootstrap, where they differ from the configured ones.
+    announced_addresses: Mutex<Vec<ServerAddress>>,
+    /// The other servers known to the last quarantined node.
+    known_servers: Mutex<Vec<ServerAddress>>,
+    /// When a rejected peer was last logged.
+    rejection_logged_at: Mutex<Option<Instant>>,
+    /// Becomes true when the server has stopped, which closes all connections.
     closed: WatchReceiver<bool>,
-    /// Turns true when the server begins to stop: connections without a session finish what is under way.
-    leaving: WatchReceiver<bool>,
+    /// Becomes true when shutdown begins. HTTP connections then finish their current request.
+    stopping: WatchReceiver<bool>,
     connections: std::sync::atomic::AtomicUsize,
-    /// Those of them that speak HTTP.
-    visitors: std::sync::atomic::AtomicUsize,
-    /// A permit for each byte of HTTP bodies that may still be taken.
-    bodies: Arc<tokio::sync::Semaphore>,
-    /// A permit for each byte of messages that may still be shown by HTTP.
-    answers: Arc<tokio::sync::Semaphore>,
-    /// A permit for each feed that may be open.
-    feeds: Arc<tokio::sync::Semaphore>,
-    /// Idempotency keys that came by this server lately.
-    keys: Mutex<keys::Keys>,
+    /// How many of `connections` use HTTP.
+    http_connections: std::sync::atomic::AtomicUsize,
+    /// Memory budget for HTTP request bodies, one permit per byte.
+    request_body_budget: Arc<tokio::sync::Semaphore>,
+    /// Memory budget for messages in HTTP responses, one permit per byte.
+    response_body_budget: Arc<tokio::sync::Semaphore>,
+    /// One permit per SSE or WebSocket connection.
+    push_slots: Arc<tokio::sync::Semaphore>,
+    /// Idempotency keys recently used through this server.
+    keys: Mutex<keys::IdempotencyKeys>,
 }
 
 impl Server {
-    /// The member that it is, once it belongs to a cluster.
+    /// The running node, once the server belongs to a cluster.
     fn node(&self) -> Option<Arc<node::Node>> {
         match &*self.phase.lock() {
             Phase::Running(node) => Some(node.clone()),
@@ -363,21 +359,21 @@ impl Server {
         }
     }
 
-    /// Whether one of the cluster's servers has such an address.
-    fn knows(&self, is_meant: impl Fn(&str) -> bool) -> bool {
-        let is_meant = |server: &ServerAddress| is_meant(&server.address);
-        self.node().is_some_and(|node| node.hub.lock().servers().iter().any(is_meant))
-            || self.settings.cluster.iter().any(is_meant)
+    /// Whether the address of any known server satisfies the predicate.
+    fn has_server_address(&self, selects: impl Fn(&str) -> bool) -> bool {
+        let selects = |server: &ServerAddress| selects(&server.address);
+        self.node().is_some_and(|node| node.registry.lock().servers().iter().any(selects))
+            || self.settings.cluster.iter().any(selects)
     }
 }
 
-/// How far a server is.
+/// The server's lifecycle phase.
 enum Phase {
-    /// Opening its data.
+    /// Opening the data directory.
     Starting,
-    /// Without an incarnation: founding or joining.
-    Bootstrapping(bootstrap::Standing),
-    /// A member.
+    /// Without a replica id: bootstrapping or joining.
+    Bootstrapping(bootstrap::BootstrapState),
+    /// A member of a cluster.
     Running(Arc<node::Node>),
 }
 
@@ -385,16 +381,16 @@ impl Clone for Phase {
     fn clone(&self) -> Self {
         match self {
             Self::Starting => Self::Starting,
-            Self::Bootstrapping(standing) => Self::Bootstrapping(standing.clone()),
+            Self::Bootstrapping(state) => Self::Bootstrapping(state.clone()),
             Self::Running(node) => Self::Running(node.clone()),
         }
     }
 }
 
-/// A task that ends with whoever holds it.
-struct Abort<T>(runtime::JoinHandle<T>);
+/// A task that is aborted when this handle is dropped.
+struct AbortOnDrop<T>(runtime::JoinHandle<T>);
 
-impl<T> Drop for Abort<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -1,4 +1,4 @@
-//! The port: accepts connections, tells the protocols apart by their first bytes, and checks other servers' hellos.
+//! Accepts connections, detects their protocol from the first bytes, and handles peer handshakes.
 
 use std::io;
 use std::sync::Arc;
@@ -7,35 +7,33 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::desk::Desk;
+use super::desk::Broker;
 use super::{Server, bootstrap, operator, session};
 use crate::metrics::limits::Limit;
 use crate::raft::link::{FrameReader, FrameWriter, Link};
-use crate::raft::{Gates, serve_raft, serve_snapshot};
+use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
 use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::limits;
-use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, PeerRefusal, Purpose, Question};
-use restante_proto::{self as proto, Refusal, batch, frame};
+use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
+use restante_proto::{self as proto, ErrorCode, batch, frame};
 use restante_runtime as runtime;
 use restante_runtime::{Connection, Event, Listener};
 
-/// How long a connection may take to say what it is.
-const HELLO: Duration = Duration::from_secs(5);
-/// So many connections may be open beyond their limit: those of other servers, and others until they are told that
-/// there are too many. All that come then are closed at once.
-const BEYOND: usize = 2 * limits::SERVERS_MAX;
-/// A connection from another server that brought nothing for so long is dropped: it may hang half-open. It is opened
-/// again when it is needed.
-const IDLE: Duration = Duration::from_secs(60);
-/// Bytes of what another server says before anybody knows it: the longest is a list of servers.
-const UNKNOWN_BYTES_MAX: usize = 64 << 10;
-/// How often it is logged that another server is refused. One of another cluster that looks here for one of its own
-/// tries again many times a second, for ever.
-const TELL: Duration = Duration::from_secs(10);
-/// How long to wait after the system refused a connection (no file descriptors left, say).
-const PAUSE: Duration = Duration::from_millis(50);
+/// Time allowed for each step of a handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
+/// immediately.
+const EXTRA_CONNECTIONS: usize = 2 * limits::SERVERS_MAX;
+/// An idle peer connection is closed after this long, since it may be half-open. The peer reconnects on demand.
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum frame size before a peer is identified. The largest such frame is a server list.
+const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+/// Minimum time between log lines about rejected peers. A misconfigured peer retries many times per second.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`, for example when file descriptors run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Accepts connections for ever.
+/// Accepts connections until the task is aborted.
 pub(super) async fn accept(server: Arc<Server>, mut port: Box<dyn Listener>) {
     loop {
         match port.accept().await {
@@ -47,211 +45,217 @@ pub(super) async fn accept(server: Arc<Server>, mut port: Box<dyn Listener>) {
                 runtime::spawn(async move {
                     let peer = connection.peer.clone();
                     let mut closed = server.closed.clone();
-                    let over = count >= server.settings.connections;
+                    let over_limit = count >= server.settings.connections;
                     tokio::select! {
                         biased;
-                        // A change, or the end of the server: either ends the connection.
+                        // The server has stopped.
                         _ = openraft_rt::watch::WatchReceiver::changed(&mut closed) => {}
-                        ended = serve(&server, connection, over) => if let Err(error) = ended {
-                            tracing::debug!(%peer, %error, "connection ended");
+                        ended = serve(&server, connection, over_limit) => if let Err(error) = ended {
+                            tracing::debug!(%peer, %error, "connection closed with an error");
                         }
                     }
                     server.connections.fetch_sub(1, Ordering::Relaxed);
-                    runtime::observe(|| Event { kind: "visits", who: None, detail: visits(&server) });
+                    runtime::observe(|| Event { kind: "visits", who: None, detail: http_usage(&server) });
                 });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                runtime::sleep(PAUSE).await;
+                runtime::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Whether there is no room even for one that is only to be refused: the process may open so many files and no more,
-/// and needs some for its log.
+/// Whether to drop a connection without even an error reply, to keep file descriptors free for the WAL.
 fn is_overrun(server: &Server) -> bool {
-    let most = server.settings.connections.saturating_add(BEYOND);
-    server.connections.load(Ordering::Relaxed) >= most
+    let max = server.settings.connections.saturating_add(EXTRA_CONNECTIONS);
+    server.connections.load(Ordering::Relaxed) >= max
 }
 
-/// What is counted of connections that speak HTTP, and of what is held for them.
-fn visits(server: &Arc<Server>) -> String {
-    let counts = Desk(server.clone()).counts();
-    let (http, feeds, bodies) = (counts.http_connections, counts.feeds, counts.http_body_bytes);
+/// Formats HTTP resource usage for the simulator.
+fn http_usage(server: &Arc<Server>) -> String {
+    let counts = Broker(server.clone()).usage();
+    let (http, feeds, bodies) = (counts.http_connections, counts.push_connections, counts.http_body_bytes);
     format!("connections={} http={http} feeds={feeds} bodies={bodies}", counts.connections)
 }
 
-async fn serve(server: &Arc<Server>, connection: Connection, over: bool) -> io::Result<()> {
+async fn serve(server: &Arc<Server>, connection: Connection, over_limit: bool) -> io::Result<()> {
     let mut reader = FrameReader::new(connection.reader, limits::CLIENT_FRAME_BYTES_MAX);
     let mut writer = FrameWriter(connection.writer);
-    let patience = if over { HELLO / 10 } else { HELLO };
-    let Ok(magic) = runtime::timeout(patience, reader.magic::<4>()).await else { return Ok(()) };
+    let timeout = if over_limit { HANDSHAKE_TIMEOUT / 10 } else { HANDSHAKE_TIMEOUT };
+    let Ok(magic) = runtime::timeout(timeout, reader.magic::<4>()).await else { return Ok(()) };
     let magic = magic?;
-    if over && magic != proto::PEER_MAGIC {
+    if over_limit && magic != proto::PEER_MAGIC {
         server.metrics.hit(Limit::Connections);
     }
     match magic {
-        proto::CLIENT_MAGIC if over => {
-            let refusal = Refusal::TooManyConnections { limit: server.settings.connections as u64 };
-            writer.put(REPLY_KIND, &Reply::Refused { nonce: None, refusal }).await
+        proto::CLIENT_MAGIC if over_limit => {
+            let rejection = ErrorCode::TooManyConnections { limit: server.settings.connections as u64 };
+            writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code: rejection }).await
         }
         proto::CLIENT_MAGIC => match server.node() {
             Some(node) => session::serve(node, reader, writer).await,
             None => session::serve_without_cluster(server, reader, writer).await,
         },
-        // Other servers are few and are let in beyond the limit: it must not cost the cluster its quorum.
+        // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
         proto::PEER_MAGIC => {
-            reader.set_max(UNKNOWN_BYTES_MAX);
-            serve_peer(server, Link { reader, writer, opened_in: Duration::ZERO }).await
+            reader.set_max(HANDSHAKE_BYTES_MAX);
+            serve_peer(server, Link { reader, writer, connect_time: Duration::ZERO }).await
         }
-        // A client without a session. What it sent is HTTP from its first byte on.
+        // The bytes already read are the start of the HTTP request.
         first if is_http(&first) => {
             let (reader, rest) = reader.into_parts();
-            let front = [&first[..], &rest].concat();
+            let prefix = [&first[..], &rest].concat();
             let connection = Connection { reader, writer: writer.0, peer: connection.peer };
-            let _visitor = Visitor::new(server.clone());
+            let _guard = HttpConnectionGuard::new(server.clone());
             (server.serve_http)(HttpConnection {
-                broker: Desk(server.clone()),
-                prefix: front.into(),
+                broker: Broker(server.clone()),
+                prefix: prefix.into(),
                 connection,
-                over_limit: over,
-                stopping: server.leaving.clone(),
+                over_limit: over_limit,
+                stopping: server.stopping.clone(),
             })
             .await
         }
         other => {
-            let text =
-                format!("neither a client, a server of Restante, nor HTTP: the connection began with {other:02x?}");
+            let text = format!("unknown protocol: the connection started with {other:02x?}");
             tracing::debug!(peer = connection.peer, "{text}");
             Ok(())
         }
     }
 }
 
-/// A connection that speaks HTTP.
-struct Visitor(Arc<Server>);
+/// Counts an open HTTP connection.
+struct HttpConnectionGuard(Arc<Server>);
 
-impl Visitor {
+impl HttpConnectionGuard {
     fn new(server: Arc<Server>) -> Self {
-        server.visitors.fetch_add(1, Ordering::Relaxed);
+        server.http_connections.fetch_add(1, Ordering::Relaxed);
         Self(server)
     }
 }
 
-impl Drop for Visitor {
+impl Drop for HttpConnectionGuard {
     fn drop(&mut self) {
-        self.0.visitors.fetch_sub(1, Ordering::Relaxed);
+        self.0.http_connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Of a server that stops, connections that speak HTTP end when they have their last answer.
-pub(super) async fn until_no_visitors(server: &Server) {
-    while server.visitors.load(Ordering::Relaxed) > 0 {
+/// Waits until all HTTP connections have closed. During shutdown each closes after its current response.
+pub(super) async fn wait_for_http_connections(server: &Server) {
+    while server.http_connections.load(Ordering::Relaxed) > 0 {
         runtime::sleep(Duration::from_millis(10)).await;
     }
 }
 
 async fn serve_peer(server: &Arc<Server>, mut link: Link) -> io::Result<()> {
-    let Ok(hello) = runtime::timeout(HELLO, link.answer::<Hello>(peer::HELLO)).await else { return Ok(()) };
+    let Ok(hello) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Hello>(peer::HELLO)).await else {
+        return Ok(());
+    };
     let hello = hello?;
     if hello.version != proto::PEER_VERSION {
-        let refusal = PeerRefusal::Version { speaks: proto::PEER_VERSION };
-        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Refused(refusal)).await;
+        let rejection = PeerRejection::Version { supported: proto::PEER_VERSION };
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
     }
     if hello.purpose == Purpose::Bootstrap {
         link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome).await?;
-        let Ok(question) = runtime::timeout(HELLO, link.answer::<Bootstrap>(peer::BOOTSTRAP)).await else {
+        let Ok(question) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Bootstrap>(peer::BOOTSTRAP)).await
+        else {
             return Ok(());
         };
         let question = question?;
-        let answer: BootstrapReply = bootstrap::answer(server, &hello.name, question).await;
-        return link.writer.put(peer::BOOTSTRAP_REPLY, &answer).await;
+        let response: BootstrapReply = bootstrap::answer(server, &hello.name, question).await;
+        return link.writer.put(peer::BOOTSTRAP_REPLY, &response).await;
     }
     let Some(node) = server.node() else {
-        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Refused(PeerRefusal::NotReady)).await;
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(PeerRejection::NotReady)).await;
     };
-    if let Some(refusal) = node.refusal_of(&hello) {
-        if is_news(server) {
-            tracing::warn!(from = %hello.name, incarnation = hello.from, %refusal, "refused another server");
+    if let Some(rejection) = node.check_hello(&hello) {
+        if should_log_rejection(server) {
+            tracing::warn!(from = %hello.name, replica_id = hello.from, %rejection, "rejected a peer connection");
         }
-        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Refused(refusal)).await;
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
     }
     link.reader.set_max(limits::PEER_FRAME_BYTES_MAX);
     link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome).await?;
     match hello.purpose {
         Purpose::Raft => {
-            let gates = Gates {
-                has_room: {
+            let gates = AdmissionChecks {
+                has_space: {
                     let node = node.clone();
-                    move |bytes: usize, committed: bool| node.takes_entries(bytes as u64, committed)
+                    move |bytes: usize, committed: bool| node.accept_entries(bytes as u64, committed)
                 },
                 is_member: {
                     let node = node.clone();
-                    move || node.refusal_of(&hello).is_none()
+                    move || node.check_hello(&hello).is_none()
                 },
             };
-            serve_raft(node.raft.clone(), link, node.heard.clone(), gates).await
+            serve_raft(node.raft.clone(), link, node.leader_contact.clone(), gates).await
         }
-        Purpose::Snapshot => serve_snapshot(node.raft.clone(), node.office.clone(), link, node.heard.clone()).await,
+        Purpose::Snapshot => {
+            serve_snapshot(node.raft.clone(), node.store.clone(), link, node.leader_contact.clone()).await
+        }
         Purpose::Forward => serve_forward(&node, link).await,
-        Purpose::Question => {
-            let Ok(question) = runtime::timeout(HELLO, link.answer::<Question>(peer::QUESTION)).await else {
+        Purpose::LeaderRequest => {
+            let Ok(question) =
+                runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<LeaderRequest>(peer::LEADER_REQUEST)).await
+            else {
                 return Ok(());
             };
-            let answer: peer::QuestionAnswer = operator::answer_as_leader(&node, &question?).await;
-            link.writer.put(peer::ANSWER, &answer).await
+            let response: peer::LeaderReply = operator::answer_as_leader(&node, &question?).await;
+            link.writer.put(peer::LEADER_REPLY, &response).await
         }
         Purpose::Bootstrap => Ok(()),
     }
 }
 
-/// Whether it is time to log that another server is refused.
-fn is_news(server: &Server) -> bool {
-    let (mut told, now) = (server.refused.lock(), runtime::now());
-    let is_news = told.is_none_or(|at| now.saturating_duration_since(at) >= TELL);
-    if is_news {
-        *told = Some(now);
+/// Rate-limits logging of rejected peers.
+fn should_log_rejection(server: &Server) -> bool {
+    let (mut logged_at, now) = (server.rejection_logged_at.lock(), runtime::now());
+    let is_due = logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REJECTION_LOG_INTERVAL);
+    if is_due {
+        *logged_at = Some(now);
     }
-    is_news
+    is_due
 }
 
-/// Takes another home server's batches to the proposer, as long as this server leads.
+/// Passes a peer's forwarded batches to the proposer while this server leads.
 async fn serve_forward(node: &Arc<super::node::Node>, mut link: Link) -> io::Result<()> {
-    // An entry that is larger than the frames between servers could be committed by nobody, and nothing behind it.
+    // An entry larger than a peer frame could never be replicated, and would block the log.
     link.reader.set_max(limits::ENTRY_BYTES_MAX);
     let mut lost = node.proposer.lost();
     loop {
-        let refuse = tokio::select! {
+        let rejection = tokio::select! {
             biased;
-            _ = openraft_rt::watch::WatchReceiver::changed(&mut lost) => Some("entries were lost with the leadership"),
-            () = runtime::sleep(IDLE) => return Ok(()),
+            _ = openraft_rt::watch::WatchReceiver::changed(&mut lost) => Some("leadership was lost with entries in flight"),
+            () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
             frame = link.reader.next() => {
                 let Some(frame) = frame? else { return Ok(()) };
                 if frame.kind != peer::FORWARD {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of kind {}", frame.kind)));
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {}", frame.kind)));
                 }
                 let mut bytes: Bytes = frame.payload;
                 let batch = batch::take_batch(&mut bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-                if !node.takes(batch.frames.len() as u64) {
-                    Some("its disk takes nothing now")
+                if !node.can_append(batch.frames.len() as u64) {
+                    Some("the leader's disk is full or stalled")
                 } else if node.raft.is_leader() {
                     node.proposer.propose(batch).await;
                     None
                 } else {
-                    Some("it does not lead")
+                    Some("this server is not the leader")
                 }
             }
         };
-        if let Some(why) = refuse {
+        if let Some(reason) = rejection {
             let mut buffer = BytesMut::new();
-            frame::put(&mut buffer, peer::FORWARD_REFUSED, &why, &[]);
+            frame::put(&mut buffer, peer::FORWARD_REJECTED, &reason, &[]);
             return link.writer.send(&mut buffer).await;
         }
     }
 }
 
-/// Whether a connection that begins like this may be HTTP: a method, or the empty lines that some put before one.
+/// Returns whether a connection that starts with these bytes may be HTTP: a method, or the empty lines allowed before
+/// one.
 fn is_http(first: &[u8]) -> bool {
     first.iter().all(|byte| byte.is_ascii_graphic() || matches!(byte, b' ' | b'\r' | b'\n'))
 }
@@ -262,7 +266,7 @@ pub type HttpHandler = fn(HttpConnection) -> runtime::BoxFuture<'static, io::Res
 /// An accepted connection whose first bytes look like HTTP.
 pub struct HttpConnection {
     /// Executes the connection's requests.
-    pub broker: Desk,
+    pub broker: Broker,
     /// The bytes already read from the connection to detect its protocol.
     pub prefix: Bytes,
     /// The socket.

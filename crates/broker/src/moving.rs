@@ -1,9 +1,8 @@
-//! Clients whose home server is down have another home, without being asked: the leader looks about once a second.
+//! Reassigns the clients of servers that are down, removed or drained.
 //!
-//! A home is down when the leader, who hears from every server many times a second, has not done so for [`DOWN`], or
-//! when it belongs to the cluster no more; one that is drained is left as well. What it proposes moves the clients in turn
-//! to the servers that serve, counts only for a while, and may be repeated: another leader that comes in between finds who
-//! is left and goes on.
+//! The leader considers a server down after [`DOWN_AFTER`] without contact. It then proposes a command that spreads
+//! that server's clients over the serving servers. The command expires quickly and is safe to repeat, so a new leader
+//! continues with the remaining clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,73 +14,70 @@ use openraft_rt::watch::WatchReceiver as _;
 use super::node::Node;
 use super::status;
 use restante_proto::command::Command;
-use restante_proto::{Name, Refusal, Time};
+use restante_proto::{ErrorCode, Name, Time};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// A server that was not heard of for so long is down; at least four times the longest election timeout.
-const DOWN: Duration = Duration::from_secs(1);
-/// How often the leader looks.
-const ROUND: Duration = Duration::from_millis(200);
-/// For how long what it proposes counts, in milliseconds of the cluster's time.
-const COUNTS_MS: u64 = 2000;
-/// How long it may take to connect to a server that is asked about.
-const CONNECT: Duration = Duration::from_millis(500);
+/// A server is down after this long without contact, or after four maximum election timeouts if that is longer.
+const DOWN_AFTER: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a proposed reassignment stays valid, in milliseconds of cluster time.
+const PROPOSAL_TTL_MS: u64 = 2000;
+/// Timeout for the connection probe in [`is_down`].
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Looks for ever.
-pub(super) async fn move_clients(node: Arc<Node>) {
-    let mut told: BTreeSet<Name> = BTreeSet::new();
-    // What was proposed last for each home.
+/// Runs the reassignment loop until the task is aborted.
+pub(super) async fn reassign_clients(node: Arc<Node>) {
+    let mut logged: BTreeSet<Name> = BTreeSet::new();
+    // The batch of the last proposal for each server.
     let mut proposed: BTreeMap<Name, u64> = BTreeMap::new();
     loop {
-        runtime::sleep(ROUND).await;
+        runtime::sleep(CHECK_INTERVAL).await;
         let Some(up) = servers_up(&node) else { continue };
-        let (homes, serving) = {
-            let office = node.office.post_office.lock();
-            let homes: Vec<Name> = office.homes().cloned().collect();
-            let serving: BTreeSet<Name> = up.iter().filter(|name| !office.is_drained(name)).cloned().collect();
-            // Whoever registers may name any home, so that there may be very many. What is neither a server nor
-            // anybody's home any more is forgotten.
-            let is_home = |name: &Name| homes.binary_search(name).is_ok();
-            told.retain(|name| !up.contains(name) && (is_home(name) || office.server(name).is_some()));
-            proposed.retain(|name, _| is_home(name));
-            (homes, serving)
+        let (assigned, serving) = {
+            let state = node.store.state_machine.lock();
+            let assigned: Vec<Name> = state.assigned_servers().cloned().collect();
+            let serving: BTreeSet<Name> = up.iter().filter(|name| !state.is_drained(name)).cloned().collect();
+            // Clients can register with any server name, so prune names that are no longer in use to bound memory.
+            let is_assigned = |name: &Name| assigned.binary_search(name).is_ok();
+            logged.retain(|name| !up.contains(name) && (is_assigned(name) || state.server(name).is_some()));
+            proposed.retain(|name, _| is_assigned(name));
+            (assigned, serving)
         };
-        // Drained servers serve while nobody else can.
+        // Drained servers serve when no other server can.
         let serving = if serving.is_empty() { &up } else { &serving };
-        for home in homes.iter().filter(|home| !serving.contains(*home)) {
-            if up.contains(home) {
+        for server in assigned.iter().filter(|server| !serving.contains(*server)) {
+            if up.contains(server) {
                 runtime::probe("clients moved away from a home that is drained");
-                tracing::info!(%home, "clients' home is drained: they are at home elsewhere from now on");
+                tracing::info!(%server, "server drained; reassigning its clients");
             } else {
-                if told.insert(home.clone()) {
-                    let text = format!("{home} is down: its clients have other homes from now on");
-                    node.metrics.chronicle.note(runtime::unix_millis(), "clients", true, text);
-                    tracing::info!(%home, "clients' home is down: they are at home elsewhere from now on");
+                if logged.insert(server.clone()) {
+                    let text = format!("{server} is down; reassigning its clients");
+                    node.metrics.events.record(runtime::unix_millis(), "clients", true, text);
+                    tracing::info!(%server, "server unreachable; reassigning its clients");
                 }
                 runtime::probe("clients moved away from a home that is down");
             }
             let to = serving.iter().map(Name::as_str).collect();
-            let until = Time(node.clock.now().0 + COUNTS_MS);
-            let last = proposed.entry(home.clone()).or_default();
-            node.hub.tell_again(last, &Command::MoveClients { from: home, to, until });
+            let until = Time(node.clock.now().0 + PROPOSAL_TTL_MS);
+            let last = proposed.entry(server.clone()).or_default();
+            node.registry.propose_unless_pending(last, &Command::ReassignClients { from: server, to, until });
         }
     }
 }
 
-/// The servers that are up, as the leader knows. `None` if this is none, or has not been one for long enough to tell, or
-/// would not be one any more if it heard of the others.
+/// The servers that are up. Returns `None` unless this server has led long enough to tell and still reaches a majority.
 fn servers_up(node: &Node) -> Option<BTreeSet<Name>> {
-    let patience = DOWN.max(node.settings.patience());
+    let timeout = DOWN_AFTER.max(node.settings.contact_timeout());
     let led_since = (*node.led_since.lock())?;
-    if runtime::now().saturating_duration_since(led_since) <= patience {
+    if runtime::now().saturating_duration_since(led_since) <= timeout {
         return None;
     }
-    let recent = |at: Instant| runtime::now().saturating_duration_since(at) <= patience;
+    let recent = |at: Instant| runtime::now().saturating_duration_since(at) <= timeout;
     let metrics = node.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    let is_up = |id| id == node.me.incarnation || node.reachability.of(id).0.is_some_and(recent);
+    let is_up = |id| id == node.me.replica_id || node.reachability.status(id).0.is_some_and(recent);
     let voters: Vec<_> = membership.voter_ids().collect();
     if voters.iter().filter(|id| is_up(**id)).count() <= voters.len() / 2 {
         return None;
@@ -89,25 +85,24 @@ fn servers_up(node: &Node) -> Option<BTreeSet<Name>> {
     Some(membership.nodes().filter(|(id, _)| is_up(**id)).map(|(_, member)| member.name.clone()).collect())
 }
 
-/// Whether a server is down: an answer of the leader's. Other than by itself, the leader tries whether it can connect: who
-/// asks has a reason to, and a process that is gone is found out at once.
-pub(super) async fn is_down(node: &Node, server: &Name) -> Result<(), Refusal> {
+/// Answers, as the leader, whether `server` is down. It also tries to connect, which detects a dead process
+/// immediately.
+pub(super) async fn is_down(node: &Node, server: &Name) -> Result<(), ErrorCode> {
     if *server == node.me.name {
-        return Err(Refusal::ServerIsUp);
+        return Err(ErrorCode::ServerIsUp);
     }
     let rows = status::servers_of(node);
     let Some(row) = rows.iter().find(|row| row.server.name == *server) else { return Ok(()) };
-    match runtime::timeout(CONNECT, node.host.network.connect(&row.server.address)).await {
-        Ok(Ok(_)) if row.reachable => Err(Refusal::ServerIsUp),
-        // Nobody listens there.
+    match runtime::timeout(CONNECT_TIMEOUT, node.host.network.connect(&row.server.address)).await {
+        Ok(Ok(_)) if row.reachable => Err(ErrorCode::ServerIsUp),
+        // No process is listening.
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
-        // It may hang. Or a single packet was lost, which takes longer than this: by that alone a disk would lose its
-        // place to another one. Or it is the leader that cannot connect to anybody, such as for want of descriptors. A
-        // new one cannot tell yet.
+        // Inconclusive: the server may be hung, a packet may be lost, or the leader may be out of file descriptors.
+        // Fall back to Raft contact, so that one lost packet cannot get a healthy replica replaced.
         _ => match servers_up(node) {
-            Some(up) if up.contains(server) => Err(Refusal::ServerIsUp),
+            Some(up) if up.contains(server) => Err(ErrorCode::ServerIsUp),
             Some(_) => Ok(()),
-            None => Err(Refusal::NoLeader),
+            None => Err(ErrorCode::NoLeader),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! A member of a cluster: what runs once there is an incarnation.
+//! A cluster member: the Raft replica and the tasks that run around it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,203 +12,204 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot::error::RecvError;
 
-use super::backup_export::Backups;
-use super::clock::Clock;
+use super::backup_export::BackupSlots;
+use super::clock::ClusterClock;
 use super::disk_watch::DiskHealth;
-use super::ear::Ear;
-use super::ending::{self, Ended, StartError};
-use super::hub::Hub;
+use super::ear::ApplyListener;
+use super::ending::{self, ExitReason, StartError};
+use super::hub::SessionRegistry;
 use super::proposer::Proposer;
-use super::status::DiskLook;
-use super::stored::{self, Stored};
+use super::status::StatusProbe;
+use super::stored::{self, RecoveredState};
 use super::{
     Server, ServerError, Settings, asking, delivery, forward, membership, moving, proposer, scrub, status, upkeep,
 };
 use crate::metrics::Metrics;
 use crate::raft::{
-    self, Heard, LogStore, Me, Member, NetworkFactory, Office, Raft, Reachability, StateMachine, TypeConfig,
+    self, LeaderContact, LocalServer, LogStore, Member, NetworkFactory, Raft, Reachability, StateMachineHandle,
+    StateStore, TypeConfig,
 };
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::peer::{BootstrapReply, Founding, FoundingMember, Hello, PeerRefusal};
-use restante_proto::{Incarnation, Name, Nonce, Origin, Refusal};
+use restante_proto::peer::{BootstrapMember, BootstrapRecord, BootstrapReply, Hello, PeerRejection};
+use restante_proto::{ErrorCode, Name, Origin, ReplicaId, RequestId};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Host, Instant, WatchReceiver};
-use restante_state::Answer;
-use restante_storage::{DataDirectory, Identity, Log};
+use restante_state::Response;
+use restante_storage::{DataDirectory, Identity, Wal};
 
-/// How long whoever waits for [`Node::catch_up`] does so.
-pub(super) const BARRIER: Duration = Duration::from_secs(4);
+/// How long callers wait for [`Node::read_barrier`].
+pub(super) const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long handing leadership over may take.
-const HAND_OVER: Duration = Duration::from_secs(1);
-/// How long clients have to take their last frames when a server stops.
-const FAREWELL: Duration = Duration::from_millis(500);
-/// How long allocating an incarnation may take.
-const ENROLL: Duration = Duration::from_secs(4);
+/// Timeout for transferring leadership, and for stopping Raft.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping server waits for clients to disconnect.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for allocating a replica id through the log.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// See the module.
+/// One replica of the cluster, from opening its disk until it stops.
 pub(super) struct Node {
     pub settings: Settings,
     pub host: Host,
-    pub me: Me,
-    /// The founding record, where this disk was told of it.
-    pub founding: Option<Founding>,
+    pub me: LocalServer,
+    /// The bootstrap record, if this disk is an initial member.
+    pub bootstrap_record: Option<BootstrapRecord>,
     pub raft: Raft,
-    pub office: Arc<Office>,
-    pub log: Log,
-    pub hub: Arc<Hub>,
-    /// A permit for each byte of large frames that sessions may still have in hand.
-    pub frames: Semaphore,
-    pub clock: Arc<Clock>,
-    pub heard: Arc<Heard>,
+    pub store: Arc<StateStore>,
+    pub log: Wal,
+    pub registry: Arc<SessionRegistry>,
+    /// Memory budget for large incoming frames, one permit per byte.
+    pub frame_budget: Semaphore,
+    pub clock: Arc<ClusterClock>,
+    pub leader_contact: Arc<LeaderContact>,
     pub reachability: Arc<Reachability>,
     pub proposer: Proposer,
     pub disk: Arc<dyn Disk>,
-    /// What the data directory was made with.
-    pub disk_id: Nonce,
-    /// What its server counts.
+    /// The id of the data directory.
+    pub disk_id: RequestId,
     pub metrics: Arc<Metrics>,
-    /// Damaged data was set aside on this disk once.
-    pub set_aside: bool,
-    /// What is known of the disk.
+    /// Whether the data directory holds quarantined data.
+    pub has_quarantine: bool,
     pub health: DiskHealth,
-    /// Backups that are made here.
-    pub backups: Backups,
-    /// Since when it leads, if it does.
+    pub backups: BackupSlots,
+    /// When this server became leader, if it leads.
     pub led_since: Mutex<Option<Instant>>,
-    /// What a status says of it.
-    pub look: DiskLook,
-    /// How often something was to be read as of now.
-    looks: AtomicU64,
-    failure: Mutex<Option<Ended>>,
-    /// It is about to have one: nobody is to count on this server.
-    leaves: AtomicBool,
+    /// Serialises and caches the expensive parts of a status request.
+    pub status_probe: StatusProbe,
+    /// Numbers read barriers for simulator events.
+    read_barriers: AtomicU64,
+    failure: Mutex<Option<ExitReason>>,
+    /// Set before self-quarantine. Peer handshakes then get `NotReady`.
+    leaving: AtomicBool,
     failed: tokio::sync::Notify,
     fetches: tokio::sync::mpsc::UnboundedSender<delivery::Fetch>,
-    fetching: Mutex<Option<tokio::sync::mpsc::UnboundedReceiver<delivery::Fetch>>>,
+    fetch_queue: Mutex<Option<tokio::sync::mpsc::UnboundedReceiver<delivery::Fetch>>>,
 }
 
-/// Makes an empty log, before the identity that promises one.
+/// Creates an empty WAL. Must happen before the identity is written.
 ///
 /// # Errors
-/// What is there already is damaged; the disk's.
+/// Existing WAL files are damaged, or the disk failed.
 pub(super) async fn create_log(server: &Server) -> Result<(), StartError> {
-    Log::open(server.disk.clone(), stored::log_settings(&server.settings)).await?;
+    Wal::open(server.disk.clone(), stored::log_settings(&server.settings)).await?;
     Ok(())
 }
 
-/// The least time between two looks at whether Raft is well.
-const REST: Duration = Duration::from_millis(10);
+/// Minimum time between checks of Raft's health.
+const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// Opens the data and starts Raft.
+    /// Recovers the state from disk and starts Raft.
     pub async fn start(
         server: &Arc<Server>,
         directory: &DataDirectory,
         identity: &Identity,
     ) -> Result<Arc<Self>, StartError> {
         let settings = server.settings.clone();
-        let stored = Stored::open(server.disk.clone(), &settings, directory.seed(), identity.founding.clone()).await?;
-        let Stored { log, boot, checkpoint, post_office } = stored;
-        let origin = Origin { incarnation: identity.incarnation, boot };
-        let detail = format!("incarnation={} boot={boot} cluster={}", identity.incarnation, identity.cluster);
+        let stored =
+            RecoveredState::open(server.disk.clone(), &settings, directory.restore_info(), identity.bootstrap.clone())
+                .await?;
+        let RecoveredState { log, boot, checkpoint, state_machine: post_office } = stored;
+        let origin = Origin { replica_id: identity.replica_id, boot };
+        let detail = format!("incarnation={} boot={boot} cluster={}", identity.replica_id, identity.cluster);
         runtime::observe(|| Event { kind: "node", who: None, detail });
-        let hub = Arc::new(Hub::new(
+        let registry = Arc::new(SessionRegistry::new(
             origin,
             identity.name.clone(),
-            settings.pending_bytes,
+            settings.max_pending_bytes,
             settings.batch_commands,
-            settings.portions,
+            settings.batch_limits,
         ));
-        let clock = Arc::new(Clock::new(post_office.time()));
+        let clock = Arc::new(ClusterClock::new(post_office.time()));
         let (fetches, fetching) = tokio::sync::mpsc::unbounded_channel();
         let metrics = server.metrics.clone();
         metrics.forget_batches();
-        let ear = Ear::new(origin, hub.clone(), clock.clone(), fetches.clone(), metrics.clone());
-        let body_memory = settings.body_memory_bytes;
-        let office = Office::open(checkpoint, post_office, server.disk.clone(), Arc::new(ear), body_memory)?;
-        let office = Arc::new(office);
-        let me = Me { cluster: identity.cluster, name: identity.name.clone(), incarnation: identity.incarnation };
-        let reachability = Arc::new(Reachability::new(settings.servers(), settings.connect()));
-        let trouble = office.trouble.clone();
+        let listener = ApplyListener::new(origin, registry.clone(), clock.clone(), fetches.clone(), metrics.clone());
+        let payload_cache = settings.payload_cache_bytes;
+        let state = StateStore::open(checkpoint, post_office, server.disk.clone(), Arc::new(listener), payload_cache)?;
+        let state = Arc::new(state);
+        let me =
+            LocalServer { cluster: identity.cluster, name: identity.name.clone(), replica_id: identity.replica_id };
+        let reachability = Arc::new(Reachability::new(settings.servers(), settings.connect_timeout()));
+        let storage_failure = state.failure.clone();
         let network = NetworkFactory::new(
             me.clone(),
             server.host.clone(),
             reachability.clone(),
-            trouble.clone(),
+            storage_failure.clone(),
             server.settings.snapshot_chunk_bytes,
         );
         let config = raft::config(settings.heartbeat, settings.election_timeout, settings.log_entries_kept)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
-        let store = LogStore::new(log.clone(), trouble.clone())?;
-        let state_machine = StateMachine(office.clone());
-        let raft = Raft::new(identity.incarnation, config, network, store, state_machine).await;
+        let store = LogStore::new(log.clone(), storage_failure.clone())?;
+        let state_machine = StateMachineHandle(state.clone());
+        let raft = Raft::new(identity.replica_id, config, network, store, state_machine).await;
         if raft.is_err() {
-            // The directory may be about to belong to another log, as in [`Stored::open`].
-            log.end().await;
+            // Close the WAL before the directory is reused.
+            log.release().await;
         }
-        let raft = raft.map_err(|fatal| StartError::from(Ended::by(&trouble, &fatal)))?;
+        let raft = raft.map_err(|fatal| StartError::from(ExitReason::from_storage(&storage_failure, &fatal)))?;
         let node = Arc::new(Self {
             settings,
             host: server.host.clone(),
             me,
-            founding: identity.founding.clone(),
+            bootstrap_record: identity.bootstrap.clone(),
             raft,
-            office,
+            store: state,
             log,
-            hub,
-            frames: Semaphore::new(limits::FRAMES_BYTES_MAX),
+            registry,
+            frame_budget: Semaphore::new(limits::FRAMES_BYTES_MAX),
             clock,
-            heard: Arc::new(Heard::default()),
+            leader_contact: Arc::new(LeaderContact::default()),
             reachability,
             proposer: Proposer::new(),
             disk: server.disk.clone(),
             disk_id: directory.disk_id(),
             metrics,
-            set_aside: directory.has_set_aside(),
+            has_quarantine: directory.has_quarantined_data(),
             health: DiskHealth::default(),
-            backups: Backups::default(),
+            backups: BackupSlots::default(),
             led_since: Mutex::new(None),
-            look: DiskLook::default(),
-            looks: AtomicU64::new(0),
+            status_probe: StatusProbe::default(),
+            read_barriers: AtomicU64::new(0),
             failure: Mutex::new(None),
-            leaves: AtomicBool::new(false),
+            leaving: AtomicBool::new(false),
             failed: tokio::sync::Notify::new(),
             fetches,
-            fetching: Mutex::new(Some(fetching)),
+            fetch_queue: Mutex::new(Some(fetching)),
         });
-        node.tell_servers();
-        // Until it has heard of a leader, it does not know how far behind it is.
-        node.hub.close_for(Some(Refusal::NoLeader));
-        if let Err(error) = node.found().await {
-            let failed = match node.office.trouble.met() {
-                Some(_) => StartError::from(Ended::by(&node.office.trouble, &error)),
+        node.publish_server_list();
+        // Do not serve before hearing from a leader: the state may be arbitrarily stale.
+        node.registry.set_unavailable(Some(ErrorCode::NoLeader));
+        if let Err(error) = node.initialize_raft().await {
+            let failed = match node.store.failure.cause() {
+                Some(_) => StartError::from(ExitReason::from_storage(&node.store.failure, &error)),
                 None => StartError::Other(error),
             };
-            // As above.
-            node.office.checkpoint.end();
-            node.log.end().await;
+            // Close the checkpoint and WAL before the directory is reused.
+            node.store.checkpoint.release();
+            node.log.release().await;
             return Err(failed);
         }
         Ok(node)
     }
 
-    /// The founders give Raft its first membership, each the same one, which openraft allows: if only one did, its disk
-    /// could be lost before the others have heard of it. Repeated after a crash in between; void once Raft has any state.
-    async fn found(&self) -> Result<(), ServerError> {
+    /// Gives Raft its initial membership. All initial members do so with the same value, which openraft allows, because
+    /// a single initializer's disk could be lost before it replicates. Does nothing once Raft has state.
+    async fn initialize_raft(&self) -> Result<(), ServerError> {
         let stopped = |e: &dyn std::fmt::Display| ServerError::Stopped(e.to_string());
-        let Some(founding) = &self.founding else { return Ok(()) };
+        let Some(bootstrap_record) = &self.bootstrap_record else { return Ok(()) };
         if self.raft.is_initialized().await.map_err(|e| stopped(&e))? {
             return Ok(());
         }
-        let member = |f: &FoundingMember| Member {
+        let member = |f: &BootstrapMember| Member {
             name: f.server.name.clone(),
             address: f.server.address.clone(),
-            quotas: Some(founding.quotas),
+            quotas: Some(bootstrap_record.quotas),
         };
-        let members: BTreeMap<Incarnation, Member> =
-            founding.members.iter().map(|f| (f.incarnation, member(f))).collect();
+        let members: BTreeMap<ReplicaId, Member> =
+            bootstrap_record.members.iter().map(|f| (f.replica_id, member(f))).collect();
         match self.raft.initialize(members).await {
             Ok(()) => Ok(()),
             Err(error) if error.fatal().is_none() => Ok(()),
@@ -216,80 +217,80 @@ impl Node {
         }
     }
 
-    /// Waits until everything that anybody was told before now is applied here: what is read of the state then is as of now.
+    /// Waits until every operation acked before now is applied here, which makes a following read linearizable.
     ///
     /// # Errors
-    /// Clients are sent elsewhere from now on, or the state was replaced by a snapshot.
-    pub async fn catch_up(&self) -> Result<(), RecvError> {
-        let look = self.looks.fetch_add(1, Ordering::Relaxed);
-        runtime::observe(|| Event { kind: "look.asked", who: None, detail: look.to_string() });
-        self.hub.barrier().await?;
-        runtime::observe(|| Event { kind: "look.ready", who: None, detail: look.to_string() });
+    /// The server became unavailable, or a snapshot replaced the state.
+    pub async fn read_barrier(&self) -> Result<(), RecvError> {
+        let barrier_id = self.read_barriers.fetch_add(1, Ordering::Relaxed);
+        runtime::observe(|| Event { kind: "look.asked", who: None, detail: barrier_id.to_string() });
+        self.registry.barrier().await?;
+        runtime::observe(|| Event { kind: "look.ready", who: None, detail: barrier_id.to_string() });
         Ok(())
     }
 
-    /// Runs until it fails.
-    pub async fn run(self: &Arc<Self>) -> Ended {
-        let fetching = self.fetching.lock().take();
+    /// Runs the node's tasks until it fails.
+    pub async fn run(self: &Arc<Self>) -> ExitReason {
+        let fetching = self.fetch_queue.lock().take();
         let _tasks = [
-            ending::spawn(self, forward::forward(self.clone())),
-            ending::spawn(self, proposer::propose(self.clone())),
-            ending::spawn(self, membership::reconcile(self.clone())),
-            ending::spawn(self, moving::move_clients(self.clone())),
-            ending::spawn(self, asking::clear_away(self.clone())),
-            ending::spawn(self, upkeep::upkeep(self.clone())),
-            ending::spawn(self, scrub::scrub(self.clone())),
-            ending::spawn(self, delivery::fetch_all(self.clone(), fetching)),
+            ending::spawn_critical(self, forward::forward(self.clone())),
+            ending::spawn_critical(self, proposer::propose(self.clone())),
+            ending::spawn_critical(self, membership::reconcile(self.clone())),
+            ending::spawn_critical(self, moving::reassign_clients(self.clone())),
+            ending::spawn_critical(self, asking::reap_reply_inboxes(self.clone())),
+            ending::spawn_critical(self, upkeep::run_maintenance(self.clone())),
+            ending::spawn_critical(self, scrub::scrub(self.clone())),
+            ending::spawn_critical(self, delivery::fetch_all(self.clone(), fetching)),
         ];
         let mut metrics = self.raft.server_metrics();
         let mut states = self.raft.metrics();
         let mut role = None;
-        let mut standing = None;
+        let mut member_status = None;
         let mut leaving = None;
         let mut is_gone = false;
         loop {
-            self.tell_role(&mut role);
-            self.tell_standing(&mut standing);
-            // In a statement of its own: a guard in the condition would be held across the await below, where a task
-            // that fails meanwhile waits for the lock.
+            self.report_role(&mut role);
+            self.report_member_status(&mut member_status);
+            // A separate statement, so that the guard is not held across the await below, where a failing task would
+            // deadlock on it.
             let failure = self.failure.lock().take();
-            if let Some(ended) = failure {
-                self.end(&ended).await;
-                return ended;
+            if let Some(exit) = failure {
+                self.end(&exit).await;
+                return exit;
             }
             let state = states.borrow_watched().running_state.clone();
             let fatal = state.err().or_else(|| is_gone.then_some(Fatal::Panicked));
-            if let Some(ended) = self.storage_failure(fatal) {
-                self.end(&ended).await;
-                return ended;
+            if let Some(exit) = self.storage_failure(fatal) {
+                self.end(&exit).await;
+                return exit;
             }
             if leaving.is_none()
-                && let Some(reason) = self.office.damage()
+                && let Some(reason) = self.store.damage()
             {
                 runtime::probe("a damaged checkpoint when it was needed");
-                leaving = Some(ending::spawn(self, scrub::leave(self.clone(), reason)));
+                leaving = Some(ending::spawn_critical(self, scrub::quarantine_when_safe(self.clone(), reason)));
             }
-            if let Some(refusal) =
-                self.reachability.retired().or_else(|| self.end_of(self.me.incarnation, &self.me.name))
+            if let Some(rejection) =
+                self.reachability.retired().or_else(|| self.retirement_of(self.me.replica_id, &self.me.name))
             {
                 self.shut_down().await;
-                return Ended::Failed(ServerError::Retired(refusal));
+                return ExitReason::Failed(ServerError::Retired(rejection));
             }
             tokio::select! {
                 biased;
                 () = self.failed.notified() => {}
-                () = self.office.trouble.noted() => {}
+                () = self.store.failure.wait() => {}
                 () = next_state(&mut states) => {}
-                // An error says that Raft is gone. Its last metrics say why, unless it panicked.
+                // An error means that Raft has stopped. Its last metrics give the reason, unless it panicked.
                 changed = metrics.changed() => is_gone = changed.is_err(),
-                // A refusal is noted by whoever opens connections, which changes no metric.
+                // Poll for retirement: a peer's rejection does not change any Raft metric.
                 () = runtime::sleep(Duration::from_millis(500)) => {}
             }
         }
     }
 
-    /// Tells whoever watches when this server begins or ceases to lead.
-    fn tell_role(&self, before: &mut Option<(u64, bool)>) {
+    /// Records and reports changes of term or leadership.
+    fn report_role(&self, before: &mut Option<(u64, bool)>) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let role = (metrics.current_term, metrics.state.is_leader());
@@ -306,283 +307,277 @@ impl Node {
         }
     }
 
-    /// Tells whoever watches which incarnation this server is and whether it votes.
-    fn tell_standing(&self, before: &mut Option<bool>) {
+    /// Reports changes of this replica's voter status.
+    fn report_member_status(&self, before: &mut Option<bool>) {
         let votes = self.has_vote();
         if *before != Some(votes) {
             *before = Some(votes);
-            let incarnation = self.me.incarnation;
-            let detail = format!("incarnation={incarnation} votes={votes}");
+            let replica_id = self.me.replica_id;
+            let detail = format!("incarnation={replica_id} votes={votes}");
             runtime::observe(|| Event { kind: "standing", who: None, detail });
         }
     }
 
-    /// Whether this server has a vote, as far as it knows.
+    /// Whether this replica is a voter in the committed membership that it knows.
     pub fn has_vote(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.committed_membership_config.membership().voter_ids().any(|id| id == self.me.incarnation)
+        metrics.committed_membership_config.membership().voter_ids().any(|id| id == self.me.replica_id)
     }
 
-    /// Why the node cannot go on, if its storage or, for that, Raft has failed.
-    fn storage_failure(&self, fatal: Option<Fatal<TypeConfig>>) -> Option<Ended> {
-        let trouble = &self.office.trouble;
+    /// Returns the exit reason if storage or Raft has failed.
+    fn storage_failure(&self, fatal: Option<Fatal<TypeConfig>>) -> Option<ExitReason> {
+        let storage_failure = &self.store.failure;
         if let Some(error) = self.log.poisoned() {
-            trouble.meet(&error);
+            storage_failure.record(&error);
         }
-        if !trouble.is_final() && fatal.is_none() {
+        if !storage_failure.is_fatal() && fatal.is_none() {
             return None;
         }
-        let fatal = fatal.map_or_else(|| "its storage failed".to_owned(), |fatal| fatal.to_string());
-        Some(Ended::by(trouble, &fatal))
+        let fatal = fatal.map_or_else(|| "storage failed".to_owned(), |fatal| fatal.to_string());
+        Some(ExitReason::from_storage(storage_failure, &fatal))
     }
 
-    /// Ends what runs. A server whose data is damaged comes back, so it takes its leave of the others and of its
-    /// clients first.
-    async fn end(&self, why: &Ended) {
-        match why {
-            Ended::Damaged(_) => self.stop().await,
-            Ended::Failed(_) => self.shut_down().await,
+    /// Stops the node. A damaged node will rejoin, so it shuts down gracefully.
+    async fn end(&self, reason: &ExitReason) {
+        match reason {
+            ExitReason::Damaged(_) => self.stop().await,
+            ExitReason::Failed(_) => self.shut_down().await,
         }
     }
 
     async fn shut_down(&self) {
-        self.hub.close_for(Some(Refusal::Stopping));
+        self.registry.set_unavailable(Some(ErrorCode::Stopping));
         self.stop_raft().await;
     }
 
-    /// Waits until Raft has stopped, for a moment: a disk that hangs must not keep the server from stopping.
+    /// Stops Raft with a timeout, so that a stalled disk cannot block shutdown.
     async fn stop_raft(&self) {
         let raft = self.raft.clone();
-        // Nobody may give up what is waited for here: whoever asks Raft something after that would panic.
+        // Spawned because `shutdown` is not cancel-safe: later calls into Raft would panic.
         let stopping = runtime::spawn(async move { raft.shutdown().await });
-        // An error says that it is stopped already.
-        let _ = runtime::timeout(HAND_OVER, stopping).await;
+        // An error means that Raft has already stopped.
+        let _ = runtime::timeout(TRANSFER_TIMEOUT, stopping).await;
     }
 
-    /// Whether so many bytes may be added to the log now. See [`Log::takes`]; what waits for a disk that hangs would
-    /// only pile up.
-    pub fn takes(&self, bytes: u64) -> bool {
-        !self.health.hangs() && self.log.takes(bytes)
+    /// Whether `bytes` can be appended to the WAL now. False on a stalled disk, where writes would only pile up.
+    pub fn can_append(&self, bytes: u64) -> bool {
+        !self.health.stalled() && self.log.has_space_for(bytes)
     }
 
-    /// Whether a leader's entries, so many bytes, find room. If not, and some are committed, the cluster goes on without this
-    /// server. While they are not, it lacks nothing: where no disk of a majority has room, nobody is ahead of anybody, and
-    /// what is there can still be read everywhere.
-    pub fn takes_entries(&self, bytes: u64, committed: bool) -> bool {
-        let takes = self.takes(bytes);
-        if takes || committed {
-            self.health.set_refused((!takes).then(runtime::now));
+    /// Whether the leader's entries fit on disk. Rejecting committed entries means that this server is falling behind,
+    /// which is recorded. Rejecting uncommitted ones does not: if a majority is full, no server is ahead and all can
+    /// still serve reads.
+    pub fn accept_entries(&self, bytes: u64, committed: bool) -> bool {
+        let can_append = self.can_append(bytes);
+        if can_append || committed {
+            self.health.set_append_rejected_at((!can_append).then(runtime::now));
         }
-        takes
+        can_append
     }
 
-    /// The voter that is to lead if this server is not to: the one that lacks least. A drained one only if none of the
-    /// rest can be reached.
-    fn successor(&self) -> Option<Incarnation> {
+    /// Picks the most up-to-date voter as the next leader. A drained one is chosen only if no other is reachable.
+    fn successor(&self) -> Option<ReplicaId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let progress = metrics.replication.as_ref();
         let membership = metrics.membership_config.membership();
-        let office = self.office.post_office.lock();
-        let some_drained = office.servers().any(|(_, server)| server.drained);
-        let preference = |v: &Incarnation| match membership.get_node(v) {
+        let state = self.store.state_machine.lock();
+        let some_drained = state.servers().any(|(_, server)| server.drained);
+        let preference = |v: &ReplicaId| match membership.get_node(v) {
             Some(member) if some_drained && status::is_reached(self, *v) => {
-                2 - u8::from(office.is_drained(&member.name))
+                2 - u8::from(state.is_drained(&member.name))
             }
             _ => 0,
         };
-        let others = membership.voter_ids().filter(|v| *v != self.me.incarnation);
-        let matched = |v: &Incarnation| progress.and_then(|p| p.get(v)).cloned().flatten().map(|id| id.index);
-        others.max_by_key(|v| (!office.is_retired(*v), preference(v), matched(v)))
+        let others = membership.voter_ids().filter(|v| *v != self.me.replica_id);
+        let matched = |v: &ReplicaId| progress.and_then(|p| p.get(v)).cloned().flatten().map(|id| id.index);
+        others.max_by_key(|v| (!state.is_retired(*v), preference(v), matched(v)))
     }
 
-    /// As the leader: the other servers that could lead and serve in the place of this one, or of that server.
-    pub fn ready_besides(&self, server: &Name) -> usize {
+    /// Counts, as the leader, the voters other than `server` that could lead and serve immediately.
+    pub fn ready_voters_except(&self, server: &Name) -> usize {
         let rows = status::servers_of(self);
         let others = rows.iter().filter(|row| row.server.name != *server && !row.drained);
         let able = others.filter(|row| row.voter && row.reachable);
-        able.filter(|row| row.lag.is_some_and(|lag| lag <= membership::CAUGHT_UP)).count()
+        able.filter(|row| row.lag.is_some_and(|lag| lag <= membership::CAUGHT_UP_LAG)).count()
     }
 
-    /// Asks another voter to lead, once. From now on this server proposes nothing and sends no heartbeats: if the one that is asked
-    /// cannot lead, the others elect one as if this one were gone.
-    pub async fn hand_over(&self) {
+    /// Makes one attempt to transfer leadership. This server stops proposing and sending heartbeats, so if the target
+    /// fails a normal election follows.
+    pub async fn transfer_leadership(&self) {
         if let Some(target) = self.successor() {
-            // An error says that Raft has stopped, which the node notices by itself.
+            // An error means that Raft has stopped, which `run` detects.
             let _ = self.raft.trigger().transfer_leader(target).await;
         }
     }
 
-    /// Stops in good order: leadership is handed over, clients are told to move and take their last frames.
+    /// Shuts down gracefully: transfers leadership, redirects clients, and waits for them to disconnect.
     pub async fn stop(&self) {
-        let handing_over = async {
+        let transfer = async {
             let metrics = self.raft.metrics();
             loop {
-                if metrics.borrow_watched().current_leader != Some(self.me.incarnation) || self.successor().is_none() {
+                if metrics.borrow_watched().current_leader != Some(self.me.replica_id) || self.successor().is_none() {
                     break;
                 }
-                self.hand_over().await;
-                // Asked again until it is so: the one asked may have fallen behind or died.
+                self.transfer_leadership().await;
+                // Retry, because the target may have fallen behind or died.
                 runtime::sleep(self.settings.heartbeat).await;
             }
         };
-        let _ = runtime::timeout(HAND_OVER, handing_over).await;
-        self.hub.close_for(Some(Refusal::Stopping));
-        let farewell = async {
-            while self.hub.sessions() > 0 || self.hub.requests() > 0 {
+        let _ = runtime::timeout(TRANSFER_TIMEOUT, transfer).await;
+        self.registry.set_unavailable(Some(ErrorCode::Stopping));
+        let disconnect = async {
+            while self.registry.sessions() > 0 || self.registry.requests() > 0 {
                 runtime::sleep(Duration::from_millis(10)).await;
             }
         };
-        let _ = runtime::timeout(FAREWELL, farewell).await;
+        let _ = runtime::timeout(DISCONNECT_TIMEOUT, disconnect).await;
         self.stop_raft().await;
     }
 
-    /// Says whether others are to do without this server.
-    pub fn set_leaves(&self, leaves: bool) {
-        self.leaves.store(leaves, Ordering::Relaxed);
+    /// Sets whether this server is about to quarantine itself.
+    pub fn set_leaving(&self, leaving: bool) {
+        self.leaving.store(leaving, Ordering::Relaxed);
     }
 
-    /// Ends the node.
-    pub fn fail(&self, why: Ended) {
-        self.failure.lock().get_or_insert(why);
+    /// Makes `run` return `reason`.
+    pub fn fail(&self, reason: ExitReason) {
+        self.failure.lock().get_or_insert(reason);
         self.failed.notify_one();
     }
 
-    /// Gets what readers need, in the background.
+    /// Queues fetches for the background task.
     pub fn fetch(&self, fetches: Vec<delivery::Fetch>) {
         for fetch in fetches {
             let _ = self.fetches.send(fetch);
         }
     }
 
-    /// Counts what was handed to readers.
-    pub fn note_handed(&self, books: &mut super::hub::Books) {
-        self.metrics.note_handed(&mut books.handed, self.clock.now());
+    /// Adds the registry's delivery statistics to the metrics.
+    pub fn record_deliveries(&self, registry: &mut super::hub::RegistryState) {
+        self.metrics.record_deliveries(&mut registry.delivered, self.clock.now());
     }
 
-    /// Tells clients which servers there are.
-    pub fn tell_servers(&self) {
+    /// Publishes the current server list to clients and to the peer address book.
+    pub fn publish_server_list(&self) {
         let rows = status::servers_of(self);
-        // One that was added and not started yet is no use to them.
-        let some_run = rows.iter().any(|row| row.incarnation.is_some());
-        let servers = rows.into_iter().filter(|row| row.incarnation.is_some() || !some_run).map(|row| row.server);
+        // Omit servers that were added but never started.
+        let some_run = rows.iter().any(|row| row.replica_id.is_some());
+        let servers = rows.into_iter().filter(|row| row.replica_id.is_some() || !some_run).map(|row| row.server);
         let servers: Vec<_> = servers.collect();
-        self.reachability.addresses.list(&servers);
-        self.hub.set_servers(servers);
+        self.reachability.addresses.set_listed(&servers);
+        self.registry.set_servers(servers);
     }
 
     /// A member's name and address.
-    pub fn member(&self, incarnation: Incarnation) -> Option<Member> {
-        self.raft.server_metrics().borrow_watched().membership_config.membership().get_node(&incarnation).cloned()
+    pub fn member(&self, replica_id: ReplicaId) -> Option<Member> {
+        self.raft.server_metrics().borrow_watched().membership_config.membership().get_node(&replica_id).cloned()
     }
 
-    /// Who leads, and when that changes.
+    /// Returns a watcher of the current leader and term.
     pub fn leader(&self) -> LeaderWatch {
         let metrics = self.raft.server_metrics();
         let seen = LeaderWatch::read(&metrics);
         LeaderWatch { metrics, seen }
     }
 
-    /// Why another server's hello is refused, if it is. Who was away for long may know none of the disks of now, and
-    /// hears of its own end.
-    pub fn refusal_of(&self, hello: &Hello) -> Option<PeerRefusal> {
-        if self.leaves.load(Ordering::Relaxed) {
-            return Some(PeerRefusal::NotReady);
+    /// Returns why a peer's handshake must be rejected, if it must. A retired peer is told so even if it addresses an
+    /// outdated replica id.
+    pub fn check_hello(&self, hello: &Hello) -> Option<PeerRejection> {
+        if self.leaving.load(Ordering::Relaxed) {
+            return Some(PeerRejection::NotReady);
         }
         if hello.cluster != Some(self.me.cluster) {
-            return Some(PeerRefusal::WrongCluster { actual: self.me.cluster });
+            return Some(PeerRejection::WrongCluster { actual: self.me.cluster });
         }
-        if hello.to != Some(self.me.incarnation) {
-            let end = hello.from.and_then(|from| self.end_of(from, &hello.name));
-            return end.or(Some(PeerRefusal::WrongIncarnation { actual: self.me.incarnation }));
+        if hello.to != Some(self.me.replica_id) {
+            let end = hello.from.and_then(|from| self.retirement_of(from, &hello.name));
+            return end.or(Some(PeerRejection::WrongReplicaId { actual: self.me.replica_id }));
         }
-        self.end_of(hello.from?, &hello.name)
+        self.retirement_of(hello.from?, &hello.name)
     }
 
-    /// Why a disk has no part in the cluster any more, if so: it was replaced, or its server removed, and the members
-    /// have agreed on going on without it. One that is only not known here yet is another matter.
-    fn end_of(&self, incarnation: Incarnation, name: &Name) -> Option<PeerRefusal> {
+    /// Returns why a replica is retired: it was replaced or removed, and the committed membership no longer includes
+    /// it. A replica that is merely unknown here is not retired.
+    fn retirement_of(&self, replica_id: ReplicaId, name: &Name) -> Option<PeerRejection> {
         let by = {
-            let office = self.office.post_office.lock();
-            if !office.is_retired(incarnation) {
+            let state = self.store.state_machine.lock();
+            if !state.is_retired(replica_id) {
                 return None;
             }
-            office.server(name).and_then(|server| server.incarnation)
+            state.server(name).and_then(|server| server.replica_id)
         };
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        if metrics.committed_membership_config.membership().get_node(&incarnation).is_some() {
+        if metrics.committed_membership_config.membership().get_node(&replica_id).is_some() {
             return None;
         }
         Some(match by {
-            Some(by) => PeerRefusal::Retired { incarnation, by },
-            None => PeerRefusal::Removed { incarnation },
+            Some(by) => PeerRejection::Retired { replica_id, by },
+            None => PeerRejection::Removed { replica_id },
         })
     }
 
-    /// Gives another server's new disk an incarnation, through the log.
-    pub async fn enroll(&self, name: &Name, disk: Nonce, address: &str) -> BootstrapReply {
+    /// Allocates a replica id for another server's new disk, through the log.
+    pub async fn join(&self, name: &Name, disk: RequestId, address: &str) -> BootstrapReply {
         let (retired, listed) = {
-            let office = self.office.post_office.lock();
-            (office.has_retired(disk), office.server(name).is_some())
+            let state = self.store.state_machine.lock();
+            (state.has_retired(disk), state.server(name).is_some())
         };
         if retired {
             return BootstrapReply::Retired;
         }
-        // It asks again and again: what is not so yet is not put into the log each time.
+        // The peer retries constantly, so do not log an entry for each hopeless attempt.
         if !listed {
-            return BootstrapReply::Refused(format!("{}: {name}", Refusal::NoSuchServer));
+            return BootstrapReply::Rejected(format!("{}: {name}", ErrorCode::NoSuchServer));
         }
-        // Nor what cannot be committed for now: without a majority all of it would pile up.
-        let no_leader = BootstrapReply::Refused("there is no leader that could take it in; ask again".to_owned());
-        if self.hub.lock().closed_for == Some(Refusal::NoLeader) {
+        // Without a quorum the commands would pile up.
+        let no_leader = BootstrapReply::Rejected("no leader is available to handle the join; retry".to_owned());
+        if self.registry.lock().unavailable == Some(ErrorCode::NoLeader) {
             return no_leader;
         }
-        let answer = self.hub.ask(disk, &Command::Enroll { server: name, address, disk });
-        match runtime::timeout(ENROLL, answer).await {
-            Ok(Ok(Answer::Enrolled { incarnation })) => {
-                BootstrapReply::Joined { cluster: self.me.cluster, incarnation }
-            }
-            Ok(Ok(Answer::Refused(Refusal::DiskRetired))) => BootstrapReply::Retired,
-            Ok(Ok(Answer::Refused(refusal))) => BootstrapReply::Refused(refusal.to_string()),
+        let answer = self.registry.propose(disk, &Command::Join { server: name, address, disk });
+        match runtime::timeout(JOIN_TIMEOUT, answer).await {
+            Ok(Ok(Response::Joined { replica_id })) => BootstrapReply::Joined { cluster: self.me.cluster, replica_id },
+            Ok(Ok(Response::Rejected(ErrorCode::DiskRetired))) => BootstrapReply::Retired,
+            Ok(Ok(Response::Rejected(rejection))) => BootstrapReply::Rejected(rejection.to_string()),
             _ => no_leader,
         }
     }
 }
 
-/// Waits until Raft's metrics change, after a rest: they change several times an entry, and what is looked for in them,
-/// that Raft has failed, can wait so long.
+/// Waits for Raft's metrics to change, rate-limited because they change several times per entry.
 async fn next_state(states: &mut WatchReceiver<openraft::RaftMetrics<TypeConfig>>) {
-    runtime::sleep(REST).await;
-    // An error says that Raft has stopped, which the last metrics say, too.
+    runtime::sleep(HEALTH_CHECK_DELAY).await;
+    // An error means that Raft has stopped, which the last metrics also show.
     let _ = states.changed().await;
 }
 
-/// Watches who leads in which term. It looks at what it waits for: Raft's other metrics change several times an entry, are
-/// published later, and would wake whoever watches each time.
+/// Watches the leader and term. It uses the server metrics, because the full metrics change several times per entry and
+/// are published later.
 pub(super) struct LeaderWatch {
     metrics: WatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>,
-    seen: (Option<Incarnation>, u64),
+    seen: (Option<ReplicaId>, u64),
 }
 
 impl LeaderWatch {
-    fn read(metrics: &WatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>) -> (Option<Incarnation>, u64) {
+    fn read(metrics: &WatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>) -> (Option<ReplicaId>, u64) {
         let metrics = metrics.borrow_watched();
         (metrics.current_leader, metrics.vote.leader_id.term)
     }
 
-    /// Looks: whether leader or term are others than at the last look.
+    /// Reloads the leader and term, and returns whether they changed.
     pub fn refresh(&mut self) -> bool {
         let now = Self::read(&self.metrics);
         std::mem::replace(&mut self.seen, now) != now
     }
 
-    /// The leader as of the last look.
-    pub fn current(&self) -> Option<Incarnation> {
+    /// The leader as of the last refresh.
+    pub fn current(&self) -> Option<ReplicaId> {
         self.seen.0
     }
 
-    /// Waits until leader or term are others; false when Raft has stopped.
+    /// Waits for the leader or term to change. Returns `false` if Raft has stopped.
     pub async fn changed(&mut self) -> bool {
         loop {
             if self.refresh() {

@@ -1,4 +1,4 @@
-//! What happens to this server and its cluster, noticed by comparing with the look before, and told in sentences.
+//! Detects changes to this server and its cluster and records them in the event log.
 
 use std::collections::BTreeMap;
 
@@ -6,158 +6,159 @@ use openraft_rt::watch::WatchReceiver as _;
 
 use super::node::Node;
 use super::status;
-use restante_proto::client::ServerRow;
-use restante_proto::{Incarnation, Name, Refusal};
+use restante_proto::client::ServerInfo;
+use restante_proto::{ErrorCode, Name, ReplicaId};
 use restante_runtime as runtime;
 
-/// So many looks come for one at the list of servers, which takes longer.
-const LOOKS: u32 = 25;
+/// The server list is costlier to compute, so it is compared only once per this many ticks.
+const SERVER_CHECK_TICKS: u32 = 25;
 
-/// See the module. It remembers the last look.
+/// The state seen at the previous tick.
 #[derive(Debug, Default)]
-pub(super) struct Observer {
-    looks: u32,
+pub(super) struct EventRecorder {
+    ticks: u32,
     started: bool,
-    led: Option<(Incarnation, u64)>,
+    last_leader: Option<(ReplicaId, u64)>,
     leaderless: bool,
-    closed_for: Option<Option<Refusal>>,
-    hangs: bool,
+    unavailable: Option<Option<ErrorCode>>,
+    stalled: bool,
     full: bool,
     damaged: bool,
-    servers: Option<BTreeMap<Name, Seen>>,
+    servers: Option<BTreeMap<Name, ServerState>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
-    incarnation: Option<Incarnation>,
+struct ServerState {
+    replica_id: Option<ReplicaId>,
     voter: bool,
     drained: bool,
-    /// Only the leader knows.
+    /// Known only on the leader.
     reachable: Option<bool>,
 }
 
-impl Observer {
-    /// Looks, and tells what is new.
-    pub fn look(&mut self, node: &Node) {
-        let tell =
-            |kind, serious, text: String| node.metrics.chronicle.note(runtime::unix_millis(), kind, serious, text);
+impl EventRecorder {
+    /// Records everything that changed since the previous tick.
+    pub fn tick(&mut self, node: &Node) {
+        let record =
+            |kind, serious, text: String| node.metrics.events.record(runtime::unix_millis(), kind, serious, text);
         if !self.started {
             self.started = true;
-            let place = node.disk.describe();
-            tell("start", false, format!("{} runs as incarnation {}", node.me.name, node.me.incarnation));
-            if node.set_aside {
-                tell("damage", true, format!("damaged data of this server was set aside in {place}/quarantine"));
+            let directory = node.disk.describe();
+            record("start", false, format!("{} started with replica id {}", node.me.name, node.me.replica_id));
+            if node.has_quarantine {
+                record("damage", true, format!("damaged data was quarantined in {directory}/quarantine"));
             }
         }
-        self.look_at_leader(node, &tell);
-        self.look_at_service(node, &tell);
-        self.look_at_disk(node, &tell);
-        if self.looks.is_multiple_of(LOOKS) {
-            self.look_at_servers(node, &tell);
+        self.check_leader(node, &record);
+        self.check_service(node, &record);
+        self.check_disk(node, &record);
+        if self.ticks.is_multiple_of(SERVER_CHECK_TICKS) {
+            self.check_servers(node, &record);
         }
-        self.looks = self.looks.wrapping_add(1);
+        self.ticks = self.ticks.wrapping_add(1);
     }
 
-    fn look_at_leader(&mut self, node: &Node, tell: &impl Fn(&'static str, bool, String)) {
+    fn check_leader(&mut self, node: &Node, record: &impl Fn(&'static str, bool, String)) {
         let (leader, term) = {
             let metrics = node.raft.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.current_leader, metrics.current_term)
         };
         match leader {
-            Some(leader) if self.led != Some((leader, term)) => {
-                let name = node.member(leader).map_or_else(|| format!("incarnation {leader}"), |m| m.name.to_string());
+            Some(leader) if self.last_leader != Some((leader, term)) => {
+                let name = node.member(leader).map_or_else(|| format!("replica {leader}"), |m| m.name.to_string());
                 node.metrics.elections.inc();
-                if leader == node.me.incarnation {
+                if leader == node.me.replica_id {
                     node.metrics.elections_won.inc();
                 }
-                self.led = Some((leader, term));
-                tell("election", false, format!("{name} leads, in term {term}"));
+                self.last_leader = Some((leader, term));
+                record("election", false, format!("{name} is the leader in term {term}"));
             }
             Some(_) => {}
-            None if !self.leaderless && self.led.is_some() => {
-                tell("election", true, format!("no leader since term {term}: an election is under way"));
+            None if !self.leaderless && self.last_leader.is_some() => {
+                record("election", true, format!("no leader since term {term}; election in progress"));
             }
             None => {}
         }
         self.leaderless = leader.is_none();
     }
 
-    fn look_at_service(&mut self, node: &Node, tell: &impl Fn(&'static str, bool, String)) {
-        let closed_for = node.hub.lock().closed_for.clone();
-        if self.closed_for.as_ref() == Some(&closed_for) {
+    fn check_service(&mut self, node: &Node, record: &impl Fn(&'static str, bool, String)) {
+        let unavailable = node.registry.lock().unavailable.clone();
+        if self.unavailable.as_ref() == Some(&unavailable) {
             return;
         }
         let name = &node.me.name;
-        match &closed_for {
-            None => tell("service", false, format!("{name} serves clients")),
-            // So every server begins.
-            Some(Refusal::NoLeader) if self.closed_for.is_none() => {}
-            Some(Refusal::NoLeader) => {
-                tell("service", true, format!("{name} is out of touch with a leader: its clients are sent elsewhere"));
+        match &unavailable {
+            None => record("service", false, format!("{name} is serving clients")),
+            // Every server starts in this state.
+            Some(ErrorCode::NoLeader) if self.unavailable.is_none() => {}
+            Some(ErrorCode::NoLeader) => {
+                record("service", true, format!("{name} lost contact with the leader; redirecting its clients"));
             }
-            Some(Refusal::Drained) => tell("service", false, format!("{name} is drained: its clients go elsewhere")),
-            Some(reason) => tell("service", false, format!("{name} serves nobody: {reason}")),
+            Some(ErrorCode::Drained) => record("service", false, format!("{name} is drained; redirecting its clients")),
+            Some(reason) => record("service", false, format!("{name} is not serving clients: {reason}")),
         }
-        self.closed_for = Some(closed_for);
+        self.unavailable = Some(unavailable);
     }
 
-    fn look_at_disk(&mut self, node: &Node, tell: &impl Fn(&'static str, bool, String)) {
+    fn check_disk(&mut self, node: &Node, record: &impl Fn(&'static str, bool, String)) {
         let name = &node.me.name;
         let changed = |before: &mut bool, now: bool| std::mem::replace(before, now) != now;
-        let hangs = node.health.hangs();
-        if changed(&mut self.hangs, hangs) {
-            let what = if hangs { "hangs: it leads no more and serves nobody" } else { "answers again" };
-            tell("disk", hangs, format!("the disk of {name} {what}"));
+        let stalled = node.health.stalled();
+        if changed(&mut self.stalled, stalled) {
+            let what =
+                if stalled { "is stalled; the server has stopped leading and serving" } else { "is responding again" };
+            record("disk", stalled, format!("the disk of {name} {what}"));
         }
         let full = node.log.disk_full();
         if changed(&mut self.full, full) {
-            let what = if full { "is full: sends are refused" } else { "has room again" };
-            tell("disk", full, format!("the disk of {name} {what}"));
+            let what = if full { "is full; sends are rejected" } else { "has free space again" };
+            record("disk", full, format!("the disk of {name} {what}"));
         }
         let damage = node.health.damage();
         if changed(&mut self.damaged, damage.is_some())
             && let Some(reason) = damage
         {
-            tell("damage", true, format!("the disk of {name} is damaged: {reason}"));
+            record("damage", true, format!("the disk of {name} is damaged: {reason}"));
         }
     }
 
-    fn look_at_servers(&mut self, node: &Node, tell: &impl Fn(&'static str, bool, String)) {
+    fn check_servers(&mut self, node: &Node, record: &impl Fn(&'static str, bool, String)) {
         let leads = node.raft.is_leader();
-        let seen = |row: &ServerRow| Seen {
-            incarnation: row.incarnation,
+        let seen = |row: &ServerInfo| ServerState {
+            replica_id: row.replica_id,
             voter: row.voter,
             drained: row.drained,
             reachable: leads.then_some(row.reachable),
         };
-        let now: BTreeMap<Name, Seen> =
+        let now: BTreeMap<Name, ServerState> =
             status::servers_of(node).iter().map(|row| (row.server.name.clone(), seen(row))).collect();
         let Some(before) = self.servers.replace(now.clone()) else { return };
         for (name, is) in &now {
             let Some(was) = before.get(name) else {
-                tell("servers", false, format!("{name} was added to the cluster"));
+                record("servers", false, format!("{name} was added to the cluster"));
                 continue;
             };
-            if was.incarnation != is.incarnation && is.incarnation.is_some() {
-                let with = if was.incarnation.is_some() { "with another disk" } else { "for the first time" };
-                tell("servers", false, format!("{name} was taken in {with}"));
+            if was.replica_id != is.replica_id && is.replica_id.is_some() {
+                let with = if was.replica_id.is_some() { "with a new disk" } else { "for the first time" };
+                record("servers", false, format!("{name} joined {with}"));
             }
             if !was.voter && is.voter {
-                tell("servers", false, format!("{name} has everything, and a vote"));
+                record("servers", false, format!("{name} caught up and is now a voter"));
             }
             if was.drained != is.drained {
-                let what = if is.drained { "was drained" } else { "is not drained any more" };
-                tell("servers", false, format!("{name} {what}"));
+                let what = if is.drained { "was drained" } else { "is no longer drained" };
+                record("servers", false, format!("{name} {what}"));
             }
             match (was.reachable, is.reachable) {
-                (Some(true), Some(false)) => tell("servers", true, format!("{name} does not answer")),
-                (Some(false), Some(true)) => tell("servers", false, format!("{name} answers again")),
+                (Some(true), Some(false)) => record("servers", true, format!("{name} is unreachable")),
+                (Some(false), Some(true)) => record("servers", false, format!("{name} is reachable again")),
                 _ => {}
             }
         }
         for name in before.keys().filter(|name| !now.contains_key(*name)) {
-            tell("servers", false, format!("{name} was removed from the cluster"));
+            record("servers", false, format!("{name} was removed from the cluster"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What waits for one session's socket.
+//! The per-session buffer of outgoing frames.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,166 +6,172 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::hub::{Hub, SessionId};
-use super::peek::Room;
+use super::hub::{SessionId, SessionRegistry};
+use super::peek::Permit;
 use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::limits;
-use restante_proto::{Number, RegistrationId, SendOutcome, StreamId, frame};
+use restante_proto::{ProducerId, RegistrationId, SendOutcome, Sequence, frame};
 
-/// Bytes that may wait for one session's socket before nothing more is read from it. Where there are many sessions, it
-/// is fewer.
-pub(super) const OUTBOX_STOP: usize = 4 << 20;
-/// What a larger burst took does not stay: a client may be quiet for long after it, and there are many.
-const STAYS_BYTES: usize = 64 << 10;
-/// Receipts that one frame tells.
-const RECEIPTS_PER_FRAME: usize = 1024;
+/// Reads from a session pause when its outbox holds this many bytes. The limit is lower when there are many sessions.
+pub(super) const OUTBOX_PAUSE_BYTES: usize = 4 << 20;
+/// An empty buffer larger than this is freed, so that idle sessions do not keep the memory of a past burst.
+const RETAINED_BUFFER_BYTES: usize = 64 << 10;
+/// Maximum publish acks per frame.
+const ACKS_PER_FRAME: usize = 1024;
 
-/// One client's connection.
-pub(super) struct Session {
-    /// What is to be sent.
+/// The outgoing side of one session.
+pub(super) struct Outbox {
+    /// Encoded frames waiting to be written.
     pub out: BytesMut,
-    receipts: Option<Receipts>,
+    publish_acks: Option<PendingAcks>,
     pub wake: Arc<Notify>,
-    /// Streams whose receipts go there. One program may send for very many clients.
-    pub streams: BTreeSet<StreamId>,
-    /// Inboxes that are read over it.
+    /// Producers whose publish acks are routed here. One connection may send for many clients.
+    pub producers: BTreeSet<ProducerId>,
+    /// Inboxes consumed through this session.
     pub registrations: BTreeSet<RegistrationId>,
-    /// Readers that wait for `out` to drain. Over one connection very many may be read.
+    /// Consumers waiting for `out` to drain.
     pub starved: BTreeSet<RegistrationId>,
-    /// What its client says next waits for that, too.
-    pub stopped: bool,
-    /// The room that was found for what is large in `out`.
-    pub room: Vec<OwnedSemaphorePermit>,
-    /// The connection ends when `out` is sent.
+    /// Whether reads are paused until `out` drains.
+    pub reads_paused: bool,
+    /// Permits for the large items in `out`.
+    pub permits: Vec<OwnedSemaphorePermit>,
+    /// Whether to close the connection once `out` is written.
     pub ending: bool,
 }
 
-struct Receipts {
-    stream: StreamId,
-    first: Number,
+struct PendingAcks {
+    producer: ProducerId,
+    first: Sequence,
     outcomes: Vec<SendOutcome>,
 }
 
-/// What waits for a session, for its writer.
-pub(super) struct Outgoing {
+/// Output handed to a session's writer.
+pub(super) struct OutboxChunk {
     pub bytes: BytesMut,
     pub ending: bool,
-    /// Readers waited for that.
+    /// Consumers were waiting for this output to drain.
     pub starved: bool,
-    /// So did what its client says next.
-    pub stopped: bool,
-    /// To be kept until it is sent.
-    pub room: Vec<OwnedSemaphorePermit>,
+    /// Reads were paused until this output drains.
+    pub reads_paused: bool,
+    /// Hold these until the bytes are written.
+    pub permits: Vec<OwnedSemaphorePermit>,
 }
 
-impl Session {
+impl Outbox {
     pub fn new(wake: Arc<Notify>) -> Self {
         Self {
             out: BytesMut::new(),
-            receipts: None,
+            publish_acks: None,
             wake,
-            streams: BTreeSet::new(),
+            producers: BTreeSet::new(),
             registrations: BTreeSet::new(),
             starved: BTreeSet::new(),
-            stopped: false,
-            room: Vec::new(),
+            reads_paused: false,
+            permits: Vec::new(),
             ending: false,
         }
     }
 
-    /// The receipt of a send. Those of numbers that follow each other share a frame.
-    pub fn receipt(&mut self, stream: StreamId, number: Number, outcome: SendOutcome) {
-        let follows = self.receipts.as_ref().is_some_and(|r| {
-            r.stream == stream
-                && r.first.0 + r.outcomes.len() as u64 == number.0
-                && r.outcomes.len() < RECEIPTS_PER_FRAME
+    /// Appends a publish ack. Acks for consecutive sequences share a frame.
+    pub fn publish_ack(&mut self, producer: ProducerId, sequence: Sequence, outcome: SendOutcome) {
+        let follows = self.publish_acks.as_ref().is_some_and(|r| {
+            r.producer == producer
+                && r.first.0 + r.outcomes.len() as u64 == sequence.0
+                && r.outcomes.len() < ACKS_PER_FRAME
         });
         if !follows {
-            self.flush_receipts();
+            self.flush_publish_acks();
         }
-        let receipts = self.receipts.get_or_insert_with(|| Receipts { stream, first: number, outcomes: Vec::new() });
-        receipts.outcomes.push(outcome);
+        let acks =
+            self.publish_acks.get_or_insert_with(|| PendingAcks { producer, first: sequence, outcomes: Vec::new() });
+        acks.outcomes.push(outcome);
     }
 
-    /// Appends a reply, and a body behind its header.
+    /// Appends a reply followed by `body`.
     pub fn put(&mut self, reply: &Reply, body: &[u8]) {
-        self.flush_receipts();
+        self.flush_publish_acks();
         frame::put(&mut self.out, REPLY_KIND, reply, body);
     }
 
-    /// Appends a reply, and the contents of messages behind its header.
+    /// Appends a reply followed by message contents.
     pub fn put_contents(&mut self, reply: &Reply, contents: &[Bytes]) {
-        self.flush_receipts();
+        self.flush_publish_acks();
         let bytes = contents.iter().map(Bytes::len).sum();
         frame::put_head(&mut self.out, REPLY_KIND, reply, bytes);
         self.out.reserve(bytes);
         contents.iter().for_each(|content| self.out.extend_from_slice(content));
     }
 
-    pub fn flush_receipts(&mut self) {
-        if let Some(Receipts { stream, first, outcomes }) = self.receipts.take() {
-            frame::put(&mut self.out, REPLY_KIND, &Reply::Receipts { stream, first, outcomes }, &[]);
+    pub fn flush_publish_acks(&mut self) {
+        if let Some(PendingAcks { producer, first, outcomes }) = self.publish_acks.take() {
+            frame::put(&mut self.out, REPLY_KIND, &Reply::PublishAcks { producer, first, outcomes }, &[]);
         }
     }
 
-    /// Bytes in `out` that have room of their own, as many as one message may have.
-    pub fn large(&self) -> usize {
-        let bytes: usize = self.room.iter().map(OwnedSemaphorePermit::num_permits).sum();
+    /// Bytes in `out` that are covered by permits, capped at the size of one message.
+    pub fn reserved_bytes(&self) -> usize {
+        let bytes: usize = self.permits.iter().map(OwnedSemaphorePermit::num_permits).sum();
         bytes.min(limits::CONTENT_BYTES_MAX)
     }
 
-    /// Remembers a reader whose deliveries wait until what is there was sent.
+    /// Pauses deliveries to a consumer until the outbox drains.
     pub fn starve(&mut self, registration: RegistrationId) {
         self.starved.insert(registration);
     }
 }
 
-impl Hub {
-    /// Takes what is to be sent to a client, and gives `buffer` for what comes next.
-    pub fn outgoing(&self, id: SessionId, buffer: BytesMut) -> Outgoing {
-        let mut books = self.lock();
-        let Some(session) = books.session(id) else {
-            return Outgoing { bytes: buffer, ending: true, starved: false, stopped: false, room: Vec::new() };
+impl SessionRegistry {
+    /// Takes a session's pending output, leaving `buffer` in its place.
+    pub fn take_outgoing(&self, id: SessionId, buffer: BytesMut) -> OutboxChunk {
+        let mut registry = self.lock();
+        let Some(session) = registry.session(id) else {
+            return OutboxChunk {
+                bytes: buffer,
+                ending: true,
+                starved: false,
+                reads_paused: false,
+                permits: Vec::new(),
+            };
         };
-        session.flush_receipts();
+        session.flush_publish_acks();
         let mut bytes = std::mem::replace(&mut session.out, buffer);
         if bytes.is_empty() {
             for empty in [&mut bytes, &mut session.out] {
-                if empty.capacity() > STAYS_BYTES {
+                if empty.capacity() > RETAINED_BUFFER_BYTES {
                     *empty = BytesMut::new();
                 }
             }
         }
         let ending = session.ending;
-        let (stopped, room) = (std::mem::take(&mut session.stopped), std::mem::take(&mut session.room));
-        let readers = std::mem::take(&mut session.starved);
-        let starved = !readers.is_empty();
-        books.ready.extend(readers);
-        Outgoing { bytes, ending, starved, stopped, room }
+        let (reads_paused, permits) = (std::mem::take(&mut session.reads_paused), std::mem::take(&mut session.permits));
+        let consumers = std::mem::take(&mut session.starved);
+        let starved = !consumers.is_empty();
+        registry.ready.extend(consumers);
+        OutboxChunk { bytes, ending, starved, reads_paused, permits }
     }
 
-    /// A reply to a session, with contents behind it. It is sent at once.
+    /// Appends a reply followed by `contents`, and wakes the writer.
     pub fn reply(&self, session: SessionId, reply: &Reply, contents: &[u8]) {
-        let mut books = self.lock();
-        books.reply_with(session, reply, contents);
-        books.wake();
+        let mut registry = self.lock();
+        registry.reply_with(session, reply, contents);
+        registry.wake();
     }
 
-    /// Finds room for an answer that may be large. Very many clients may ask for one, and read none of it.
-    pub async fn room_to_answer(&self) -> Room {
-        let outboxes = self.lock().outboxes.clone();
+    /// Reserves memory for a large reply. Without it, many clients could request one and never read it.
+    pub async fn reserve_reply(&self) -> Permit {
+        let outboxes = self.lock().outbox_budget.clone();
         outboxes.acquire_many_owned(limits::CONTENT_BYTES_MAX as u32).await.ok()
     }
 
-    /// As [`Self::reply`]. As much of the room as it takes is kept until it is sent.
-    pub fn reply_within(&self, room: Room, id: SessionId, reply: &Reply, contents: &[u8]) {
-        let mut books = self.lock();
-        let before = books.session(id).map_or(0, |session| session.out.len());
-        books.reply_with(id, reply, contents);
-        if let (Some(session), Some(mut room)) = (books.session(id), room) {
+    /// Like [`Self::reply`], but keeps the used part of the reservation until the reply is written.
+    pub fn reply_reserved(&self, permits: Permit, id: SessionId, reply: &Reply, contents: &[u8]) {
+        let mut registry = self.lock();
+        let before = registry.session(id).map_or(0, |session| session.out.len());
+        registry.reply_with(id, reply, contents);
+        if let (Some(session), Some(mut permits)) = (registry.session(id), permits) {
             let bytes = session.out.len() - before;
-            session.room.extend(room.split(bytes.min(room.num_permits())));
+            session.permits.extend(permits.split(bytes.min(permits.num_permits())));
         }
-        books.wake();
+        registry.wake();
     }
 }

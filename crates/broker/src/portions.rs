@@ -1,73 +1,73 @@
-//! How much is done or sent at once, where only speed hangs on it.
+//! Batch and buffer sizes that affect performance only.
 
 use restante_proto::limits;
 
-/// Less would only keep the disk busy.
+/// Smaller reads would only waste disk operations.
 const SCRUB_BYTES_MIN: u64 = 4 << 10;
-/// So much may wait for each socket, however many there are.
+/// Minimum outbox allowance per session, however many sessions there are.
 const SHARE_BYTES_MIN: usize = 16 << 10;
 
-/// Sizes that nobody has to set. Simulations make them small, so that what happens between two portions happens there, too.
+/// Internal size limits. The simulator shrinks them to exercise the boundaries between batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Portions {
-    /// Bytes that may wait for one session's socket before its deliveries stop.
+pub struct BatchLimits {
+    /// Deliveries to a session pause when its outbox holds this many bytes.
     pub outbox_bytes: usize,
-    /// Messages in one frame of deliveries.
+    /// Maximum messages per delivery frame.
     pub frame_messages: usize,
-    /// Bytes of content in one frame of deliveries, if it has more than one message.
+    /// Maximum content bytes per delivery frame, unless it holds a single message.
     pub frame_bytes: usize,
-    /// Bytes of content in one answer that shows messages, if it has more than one.
-    pub answer_bytes: usize,
-    /// Clients, channels or members that are listed in one answer.
-    pub answer_rows: usize,
-    /// Bytes that the scrub reads at once.
+    /// Maximum content bytes per response, unless it holds a single message.
+    pub response_bytes: usize,
+    /// Maximum clients, topics or subscribers per response.
+    pub response_rows: usize,
+    /// Bytes read per scrub step.
     pub scrub_bytes: u64,
-    /// Streams that are kept open for senders by HTTP that have none of their own.
-    pub http_streams: usize,
-    /// Where a server has so many sessions, they are told of changes of who is there some at a time.
-    pub crowd: usize,
+    /// Maximum producers kept open for senders that do not manage their own.
+    pub pooled_producers: usize,
+    /// From this many sessions on, presence changes are reported in batches.
+    pub presence_batching_sessions: usize,
 }
 
-impl Default for Portions {
+impl Default for BatchLimits {
     fn default() -> Self {
         Self {
             outbox_bytes: 1 << 20,
             frame_messages: 512,
             frame_bytes: 256 << 10,
-            answer_bytes: limits::HTTP_INBOX_BYTES_MAX,
-            answer_rows: 1000,
+            response_bytes: limits::HTTP_INBOX_BYTES_MAX,
+            response_rows: 1000,
             scrub_bytes: 256 << 10,
-            http_streams: limits::HTTP_STREAMS_MAX,
-            crowd: 1000,
+            pooled_producers: limits::HTTP_PRODUCERS_MAX,
+            presence_batching_sessions: 1000,
         }
     }
 }
 
-impl Portions {
-    /// None larger than `bytes`, and with so much less in number.
-    pub fn of(bytes: usize) -> Self {
-        let (usual, number) = (Self::default(), (bytes / 256).max(1));
+impl BatchLimits {
+    /// The defaults with all sizes capped at `bytes`, and counts reduced in proportion.
+    pub fn capped_at(bytes: usize) -> Self {
+        let (defaults, count) = (Self::default(), (bytes / 256).max(1));
         Self {
-            outbox_bytes: usual.outbox_bytes.min(bytes),
-            frame_messages: usual.frame_messages.min(number),
-            frame_bytes: usual.frame_bytes.min(bytes),
-            answer_bytes: usual.answer_bytes.min(bytes),
-            answer_rows: usual.answer_rows.min(number),
-            scrub_bytes: usual.scrub_bytes.min((bytes as u64).max(SCRUB_BYTES_MIN)),
+            outbox_bytes: defaults.outbox_bytes.min(bytes),
+            frame_messages: defaults.frame_messages.min(count),
+            frame_bytes: defaults.frame_bytes.min(bytes),
+            response_bytes: defaults.response_bytes.min(bytes),
+            response_rows: defaults.response_rows.min(count),
+            scrub_bytes: defaults.scrub_bytes.min((bytes as u64).max(SCRUB_BYTES_MIN)),
             // There are fewer senders than messages.
-            http_streams: usual.http_streams.min((number / 16).max(1)),
-            crowd: usual.crowd.min(number),
+            pooled_producers: defaults.pooled_producers.min((count / 16).max(1)),
+            presence_batching_sessions: defaults.presence_batching_sessions.min(count),
         }
     }
 
-    /// The same for each of so many sessions. Should none of their clients read what it is sent, there is a limit for all together, too.
-    pub(super) fn among(self, sessions: usize) -> Self {
+    /// The limits for each of `sessions` sessions, which bound total memory even if no client reads.
+    pub(super) fn per_session(self, sessions: usize) -> Self {
         let share = share(sessions);
         Self { outbox_bytes: self.outbox_bytes.min(share), frame_bytes: self.frame_bytes.min(share), ..self }
     }
 }
 
-/// How much of what may wait for all sockets is each one's, if there are so many.
+/// One session's share of the total outbox budget, in bytes.
 pub(super) fn share(sessions: usize) -> usize {
     (limits::OUTBOXES_BYTES_MAX / sessions.max(1)).max(SHARE_BYTES_MIN)
 }
@@ -77,13 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_sessions_have_all_that_one_may_have_and_many_have_their_share() {
-        let usual = Portions::default();
-        assert_eq!(usual.among(0), usual);
-        assert_eq!(usual.among(100), usual);
-        let shares = usual.among(limits::CONNECTIONS_DEFAULT);
+    fn outbox_budget_is_shared_among_many_sessions() {
+        let defaults = BatchLimits::default();
+        assert_eq!(defaults.per_session(0), defaults);
+        assert_eq!(defaults.per_session(100), defaults);
+        let shares = defaults.per_session(limits::CONNECTIONS_DEFAULT);
         assert!(shares.outbox_bytes >= SHARE_BYTES_MIN && shares.frame_bytes <= shares.outbox_bytes);
         assert!(shares.outbox_bytes * limits::CONNECTIONS_DEFAULT <= limits::OUTBOXES_BYTES_MAX);
-        assert_eq!(usual.among(usize::MAX).outbox_bytes, SHARE_BYTES_MIN);
+        assert_eq!(defaults.per_session(usize::MAX).outbox_bytes, SHARE_BYTES_MIN);
     }
 }

@@ -1,4 +1,4 @@
-//! One client's connection: its frames are checked, its commands gathered, its replies written.
+//! A native client connection: validates its frames, submits its commands and writes its replies.
 
 mod requests;
 
@@ -15,132 +15,134 @@ use super::node::Node;
 use super::{Server, backup_export, brake, follow, status};
 use crate::metrics::flow::Sender;
 use crate::metrics::limits::Limit;
-use crate::raft::link::{FrameReader, FrameWriter, take};
+use crate::raft::link::{FrameReader, FrameWriter, decode_payload};
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, StatusDetail};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::Frame;
 use restante_proto::limits;
-use restante_proto::sharing::{Enlistment, Target, is_pattern};
-use restante_proto::{self as proto, Name, Refusal, StreamId, frame};
+use restante_proto::sharing::{ClientUpdate, Target, is_filter};
+use restante_proto::{self as proto, ErrorCode, Name, ProducerId, frame};
 use restante_runtime as runtime;
 use restante_state::check_command;
 
-/// How long a client may be silent; clients ping when they have nothing to say.
-const SILENCE: Duration = Duration::from_secs(30);
-/// So much of a large frame has to come in that time, and so much of what waits for a client be taken in [`STUCK`]:
-/// others need its room.
-const PIECE: usize = 32 << 10;
-/// How long a client has for its hello.
-const HELLO: Duration = Duration::from_secs(5);
-/// How often a client whose commands wait for room hears that its server is there: a third of the silence that clients bear.
-const STILL_HERE: Duration = Duration::from_millis(300);
-/// How much is read at once of what may be many small frames.
-const READ: usize = 64 << 10;
-/// How long a client may take nothing of what it is to read.
-const STUCK: Duration = Duration::from_secs(30);
+/// A connection that sends nothing for this long is closed. Idle clients send pings.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A large frame must advance by this much per [`IDLE_TIMEOUT`], and a write per [`WRITE_TIMEOUT`], because both hold
+/// shared memory permits.
+const MIN_PROGRESS_BYTES: usize = 32 << 10;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often to send a keepalive while reads are paused: a third of the client's silence timeout.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
+const READ_CHUNK_BYTES: usize = 64 << 10;
+/// A connection that accepts no output for this long is closed.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Serves one client until it goes away or has to go elsewhere.
+/// Serves one client until it disconnects or is redirected.
 pub(super) async fn serve(node: Arc<Node>, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
     let Some(hello) = hello(&mut reader).await? else { return Ok(()) };
-    let refusal = match hello {
-        Hello::Other(refusal) => Some(refusal),
+    let code = match hello {
+        Hello::Invalid(code) => Some(code),
         Hello::Client { cluster: Some(expected), .. } if expected != node.me.cluster => {
-            Some(Refusal::WrongCluster { actual: node.me.cluster, expected })
+            Some(ErrorCode::WrongCluster { actual: node.me.cluster, expected })
         }
         Hello::Client { agent, .. } => {
-            tracing::debug!(agent, "a client");
+            tracing::debug!(agent, "client connected");
             None
         }
     };
-    if let Some(refusal) = refusal {
-        return writer.put(REPLY_KIND, &Reply::Refused { nonce: None, refusal }).await;
+    if let Some(code) = code {
+        return writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code: code }).await;
     }
-    let (id, wake) = match node.hub.open_session(node.me.cluster) {
+    let (id, wake) = match node.registry.open_session(node.me.cluster) {
         Ok(opened) => opened,
         Err(reason) => {
-            let welcome = node.hub.lock().welcome(node.me.cluster);
-            return serve_limited::<_>(reader, writer, welcome, reason, |detail| status::of_node(&node, detail)).await;
+            let welcome = node.registry.lock().welcome(node.me.cluster);
+            return serve_status_only::<_>(reader, writer, welcome, reason, |detail| status::of_node(&node, detail))
+                .await;
         }
     };
-    let backups = backup_export::Desk::default();
-    let session = Session { node: node.clone(), id, backups, watching: Arc::default() };
+    let backups = backup_export::BackupWorker::default();
+    let session = NativeConnection { node: node.clone(), id, backups, presence_polls: Arc::default() };
     let ended = tokio::select! {
         biased;
-        ended = write_all(&node, id, &wake, writer) => ended,
-        ended = session.read_all(reader) => ended,
+        ended = write_loop(&node, id, &wake, writer) => ended,
+        ended = session.read_loop(reader) => ended,
     };
     drop(session);
     ended
 }
 
-/// Answers a client of a server that belongs to no cluster yet.
+/// Serves a client while this server belongs to no cluster.
 pub(super) async fn serve_without_cluster(
     server: &Server,
     mut reader: FrameReader,
     mut writer: FrameWriter,
 ) -> io::Result<()> {
     let Some(hello) = hello(&mut reader).await? else { return Ok(()) };
-    if let Hello::Other(refusal) = hello {
-        return writer.put(REPLY_KIND, &Reply::Refused { nonce: None, refusal }).await;
+    if let Hello::Invalid(code) = hello {
+        return writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code: code }).await;
     }
     let servers = server.settings.servers();
     let welcome = Reply::Welcome { cluster: None, server: server.settings.name.clone(), servers };
     let status = |detail| status::of_server(server, detail);
-    serve_limited::<_>(reader, writer, welcome, Refusal::NoLeader, status).await
+    serve_status_only::<_>(reader, writer, welcome, ErrorCode::NoLeader, status).await
 }
 
-/// Serves a client that has to go elsewhere for anything but the status: that is what says why.
-async fn serve_limited<F: Future<Output = proto::client::Status>>(
+/// Answers status requests and pings, and redirects on anything else. The status explains why the server is
+/// unavailable.
+async fn serve_status_only<F: Future<Output = proto::client::Status>>(
     mut reader: FrameReader,
     mut writer: FrameWriter,
     welcome: Reply,
-    reason: Refusal,
+    reason: ErrorCode,
     status: impl Fn(StatusDetail) -> F,
 ) -> io::Result<()> {
     writer.put(REPLY_KIND, &welcome).await?;
     loop {
-        let Ok(frame) = runtime::timeout(SILENCE, reader.next()).await else { return Ok(()) };
+        let Ok(frame) = runtime::timeout(IDLE_TIMEOUT, reader.next()).await else { return Ok(()) };
         let Some(frame) = frame? else { return Ok(()) };
-        let request = (frame.kind == REQUEST_KIND).then(|| take::<Request>(&frame.payload)).transpose()?;
+        let request = (frame.kind == REQUEST_KIND).then(|| decode_payload::<Request>(&frame.payload)).transpose()?;
         let reply = match request {
-            Some(Request::Status { nonce, detail }) => Reply::Status { nonce, status: Box::new(status(detail).await) },
-            Some(Request::Ping(number)) => Reply::Pong(number),
-            Some(Request::Hurry) => continue,
+            Some(Request::Status { request_id, detail }) => {
+                Reply::Status { request_id, status: Box::new(status(detail).await) }
+            }
+            Some(Request::Ping(sequence)) => Reply::Pong(sequence),
+            Some(Request::Flush) => continue,
             Some(Request::Goodbye) => return Ok(()),
-            _ => return writer.put(REPLY_KIND, &Reply::Move { reason }).await,
+            _ => return writer.put(REPLY_KIND, &Reply::Redirect { reason }).await,
         };
-        // Whoever asks and asks and reads nothing is let go.
-        runtime::timeout(STUCK, writer.put(REPLY_KIND, &reply)).await??;
+        // Disconnect a client that sends requests but never reads.
+        runtime::timeout(WRITE_TIMEOUT, writer.put(REPLY_KIND, &reply)).await??;
     }
 }
 
 enum Hello {
     Client { cluster: Option<proto::ClusterId>, agent: String },
-    Other(Refusal),
+    Invalid(ErrorCode),
 }
 
 async fn hello(reader: &mut FrameReader) -> io::Result<Option<Hello>> {
-    // Nobody knows yet who it is, and a hello is small.
+    // Allow only a small frame before the client has identified itself.
     reader.set_max(limits::COMMAND_HEADER_BYTES_MAX);
-    let Ok(first) = runtime::timeout(HELLO, reader.next()).await else { return Ok(None) };
+    let Ok(first) = runtime::timeout(HELLO_TIMEOUT, reader.next()).await else { return Ok(None) };
     let Some(frame) = first? else { return Ok(None) };
     reader.set_max(limits::CLIENT_FRAME_BYTES_MAX);
-    Ok(Some(match (frame.kind, take::<Request>(&frame.payload)) {
+    Ok(Some(match (frame.kind, decode_payload::<Request>(&frame.payload)) {
         (REQUEST_KIND, Ok(Request::Hello { version: proto::CLIENT_VERSION, cluster, agent })) => {
             Hello::Client { cluster, agent }
         }
         (REQUEST_KIND, Ok(Request::Hello { version, .. })) => {
-            Hello::Other(Refusal::Version { speaks: proto::CLIENT_VERSION, asked: version })
+            Hello::Invalid(ErrorCode::Version { supported: proto::CLIENT_VERSION, requested: version })
         }
-        _ => Hello::Other(Refusal::Malformed("the first frame has to be a hello".to_owned())),
+        _ => Hello::Invalid(ErrorCode::Malformed("the first frame must be a hello".to_owned())),
     }))
 }
 
-/// Writes what gathers in the outbox, as much as there is at once.
-async fn write_all(node: &Arc<Node>, id: SessionId, wake: &Notify, mut writer: FrameWriter) -> io::Result<()> {
+/// Writes the session's outbox to the socket.
+async fn write_loop(node: &Arc<Node>, id: SessionId, wake: &Notify, mut writer: FrameWriter) -> io::Result<()> {
     let mut buffer = BytesMut::with_capacity(16 << 10);
     loop {
-        let out = node.hub.outgoing(id, std::mem::take(&mut buffer));
+        let out = node.registry.take_outgoing(id, std::mem::take(&mut buffer));
         buffer = out.bytes;
         if buffer.is_empty() {
             if out.ending {
@@ -149,365 +151,377 @@ async fn write_all(node: &Arc<Node>, id: SessionId, wake: &Notify, mut writer: F
             wake.notified().await;
             continue;
         }
-        let patience = STUCK * (1 + buffer.len() / PIECE) as u32;
-        runtime::timeout(patience, writer.send_while_read(&mut buffer, STUCK)).await??;
-        drop(out.room);
-        // There is room again, for deliveries that waited for it and for commands that were not read.
+        let timeout = WRITE_TIMEOUT * (1 + buffer.len() / MIN_PROGRESS_BYTES) as u32;
+        runtime::timeout(timeout, writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT)).await??;
+        drop(out.permits);
+        // The outbox has drained: resume the deliveries that waited for it.
         if out.starved {
-            let office = node.office.post_office.lock();
-            let mut books = node.hub.lock();
-            let fetches = super::delivery::deliver(&office, &mut books);
-            node.note_handed(&mut books);
-            books.wake();
+            let state = node.store.state_machine.lock();
+            let mut registry = node.registry.lock();
+            let fetches = super::delivery::deliver(&state, &mut registry);
+            node.record_deliveries(&mut registry);
+            registry.wake();
             node.fetch(fetches);
         }
-        // Its own commands were not read before that was taken. The others wait for what is applied, and there may be thousands.
-        if out.stopped {
-            node.hub.taken.notify_waiters();
+        // Notify only if this session's reads were paused, because the notification wakes every paused session.
+        if out.reads_paused {
+            node.registry.outbox_drained.notify_waiters();
         }
     }
 }
 
-struct Session {
+struct NativeConnection {
     node: Arc<Node>,
     id: SessionId,
-    backups: backup_export::Desk,
-    /// Held by each of its questions about presence that waits.
-    watching: Arc<()>,
+    backups: backup_export::BackupWorker,
+    /// Each pending presence poll holds a clone, so the reference count limits them.
+    presence_polls: Arc<()>,
 }
 
-impl Drop for Session {
+impl Drop for NativeConnection {
     fn drop(&mut self) {
-        self.node.hub.close_session(self.id);
+        self.node.registry.close_session(self.id);
     }
 }
 
 /// What to do after a frame.
 enum Next {
-    Go,
-    Later(Request),
-    /// It was told to go elsewhere, where it asks again.
-    Leave,
-    End(Option<Refusal>),
+    Continue,
+    Handle(Request),
+    /// The session is being redirected, and the client will retry elsewhere.
+    Redirected,
+    End(Option<ErrorCode>),
 }
 
-impl Session {
-    async fn read_all(&self, mut reader: FrameReader) -> io::Result<()> {
+impl NativeConnection {
+    async fn read_loop(&self, mut reader: FrameReader) -> io::Result<()> {
         loop {
-            let (frame, room) = match self.next_frame(&mut reader).await {
+            let (frame, permit) = match self.next_frame(&mut reader).await {
                 Ok(Some(next)) => next,
                 Ok(None) => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    return self.refuse(Refusal::Malformed(error.to_string())).await;
+                    return self.reject(ErrorCode::Malformed(error.to_string())).await;
                 }
                 Err(error) => return Err(error),
             };
-            // Before it looks for room: what it finds has to be there yet when the frame is taken.
-            if self.node.health.brake.is_on() && brake::is_send(&frame) {
-                // With what came behind it, which is taken together with it.
-                let bytes = frame.payload.len() + reader.begun();
-                self.while_here(brake::hold_back(&self.node, bytes)).await;
+            // Throttle before waiting for capacity, so that the capacity is still there when the frame is submitted.
+            if self.node.health.throttle.is_active() && brake::is_send(&frame) {
+                // Include the buffered frames, which are submitted together with this one.
+                let bytes = frame.payload.len() + reader.buffered_len();
+                self.with_keepalive(brake::throttle_send(&self.node, bytes)).await;
             }
-            // With the frame in hand: many that have been idle may begin to send at once. Pings are answered all the same.
-            self.wait_for_room(frame.kind == command::KIND).await;
-            // All frames that came at once are taken under one lock, and forwarded together.
-            let mut next = self.take_frames(frame, &mut reader)?;
-            drop(room);
-            if let Next::Later(request) = next {
-                self.while_here(self.answer(request)).await;
-                next = Next::Go;
+            // Check capacity after reading the frame, because many idle clients may start sending at once. Pings skip
+            // the check.
+            self.wait_for_capacity(frame.kind == command::KIND).await;
+            // Submit all buffered frames under one lock, so that they are forwarded together.
+            let mut next = self.submit_frames(frame, &mut reader)?;
+            drop(permit);
+            if let Next::Handle(request) = next {
+                self.with_keepalive(self.handle(request)).await;
+                next = Next::Continue;
             }
             match next {
-                Next::Go | Next::Later(_) => {}
-                // The writer ends the session when it has sent that.
-                Next::Leave => return std::future::pending().await,
+                Next::Continue | Next::Handle(_) => {}
+                // The writer closes the connection after sending the redirect.
+                Next::Redirected => return std::future::pending().await,
                 Next::End(None) => return Ok(()),
-                Next::End(Some(refusal)) => return self.refuse(refusal).await,
+                Next::End(Some(code)) => return self.reject(code).await,
             }
         }
     }
 
-    /// The next frame, and the room that it takes if it is a large one. That is found before it is read: very many clients may
-    /// send one at a time, and stop half-way.
+    /// Reads the next frame. For a large frame it first acquires a memory permit, because many clients could each send
+    /// half of one.
     async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<SemaphorePermit<'_>>)>> {
-        let mut room = None;
-        // How much of a large one is to be here, and by when.
+        let mut permit = None;
+        // The progress that a large frame must reach, and the deadline for it.
         let mut due = (0, runtime::now());
         loop {
             if let Some(frame) = reader.buffered()? {
-                return Ok(Some((frame, room)));
+                return Ok(Some((frame, permit)));
             }
-            let length = reader.announced();
-            let (mut most, mut patience) = (READ, SILENCE);
+            let length = reader.frame_len();
+            let (mut max, mut timeout) = (READ_CHUNK_BYTES, IDLE_TIMEOUT);
             if length > limits::FRAME_SMALL_BYTES {
-                if room.is_none() {
-                    room = self.room_for_frame(length).await;
+                if permit.is_none() {
+                    permit = self.reserve_frame(length).await;
                 }
-                // What comes behind it has no room yet.
-                most = length - reader.begun();
-                // A large message takes longer than that over a slow line, and would do so each time that it is sent
-                // again: some of it has to come. Next to nothing is not enough, for others wait for its room.
-                if reader.begun() >= due.0 {
-                    due = (reader.begun() + PIECE, runtime::now() + SILENCE);
+                // Do not read past this frame: the next one has no permit.
+                max = length - reader.buffered_len();
+                // Require steady progress instead of a fixed timeout. A large message on a slow link would otherwise
+                // fail on every retry, while a trickle would hold the permit forever.
+                if reader.buffered_len() >= due.0 {
+                    due = (reader.buffered_len() + MIN_PROGRESS_BYTES, runtime::now() + IDLE_TIMEOUT);
                 }
-                patience = due.1.saturating_duration_since(runtime::now());
+                timeout = due.1.saturating_duration_since(runtime::now());
             }
-            match runtime::timeout(patience, reader.more(most)).await {
+            match runtime::timeout(timeout, reader.read_more(max)).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return Ok(None),
                 Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client is silent")),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client timed out")),
             }
         }
     }
 
-    async fn room_for_frame(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        let frames = &self.node.frames;
-        if let Ok(room) = frames.try_acquire_many(bytes as u32) {
-            return Some(room);
+    async fn reserve_frame(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        let frames = &self.node.frame_budget;
+        if let Ok(permit) = frames.try_acquire_many(bytes as u32) {
+            return Some(permit);
         }
         self.node.metrics.hit(Limit::Pending);
-        let mut room = None;
-        self.while_here(async { room = frames.acquire_many(bytes as u32).await.ok() }).await;
-        room
+        let mut permit = None;
+        self.with_keepalive(async { permit = frames.acquire_many(bytes as u32).await.ok() }).await;
+        permit
     }
 
-    async fn wait_for_room(&self, for_command: bool) {
-        let hub = &self.node.hub;
-        if hub.reads(self.id) && (!for_command || hub.has_room()) {
+    async fn wait_for_capacity(&self, for_command: bool) {
+        let registry = &self.node.registry;
+        if registry.is_keeping_up(self.id) && (!for_command || registry.has_capacity()) {
             return;
         }
         self.node.metrics.hit(Limit::Pending);
-        let room = async {
+        let permit = async {
             loop {
-                let taken = hub.taken.notified();
-                if hub.reads(self.id) {
+                let submitted = registry.outbox_drained.notified();
+                if registry.is_keeping_up(self.id) {
                     break;
                 }
-                taken.await;
+                submitted.await;
             }
             if for_command {
-                hub.room().await;
+                registry.wait_for_capacity().await;
             }
         };
-        self.while_here(room).await;
+        self.with_keepalive(permit).await;
     }
 
-    /// Does something during which its pings are not read. It must not take this for silence, and bring the next server the same.
-    async fn while_here(&self, work: impl Future<Output = ()>) {
+    /// Runs `work` while reads are paused, sending keepalives. Otherwise the client would fail over and overload the
+    /// next server.
+    async fn with_keepalive(&self, work: impl Future<Output = ()>) {
         let mut work = std::pin::pin!(work);
-        while runtime::timeout(STILL_HERE, work.as_mut()).await.is_err() {
+        while runtime::timeout(KEEPALIVE_INTERVAL, work.as_mut()).await.is_err() {
             runtime::probe("a client was told to wait for room");
-            self.node.hub.reply(self.id, &Reply::Pong(0), &[]);
+            self.node.registry.reply(self.id, &Reply::Pong(0), &[]);
         }
     }
 
-    fn take_frames(&self, first: Frame, reader: &mut FrameReader) -> io::Result<Next> {
+    fn submit_frames(&self, first: Frame, reader: &mut FrameReader) -> io::Result<Next> {
         let disk_full = self.node.log.disk_full();
-        let mut books = self.node.hub.lock();
-        if books.session(self.id).is_none_or(|session| session.ending) {
-            return Ok(Next::Leave);
+        let mut registry = self.node.registry.lock();
+        if registry.session(self.id).is_none_or(|session| session.ending) {
+            return Ok(Next::Redirected);
         }
         let mut frame = Some(first);
-        let mut next = Next::Go;
-        let mut taken = false;
+        let mut next = Next::Continue;
+        let mut submitted = false;
         let mut routed = None;
         while let Some(Frame { kind, payload }) = frame {
             next = match kind {
-                command::KIND => match check(&payload) {
-                    Ok(Command::Send { stream, number, .. } | Command::Post { stream, number, .. }) if disk_full => {
+                command::KIND => match validate(&payload) {
+                    Ok(
+                        Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. },
+                    ) if disk_full => {
                         runtime::probe("a full disk refused a send");
                         self.node.metrics.hit(Limit::Disk);
-                        let reason = SendFailure::Unavailable(Refusal::DiskFull);
-                        books.reply(self.id, &Reply::SendFailed { stream, number, reason });
-                        Next::Go
+                        let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
+                        registry.reply(self.id, &Reply::SendFailed { producer, sequence, reason });
+                        Next::Continue
                     }
-                    // Its connection's end would be told of another server's reader, and so of none.
-                    Ok(Command::Attach { home, .. }) if *home != *self.node.me.name => {
-                        Next::End(Some(Refusal::Malformed(format!(
-                            "a reader is attached at the server that it is connected to, which is {}, and not at {home}",
+                    // Reject an attach that names another server: our disconnect notice would not match it, so the
+                    // consumer would stay online.
+                    Ok(Command::Attach { server, .. }) if *server != *self.node.me.name => {
+                        Next::End(Some(ErrorCode::Malformed(format!(
+                            "a consumer must attach to the server it is connected to, which is {}, \
+                                 not {server}",
                             self.node.me.name
                         ))))
                     }
                     Ok(command) => {
-                        if let Command::Send { stream, .. }
-                        | Command::Post { stream, .. }
-                        | Command::CollectReceipts { stream, .. } = command
+                        if let Command::Send { producer, .. }
+                        | Command::SendWithOptions { producer, .. }
+                        | Command::CollectReceipts { producer, .. } = command
                         {
-                            // Most of those that came at once are of one stream, and in one batch.
-                            let route = (stream, books.batches.next_sequence());
+                            // Consecutive frames usually share a producer and batch, so skip repeated route updates.
+                            let route = (producer, registry.batcher.next_sequence());
                             if routed.replace(route) != Some(route) {
-                                books.route_stream(stream, self.id);
+                                registry.route_producer(producer, self.id);
                             }
                         }
-                        follow::taken(&command);
-                        // One of those that came at once is enough to see that something passes.
-                        if !taken
-                            && self.node.metrics.flow.is_watched()
-                            && let Some((stream, to)) = passes(&command)
+                        follow::received(&command);
+                        // Sample one message per read.
+                        if !submitted
+                            && self.node.metrics.sampler.is_watched()
+                            && let Some((producer, to)) = flow_sample(&command)
                         {
-                            self.node.metrics.flow.note(Sender::Stream(stream), to, payload.len());
+                            self.node.metrics.sampler.record(Sender::Producer(producer), to, payload.len());
                         }
                         if let Command::Detach { registration, epoch, .. } = command {
-                            // It wants nothing more from now on.
-                            books.forget_reader(registration, epoch);
+                            // Stop delivering immediately, before the detach is applied.
+                            registry.forget_consumer(registration, epoch);
                         }
-                        if let Some(nonce) = command.nonce() {
-                            books.route_nonce(nonce, self.id);
+                        if let Some(request_id) = command.request_id() {
+                            registry.route_request(request_id, self.id);
                         }
                         match command {
-                            // Most often nobody waits for it.
-                            Command::Acknowledge { registration, up_to, ref ranges, .. }
-                                if books
-                                    .readers
+                            // Most acks are not urgent and can linger.
+                            Command::Ack { registration, up_to, ref ranges, .. }
+                                if registry
+                                    .consumers
                                     .get_mut(&registration)
-                                    .is_some_and(|reader| !reader.is_waited_for(up_to, !ranges.is_empty())) =>
+                                    .is_some_and(|reader| !reader.is_ack_urgent(up_to, !ranges.is_empty())) =>
                             {
-                                books.batches.push_frame_to_ride(&payload, runtime::now());
+                                registry.batcher.push_lingering(&payload, runtime::now());
                             }
-                            _ => books.batches.push_as_it_came(&command, &payload),
+                            _ => registry.batcher.push_encoded(&command, &payload),
                         }
-                        taken = true;
-                        Next::Go
+                        submitted = true;
+                        Next::Continue
                     }
-                    Err(refusal) => Next::End(Some(refusal)),
+                    Err(code) => Next::End(Some(code)),
                 },
-                REQUEST_KIND => match take::<Request>(&payload) {
-                    Ok(Request::Ping(number)) => {
-                        books.reply(self.id, &Reply::Pong(number));
-                        Next::Go
+                REQUEST_KIND => match decode_payload::<Request>(&payload) {
+                    Ok(Request::Ping(sequence)) => {
+                        registry.reply(self.id, &Reply::Pong(sequence));
+                        Next::Continue
                     }
-                    Ok(Request::Hurry) => {
-                        books.batches.hurry();
-                        Next::Go
+                    Ok(Request::Flush) => {
+                        registry.batcher.flush();
+                        Next::Continue
                     }
                     Ok(Request::Goodbye) => Next::End(None),
-                    Ok(Request::Hello { .. }) => Next::End(Some(Refusal::Malformed("a second hello".to_owned()))),
-                    Ok(request) => Next::Later(request),
-                    Err(error) => Next::End(Some(Refusal::Malformed(error.to_string()))),
+                    Ok(Request::Hello { .. }) => Next::End(Some(ErrorCode::Malformed("duplicate hello".to_owned()))),
+                    Ok(request) => Next::Handle(request),
+                    Err(error) => Next::End(Some(ErrorCode::Malformed(error.to_string()))),
                 },
-                other => Next::End(Some(Refusal::Malformed(format!("a frame of unknown kind {other}")))),
+                other => Next::End(Some(ErrorCode::Malformed(format!("unknown frame kind {other}")))),
             };
-            if !matches!(next, Next::Go) || books.batches.bytes() > self.node.settings.pending_bytes {
+            if !matches!(next, Next::Continue) || registry.batcher.bytes() > self.node.settings.max_pending_bytes {
                 break;
             }
             frame = match reader.buffered() {
                 Ok(frame) => frame,
                 Err(error) => {
-                    next = Next::End(Some(Refusal::Malformed(error.to_string())));
+                    next = Next::End(Some(ErrorCode::Malformed(error.to_string())));
                     break;
                 }
             };
         }
-        if taken {
-            self.node.metrics.batch_begun(books.batches.next_sequence(), runtime::now());
+        if submitted {
+            self.node.metrics.batch_started(registry.batcher.next_sequence(), runtime::now());
         }
-        let can_leave = books.batches.can_leave();
-        books.wake();
-        drop(books);
-        // Under load it waits for more, until a batch before it is applied.
-        if can_leave {
-            self.node.hub.forward.notify_one();
+        let can_forward = registry.batcher.can_forward();
+        registry.wake();
+        drop(registry);
+        // At the in-flight limit, the forwarder is woken when an earlier batch is applied.
+        if can_forward {
+            self.node.registry.forward.notify_one();
         }
         Ok(next)
     }
 
-    /// Says why, and ends the connection once that is sent.
-    async fn refuse(&self, refusal: Refusal) -> io::Result<()> {
-        tracing::debug!(%refusal, "refused a client");
-        if matches!(refusal, Refusal::Malformed(_)) {
+    /// Sends an error and closes the connection.
+    async fn reject(&self, code: ErrorCode) -> io::Result<()> {
+        tracing::debug!(%code, "rejected a client");
+        if matches!(code, ErrorCode::Malformed(_)) {
             self.node.metrics.hit(Limit::Frames);
         }
         {
-            let mut books = self.node.hub.lock();
-            books.reply(self.id, &Reply::Refused { nonce: None, refusal });
-            if let Some(session) = books.session(self.id) {
+            let mut registry = self.node.registry.lock();
+            registry.reply(self.id, &Reply::Rejected { request_id: None, error_code: code });
+            if let Some(session) = registry.session(self.id) {
                 session.ending = true;
             }
-            books.wake();
+            registry.wake();
         }
-        // The writer ends the session when it has sent that.
+        // The writer closes the connection after sending the error.
         std::future::pending().await
     }
 }
 
-/// A message on its way: its stream, and the name that it goes to.
-fn passes<'a>(command: &Command<'a>) -> Option<(StreamId, &'a str)> {
+/// Extracts the producer and first recipient of a send, for the flow sampler.
+fn flow_sample<'a>(command: &Command<'a>) -> Option<(ProducerId, &'a str)> {
     match command {
-        Command::Send { stream, to, .. }
-        | Command::Post { stream, to: Target::Client(to) | Target::Channel(to), .. } => Some((*stream, to)),
-        Command::Post { stream, to: Target::Clients(names), .. } => Some((*stream, names.first()?)),
+        Command::Send { producer, to, .. }
+        | Command::SendWithOptions { producer, to: Target::Client(to) | Target::Topic(to), .. } => {
+            Some((*producer, to))
+        }
+        Command::SendWithOptions { producer, to: Target::Clients(names), .. } => Some((*producer, names.first()?)),
         _ => None,
     }
 }
 
-/// Checks a command that came from a client: what is put into the log has to be good for ever. What applying checks
-/// is checked here by the same function; the rest is what a well-behaved client never sends.
-fn check(payload: &Bytes) -> Result<Command<'_>, Refusal> {
-    let malformed = |what: String| Refusal::Malformed(what);
+/// Validates a client's command before it enters the log, where it cannot be taken back. It runs the state machine's
+/// own check, plus checks that a correct client never fails.
+fn validate(payload: &Bytes) -> Result<Command<'_>, ErrorCode> {
+    let malformed = |what: String| ErrorCode::Malformed(what);
     let (command, content) = check_command(command::KIND, payload).map_err(|e| malformed(e.to_string()))?;
     let name = |name: &str| Name::check(name).map_err(|e| malformed(e.to_string()));
     match &command {
         Command::Send { to, .. } => {
             name(to)?;
-            check_content(content)?;
+            validate_content(content)?;
         }
-        Command::Post { to, .. } => {
+        Command::SendWithOptions { to, .. } => {
             match to {
-                Target::Client(client) | Target::Channel(client) => name(client)?,
+                Target::Client(client) | Target::Topic(client) => name(client)?,
                 Target::Clients(clients) => clients.iter().try_for_each(|client| name(client))?,
-                Target::Everybody => {}
+                Target::Broadcast => {}
             }
-            check_content(content)?;
+            validate_content(content)?;
         }
-        Command::CreateChannel { channel, .. } | Command::DeleteChannel { channel, .. } => name(channel)?,
-        Command::Enlist { name: client, change, .. } => {
+        Command::CreateTopic { topic, .. } | Command::DeleteTopic { topic, .. } => name(topic)?,
+        Command::UpdateClient { name: client, change, .. } => {
             name(client)?;
             match change {
-                Enlistment::Join(channel) | Enlistment::Leave(channel) => name(channel)?,
-                Enlistment::Subscribe(pattern) | Enlistment::Unsubscribe(pattern) if is_pattern(pattern) => {}
-                Enlistment::SetInbox(_) => {}
-                Enlistment::Subscribe(pattern) | Enlistment::Unsubscribe(pattern) => {
-                    return Err(malformed(format!("{pattern:?} is no pattern of channels' names")));
+                ClientUpdate::Subscribe(topic) | ClientUpdate::Unsubscribe(topic) => name(topic)?,
+                ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter)
+                    if is_filter(filter) => {}
+                ClientUpdate::SetInbox(_) => {}
+                ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter) => {
+                    return Err(malformed(format!("invalid topic filter {filter:?}")));
                 }
             }
         }
-        Command::Register { name: client, home, .. } | Command::Attach { name: client, home, .. } => {
+        Command::Register { name: client, server, .. } | Command::Attach { name: client, server, .. } => {
             name(client)?;
-            name(home)?;
+            name(server)?;
         }
-        Command::Deregister { name: client, .. } | Command::OpenStream { name: client, .. } => name(client)?,
-        Command::Acknowledge { .. }
+        Command::Deregister { name: client, .. } | Command::OpenProducer { name: client, .. } => name(client)?,
+        Command::Ack { .. }
         | Command::Confirm { .. }
-        | Command::CloseStream { .. }
+        | Command::CloseProducer { .. }
         | Command::CollectReceipts { .. }
         | Command::Detach { .. } => {}
-        Command::Enroll { .. }
+        Command::Join { .. }
         | Command::SetQuotas(_)
         | Command::Tick
-        | Command::Vanished { .. }
+        | Command::ConsumerLost { .. }
         | Command::AddServer { .. }
         | Command::RemoveServer { .. }
-        | Command::SetHome { .. }
-        | Command::MoveClients { .. }
-        | Command::AttachApart { .. }
-        | Command::AcknowledgeApart { .. }
+        | Command::AssignServer { .. }
+        | Command::ReassignClients { .. }
+        | Command::AttachSessionless { .. }
+        | Command::AckSessionless { .. }
         | Command::SetDrained { .. } => {
-            return Err(malformed("a command that is not a client's".to_owned()));
+            return Err(malformed("clients may not send this command".to_owned()));
         }
     }
     Ok(command)
 }
 
-fn check_content(content: &[u8]) -> Result<(), Refusal> {
-    // Only as much as headers may take is decoded: a few bytes of them become many in memory.
+fn validate_content(content: &[u8]) -> Result<(), ErrorCode> {
+    // Limit how much is decoded: small encoded headers can expand greatly in memory.
     let front = &content[..content.len().min(limits::HEADERS_BYTES_MAX)];
-    let (_, behind) = frame::take::<command::Headers>(front).map_err(|e| {
-        Refusal::Malformed(format!("the headers do not decode ({e}), or have more than {} bytes", front.len()))
+    let (_, rest) = frame::take::<command::Headers>(front).map_err(|e| {
+        ErrorCode::Malformed(format!("the headers are malformed ({e}) or larger than {} bytes", front.len()))
     })?;
-    let body = content.len() - (front.len() - behind.len());
-    if body > limits::BODY_BYTES_MAX {
-        return Err(Refusal::Malformed(format!("a body of {body} bytes, {} are allowed", limits::BODY_BYTES_MAX)));
+    let payload_bytes = content.len() - (front.len() - rest.len());
+    if payload_bytes > limits::PAYLOAD_BYTES_MAX {
+        return Err(ErrorCode::Malformed(format!(
+            "the payload has {payload_bytes} bytes, but the limit is {}",
+            limits::PAYLOAD_BYTES_MAX
+        )));
     }
     Ok(())
 }
@@ -517,31 +531,31 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use restante_proto::{Id, Number};
+    use restante_proto::{Id, Sequence};
 
-    fn refusal_of(headers: &command::Headers, body: usize) -> Option<String> {
-        let content = command::encode_content(headers, &vec![0; body]);
-        refusal_of_content(&content)
+    fn error_for(headers: &command::Headers, payload_bytes: usize) -> Option<String> {
+        let content = command::encode_content(headers, &vec![0; payload_bytes]);
+        error_for_content(&content)
     }
 
-    fn refusal_of_content(content: &[u8]) -> Option<String> {
+    fn error_for_content(content: &[u8]) -> Option<String> {
         let mut frame = BytesMut::new();
-        let send = Command::Send { stream: Id(1), number: Number(1), confirmed: Number(0), to: "bob" };
+        let send = Command::Send { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
         send.put(&mut frame, content);
         let payload = frame.freeze().slice(frame::HEADER_BYTES..);
-        check(&payload).err().map(|refusal| refusal.to_string())
+        validate(&payload).err().map(|code| code.to_string())
     }
 
     #[test]
-    fn bodies_and_headers_have_their_limits_and_no_byte_less() {
+    fn payload_and_header_limits_are_exact() {
         let headers = |bytes: usize| vec![(String::new(), "v".repeat(bytes - 4))];
         assert_eq!(command::encode_content(&headers(limits::HEADERS_BYTES_MAX), b"").len(), limits::HEADERS_BYTES_MAX);
-        let (body, most) = (limits::BODY_BYTES_MAX, limits::HEADERS_BYTES_MAX);
-        assert_eq!(refusal_of(&Vec::new(), body), None);
-        assert_eq!(refusal_of(&headers(most), 0), None);
-        assert_eq!(refusal_of(&headers(most), body), None);
-        assert!(refusal_of(&Vec::new(), body + 1).is_some_and(|why| why.contains("a body of")));
-        assert!(refusal_of(&headers(most + 1), 10).is_some_and(|why| why.contains("the headers")));
-        assert!(refusal_of_content(b"").is_some(), "no headers are a byte that says so");
+        let (payload_bytes, max) = (limits::PAYLOAD_BYTES_MAX, limits::HEADERS_BYTES_MAX);
+        assert_eq!(error_for(&Vec::new(), payload_bytes), None);
+        assert_eq!(error_for(&headers(max), 0), None);
+        assert_eq!(error_for(&headers(max), payload_bytes), None);
+        assert!(error_for(&Vec::new(), payload_bytes + 1).is_some_and(|reason| reason.contains("the payload has")));
+        assert!(error_for(&headers(max + 1), 10).is_some_and(|reason| reason.contains("the headers")));
+        assert!(error_for_content(b"").is_some(), "even empty headers take one byte");
     }
 }

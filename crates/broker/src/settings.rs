@@ -1,218 +1,218 @@
-//! What one server is told.
+//! Server settings.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Portions;
+use super::BatchLimits;
 use restante_proto::limits;
 use restante_proto::{Name, Quotas, ServerAddress};
 
-/// The least time in which another server has to take a connection and its hello.
-const CONNECT: Duration = Duration::from_millis(500);
+/// Lower bound on the timeout for a peer connection and handshake.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// Settings of one server. [`Settings::new`] has the defaults.
+/// The settings of one server. [`Settings::new`] fills in the defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Its name.
+    /// The server's name.
     pub name: Name,
-    /// Where it listens, `host:port`.
+    /// The listen address, as `host:port`.
     pub listen: String,
-    /// The servers of the cluster, itself among them.
+    /// The cluster's servers, including this one.
     pub cluster: Vec<ServerAddress>,
-    /// How often a leader says that it is there.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// A follower stands for election after a silence of the longest of these and one drawn from between them.
+    /// Minimum and maximum election timeout. A follower campaigns after the maximum plus a random time in this range.
     pub election_timeout: (Duration, Duration),
-    /// The quotas of a cluster that is founded; an existing one has its own.
+    /// Quotas for a newly bootstrapped cluster. An existing cluster keeps its own.
     pub quotas: Quotas,
-    /// Connections it accepts.
+    /// Maximum client connections.
     pub connections: usize,
-    /// Bytes of its clients' commands that it holds until they are applied.
-    pub pending_bytes: usize,
-    /// Of them, commands that it sends into the log together at most; never more than [`limits::BATCH_COMMANDS_MAX`].
+    /// Backpressure starts when unapplied commands exceed this many bytes.
+    pub max_pending_bytes: usize,
+    /// Maximum commands per batch, capped at [`limits::BATCH_COMMANDS_MAX`].
     pub batch_commands: usize,
-    /// Bytes of bodies that it keeps in memory once they are in the checkpoint.
-    pub body_memory_bytes: u64,
-    /// Bytes of log after which the state is checkpointed and the log cleaned.
-    pub checkpoint_log_bytes: u64,
-    /// Log entries that stay when the log is cleaned: a server that lacks no more catches up without a snapshot.
+    /// Bytes of checkpointed payloads to keep in memory.
+    pub payload_cache_bytes: u64,
+    /// A checkpoint is written and the WAL truncated after this many bytes of new log.
+    pub checkpoint_interval_bytes: u64,
+    /// Entries kept when the WAL is truncated. A follower within this many catches up without a snapshot.
     pub log_entries_kept: u64,
-    /// Bytes of a snapshot that are sent to another server at once.
+    /// Size of a snapshot chunk sent to a peer, in bytes.
     pub snapshot_chunk_bytes: usize,
-    /// How much it does at once.
-    pub portions: Portions,
-    /// Size of one log segment, in bytes.
+    /// Internal batch and buffer sizes.
+    pub batch_limits: BatchLimits,
+    /// Size of a WAL segment, in bytes.
     pub segment_bytes: u64,
     /// Bytes of recent log entries kept in memory.
     pub log_cache_bytes: u64,
-    /// Bytes of the checkpoint's file kept in memory.
+    /// Size of the checkpoint's page cache, in bytes.
     pub checkpoint_cache_bytes: usize,
-    /// Free space on the disk below which sends are refused, in bytes.
+    /// Sends are rejected when free disk space falls below this many bytes.
     pub disk_reserve_bytes: u64,
-    /// A disk that does nothing for so long, although something is to be written, hangs: the server leads no more and
-    /// sends its clients elsewhere.
-    pub disk_patience: Duration,
-    /// Everything on the disk is read and verified within this time, again and again.
+    /// If pending writes make no progress for this long, the server gives up leadership and redirects its clients.
+    pub disk_stall_timeout: Duration,
+    /// All data on disk is read and verified once per this period.
     pub scrub_period: Duration,
-    /// Backups that it makes at a time.
+    /// Maximum concurrent backups.
     pub backups: usize,
-    /// How long one waits for its client to ask for more.
-    pub backup_idle: Duration,
+    /// A backup is aborted if its client requests nothing for this long.
+    pub backup_idle_timeout: Duration,
 }
 
-/// Settings that contradict each other.
+/// Invalid or inconsistent settings.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadSettings {
-    /// The server's own name is not among the cluster's.
-    #[error("server {name} is not among the cluster's servers ({listed}): add {name}=HOST:PORT to --cluster")]
+pub enum SettingsError {
+    /// The server's own name is missing from the cluster list.
+    #[error("server {name} is not in the cluster list ({listed}): add {name}=HOST:PORT to --cluster")]
     NotListed {
         /// The server's name.
         name: Name,
-        /// The names that are listed.
+        /// The listed names, comma-separated.
         listed: String,
     },
     /// Two servers share a name or an address.
     #[error("--cluster lists {what} twice")]
-    Twice {
-        /// The name or address.
+    Duplicate {
+        /// The duplicated name or address.
         what: String,
     },
-    /// The timeouts do not fit each other.
+    /// The heartbeat and election timeouts are inconsistent.
     #[error(
-        "the heartbeat ({heartbeat:?}) must be shorter than half the shortest election timeout ({min:?}), which must be shorter than the longest ({max:?}), all in whole milliseconds"
+        "the heartbeat ({heartbeat:?}) must be at most half the minimum election timeout ({min:?}), \
+             which must be less than the maximum ({max:?}), all in whole milliseconds"
     )]
     Timing {
-        /// The heartbeat.
+        /// The heartbeat interval.
         heartbeat: Duration,
-        /// The shortest election timeout.
+        /// The minimum election timeout.
         min: Duration,
-        /// The longest.
+        /// The maximum election timeout.
         max: Duration,
     },
-    /// No command could ever be held.
-    #[error("the bytes of commands that a server holds (--pending) must be at least 1, or it takes none")]
-    NothingPending,
-    /// The log's sizes do not fit each other.
+    /// The limit on pending bytes is zero.
+    #[error("--max-pending-bytes must be at least 1")]
+    ZeroPendingBytes,
+    /// The WAL sizes are inconsistent.
     #[error(
-        "a log segment of {segment} bytes must hold four entries ({entry} bytes each) and fit twice into {checkpoint} bytes of log between checkpoints"
+        "the WAL segment size ({segment} bytes) must be at least four entries ({entry} bytes each) \
+             and at most half the checkpoint interval ({checkpoint} bytes)"
     )]
     LogSizes {
-        /// Size of a segment.
+        /// The segment size, in bytes.
         segment: u64,
-        /// Size of the largest entry.
+        /// The maximum entry size, in bytes.
         entry: u64,
-        /// Log between checkpoints.
+        /// The checkpoint interval, in bytes.
         checkpoint: u64,
     },
 }
 
 impl Settings {
-    /// The defaults.
+    /// Creates settings with default values.
     pub fn new(name: Name, listen: impl Into<String>, cluster: Vec<ServerAddress>) -> Self {
         Self {
             name,
             listen: listen.into(),
             cluster,
-            // A follower stands after the longest timeout, which is its leader's lease, and a drawn one: 200 to 300 ms.
+            // A follower campaigns after the leader lease (the maximum timeout) plus a random timeout: 200 to 300 ms in
+            // all.
             heartbeat: Duration::from_millis(40),
             election_timeout: (Duration::from_millis(100), Duration::from_millis(150)),
             quotas: Quotas::default(),
             connections: limits::CONNECTIONS_DEFAULT,
-            pending_bytes: limits::PENDING_BYTES_DEFAULT,
+            max_pending_bytes: limits::PENDING_BYTES_DEFAULT,
             batch_commands: limits::BATCH_COMMANDS_MAX,
-            body_memory_bytes: limits::BODY_MEMORY_BYTES_DEFAULT,
-            checkpoint_log_bytes: limits::CHECKPOINT_LOG_BYTES_DEFAULT,
-            log_entries_kept: limits::LOG_ENTRIES_KEPT_DEFAULT,
+            payload_cache_bytes: limits::PAYLOAD_CACHE_BYTES_DEFAULT,
+            checkpoint_interval_bytes: limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT,
+            log_entries_kept: limits::LOG_ENTRIES_RETAINED_DEFAULT,
             snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,
-            portions: Portions::default(),
+            batch_limits: BatchLimits::default(),
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             log_cache_bytes: limits::LOG_CACHE_BYTES_DEFAULT,
             checkpoint_cache_bytes: limits::CHECKPOINT_CACHE_BYTES_DEFAULT,
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
-            disk_patience: limits::DISK_PATIENCE_DEFAULT,
+            disk_stall_timeout: limits::DISK_STALL_TIMEOUT_DEFAULT,
             scrub_period: limits::SCRUB_PERIOD_DEFAULT,
             backups: limits::BACKUPS_DEFAULT,
-            backup_idle: limits::BACKUP_IDLE,
+            backup_idle_timeout: limits::BACKUP_IDLE_TIMEOUT,
         }
     }
 
-    /// Whether they fit each other.
+    /// Validates the cluster list, timeouts and limits.
     ///
     /// # Errors
-    /// [`BadSettings`] says which do not.
-    pub fn check(&self) -> Result<(), BadSettings> {
+    /// The first [`SettingsError`] found.
+    pub fn check(&self) -> Result<(), SettingsError> {
         if !self.cluster.iter().any(|s| s.name == self.name) {
             let listed = self.cluster.iter().map(|s| s.name.as_str()).collect::<Vec<_>>().join(", ");
-            return Err(BadSettings::NotListed { name: self.name.clone(), listed });
+            return Err(SettingsError::NotListed { name: self.name.clone(), listed });
         }
-        for (place, server) in self.cluster.iter().enumerate() {
-            for other in &self.cluster[..place] {
+        for (index, server) in self.cluster.iter().enumerate() {
+            for other in &self.cluster[..index] {
                 if other.name == server.name {
-                    return Err(BadSettings::Twice { what: server.name.to_string() });
+                    return Err(SettingsError::Duplicate { what: server.name.to_string() });
                 }
                 if other.address == server.address {
-                    return Err(BadSettings::Twice { what: server.address.clone() });
+                    return Err(SettingsError::Duplicate { what: server.address.clone() });
                 }
             }
         }
         let (min, max) = self.election_timeout;
-        // Raft reckons in whole milliseconds, and draws from those between the last two.
-        let [heartbeat, least, most] = [self.heartbeat, min, max].map(|time| time.as_millis());
-        if heartbeat == 0 || heartbeat * 2 > least || least >= most {
-            return Err(BadSettings::Timing { heartbeat: self.heartbeat, min, max });
+        // openraft works in whole milliseconds and needs a non-empty timeout range.
+        let [heartbeat, min_ms, max_ms] = [self.heartbeat, min, max].map(|time| time.as_millis());
+        if heartbeat == 0 || heartbeat * 2 > min_ms || min_ms >= max_ms {
+            return Err(SettingsError::Timing { heartbeat: self.heartbeat, min, max });
         }
-        // One command is held whatever its size, so that anything above this takes all of them in turn.
-        if self.pending_bytes == 0 {
-            return Err(BadSettings::NothingPending);
+        // Any positive limit works, because one command is always admitted regardless of its size.
+        if self.max_pending_bytes == 0 {
+            return Err(SettingsError::ZeroPendingBytes);
         }
         Ok(())
     }
 
-    /// Whether the log has sizes that are of use: a segment that holds some entries. With less it works, and spends its time on
-    /// making segments; the simulator goes below on purpose.
+    /// Validates the WAL sizes. Smaller sizes are correct but slow; the simulator uses them on purpose.
     ///
     /// # Errors
-    /// [`BadSettings::LogSizes`].
-    pub fn check_log(&self) -> Result<(), BadSettings> {
+    /// [`SettingsError::LogSizes`].
+    pub fn check_log(&self) -> Result<(), SettingsError> {
         let entry = limits::ENTRY_BYTES_MAX as u64;
-        if self.segment_bytes < entry * 4 || self.checkpoint_log_bytes < self.segment_bytes * 2 {
-            return Err(BadSettings::LogSizes {
+        if self.segment_bytes < entry * 4 || self.checkpoint_interval_bytes < self.segment_bytes * 2 {
+            return Err(SettingsError::LogSizes {
                 segment: self.segment_bytes,
                 entry,
-                checkpoint: self.checkpoint_log_bytes,
+                checkpoint: self.checkpoint_interval_bytes,
             });
         }
         Ok(())
     }
 
-    /// The cluster's servers, names ascending.
+    /// The cluster's servers, sorted by name.
     pub fn servers(&self) -> Vec<ServerAddress> {
         let mut servers = self.cluster.clone();
         servers.sort();
         servers
     }
 
-    /// Whether others do not reach this server, which listens at `bound`, although it is to listen beyond its machine: to itself a
-    /// machine's own name may mean the loopback, as on Debian.
-    pub(super) fn is_hidden_at(&self, bound: &str) -> bool {
+    /// Whether a host name in `listen` unexpectedly resolved to the loopback address `bound`, as a machine's own name
+    /// does on Debian.
+    pub(super) fn resolves_to_loopback(&self, bound: &str) -> bool {
         let is_loopback = |text: &str| text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-        let is_meant = is_loopback(&self.listen) || self.listen.to_ascii_lowercase().starts_with("localhost:");
-        is_loopback(bound) && !is_meant
+        let is_intended = is_loopback(&self.listen) || self.listen.to_ascii_lowercase().starts_with("localhost:");
+        is_loopback(bound) && !is_intended
     }
 
-    /// Who was not heard of for so long is out of touch. An ordinary election begins after two of the longest timeouts at the latest,
-    /// and is to be no reason for anything.
-    pub(super) fn patience(&self) -> Duration {
+    /// A peer counts as unreachable after this long without contact. It is long enough to ride out a normal election.
+    pub(super) fn contact_timeout(&self) -> Duration {
         self.election_timeout.1 * 4
     }
 
-    /// How long another server may take to accept a connection and its hello. That is twice there and back, and from
-    /// afar once takes almost as long as from one heartbeat to the next.
-    pub(super) fn connect(&self) -> Duration {
-        CONNECT.max(self.heartbeat.saturating_mul(3))
+    /// Timeout for a peer connection and handshake. That takes two round trips, each up to a heartbeat interval on a
+    /// slow link.
+    pub(super) fn connect_timeout(&self) -> Duration {
+        CONNECT_TIMEOUT_MIN.max(self.heartbeat.saturating_mul(3))
     }
 
-    /// Where others reach this server.
+    /// The address at which other servers reach this one.
     pub fn address(&self) -> &str {
         self.cluster.iter().find(|s| s.name == self.name).map_or(self.listen.as_str(), |s| s.address.as_str())
     }
@@ -223,54 +223,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_could_hold_no_command_is_refused() {
+    fn zero_pending_bytes_is_rejected() {
         let name = Name::new("a").unwrap();
         let cluster = vec![ServerAddress { name: name.clone(), address: "a:1".to_owned() }];
         let mut settings = Settings::new(name, "a:1", cluster);
         assert_eq!(settings.check(), Ok(()));
-        settings.pending_bytes = 0;
-        assert_eq!(settings.check(), Err(BadSettings::NothingPending));
-        settings.pending_bytes = 1;
+        settings.max_pending_bytes = 0;
+        assert_eq!(settings.check(), Err(SettingsError::ZeroPendingBytes));
+        settings.max_pending_bytes = 1;
         assert_eq!(settings.check(), Ok(()));
     }
 
     #[test]
-    fn timings_that_raft_cannot_reckon_with_are_refused() {
+    fn invalid_raft_timings_are_rejected() {
         let name = Name::new("a").unwrap();
         let cluster = vec![ServerAddress { name: name.clone(), address: "a:1".to_owned() }];
         let mut settings = Settings::new(name, "a:1", cluster);
         let [us, ms] = [Duration::from_micros, Duration::from_millis];
-        let mut is_refused = |heartbeat, election_timeout| {
+        let mut is_rejected = |heartbeat, election_timeout| {
             (settings.heartbeat, settings.election_timeout) = (heartbeat, election_timeout);
-            matches!(settings.check(), Err(BadSettings::Timing { .. }))
+            matches!(settings.check(), Err(SettingsError::Timing { .. }))
         };
-        assert!(!is_refused(ms(1), (ms(2), ms(3))));
-        assert!(is_refused(us(999), (ms(100), ms(150))));
-        assert!(is_refused(ms(40), (ms(100), us(100_999))));
-        assert!(is_refused(Duration::MAX, (ms(100), ms(150))));
+        assert!(!is_rejected(ms(1), (ms(2), ms(3))));
+        assert!(is_rejected(us(999), (ms(100), ms(150))));
+        assert!(is_rejected(ms(40), (ms(100), us(100_999))));
+        assert!(is_rejected(Duration::MAX, (ms(100), ms(150))));
     }
 
     #[test]
-    fn servers_that_are_far_from_each_other_have_longer_to_connect() {
+    fn connect_timeout_scales_with_the_heartbeat() {
         let mut settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
-        assert_eq!(settings.connect(), CONNECT);
+        assert_eq!(settings.connect_timeout(), CONNECT_TIMEOUT_MIN);
         settings.heartbeat = Duration::from_millis(350);
-        assert!(settings.connect() > Duration::from_millis(2 * 300));
+        assert!(settings.connect_timeout() > Duration::from_millis(2 * 300));
     }
 
     #[test]
-    fn a_dead_leader_is_missed_after_200_to_300_ms() {
+    fn dead_leader_is_detected_within_200_to_300_ms() {
         let settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
-        let (least, most) = settings.election_timeout;
-        // It may have died right before the next heartbeat, or right after one.
-        assert!(most + least - settings.heartbeat >= Duration::from_millis(200));
-        assert!(most + most <= Duration::from_millis(300));
+        let (min_ms, max_ms) = settings.election_timeout;
+        // The leader may die just before or just after a heartbeat.
+        assert!(max_ms + min_ms - settings.heartbeat >= Duration::from_millis(200));
+        assert!(max_ms + max_ms <= Duration::from_millis(300));
     }
 
     #[test]
-    fn a_name_that_means_the_loopback_to_its_own_machine_is_noticed() {
-        let is_hidden =
-            |listen: &str, bound: &str| Settings::new(Name::new("a").unwrap(), listen, Vec::new()).is_hidden_at(bound);
+    fn hostname_resolving_to_loopback_is_detected() {
+        let is_hidden = |listen: &str, bound: &str| {
+            Settings::new(Name::new("a").unwrap(), listen, Vec::new()).resolves_to_loopback(bound)
+        };
         assert!(is_hidden("mail-1:8080", "127.0.1.1:8080"));
         assert!(!is_hidden("mail-1:8080", "10.0.0.1:8080") && !is_hidden("0.0.0.0:8080", "0.0.0.0:8080"));
         for meant in ["127.0.0.1:8080", "[::1]:8080", "LocalHost:8080"] {

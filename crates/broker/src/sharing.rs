@@ -1,148 +1,152 @@
-//! Channels, and delivered receipts, for clients that have no session.
+//! Topics, subscriptions, retention and delivery receipts for sessionless requests.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::desk::{Failure, Visit, draw};
-use super::peek::{self, Room, Watch};
-use super::presence::{self, Changed};
-use restante_proto::client::{ChannelRow, Delivery, Member, SendFailure};
+use super::desk::{RequestError, Session, new_request_id};
+use super::peek::{self, Permit, Watch};
+use super::presence::{self, PresenceChanges};
+use restante_proto::client::{Delivery, SendFailure, Subscriber, TopicInfo};
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::sharing::{Enlistment, Fate, InboxSettings};
-use restante_proto::{Name, Number, Position, Refusal, RegistrationId, StreamId};
+use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings};
+use restante_proto::{ErrorCode, Name, Offset, ProducerId, RegistrationId, Sequence};
 use restante_runtime as runtime;
 
-/// A delivered receipt: its place among all of the stream's, the number of the send, and what became of it.
-pub type DeliveredReceipt = (u64, Number, Fate);
+/// A delivery receipt: its index among the producer's receipts, the send's sequence number, and the outcome.
+pub type ReceiptEntry = (u64, Sequence, DeliveryOutcome);
 
-impl Visit {
-    /// Makes a channel. Says whether it was new.
-    pub async fn create_channel(&self, channel: &Name) -> Result<bool, Failure> {
-        let nonce = draw();
-        match self.ask(nonce, &Command::CreateChannel { nonce, channel }).await {
+impl Session {
+    /// Creates a topic. Returns `false` if it already exists.
+    pub async fn create_topic(&self, topic: &Name) -> Result<bool, RequestError> {
+        let request_id = new_request_id();
+        match self.propose(request_id, &Command::CreateTopic { request_id, topic }).await {
             Ok(_) => Ok(true),
-            Err(Failure::Refused(Refusal::ChannelExists)) => Ok(false),
+            Err(RequestError::Rejected(ErrorCode::TopicExists)) => Ok(false),
             Err(failure) => Err(failure),
         }
     }
 
-    /// Ends a channel.
-    pub async fn delete_channel(&self, channel: &Name) -> Result<(), Failure> {
-        let nonce = draw();
-        self.ask(nonce, &Command::DeleteChannel { nonce, channel }).await.map(drop)
+    /// Deletes a topic.
+    pub async fn delete_topic(&self, topic: &Name) -> Result<(), RequestError> {
+        let request_id = new_request_id();
+        self.propose(request_id, &Command::DeleteTopic { request_id, topic }).await.map(drop)
     }
 
-    /// Channels after a name, names ascending, and whether there are more.
-    pub async fn channels(&self, after: Option<&Name>, limit: usize) -> Result<(Vec<ChannelRow>, bool), Failure> {
-        self.barrier().await?;
-        Ok(self.node.office.post_office.lock().channels(after, limit))
+    /// Lists up to `limit` topics after the name `after`, and whether more follow.
+    pub async fn topics(&self, after: Option<&Name>, limit: usize) -> Result<(Vec<TopicInfo>, bool), RequestError> {
+        self.read_barrier().await?;
+        Ok(self.node.store.state_machine.lock().list_topics(after, limit))
     }
 
-    /// Members of a channel after a registration, ascending, and whether there are more.
-    pub async fn members(
+    /// Lists up to `limit` subscribers of a topic after the registration `after`, and whether more follow.
+    pub async fn subscribers(
         &self,
-        channel: &Name,
+        topic: &Name,
         after: Option<RegistrationId>,
         limit: usize,
-    ) -> Result<(Vec<Member>, bool), Failure> {
-        self.barrier().await?;
-        let members = self.node.office.post_office.lock().members(channel, after, limit);
-        members.ok_or(Failure::Refused(Refusal::NoSuchChannel))
+    ) -> Result<(Vec<Subscriber>, bool), RequestError> {
+        self.read_barrier().await?;
+        let subscribers = self.node.store.state_machine.lock().list_subscribers(topic, after, limit);
+        subscribers.ok_or(RequestError::Rejected(ErrorCode::NoSuchTopic))
     }
 
-    /// What a client has joined, and the patterns that it has subscribed to.
-    pub async fn enlisted(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), Failure> {
-        self.barrier().await?;
-        let enlisted = self.node.office.post_office.lock().enlisted(name);
-        enlisted.map(|(_, channels, patterns)| (channels, patterns)).ok_or(Failure::Refused(Refusal::NotRegistered))
+    /// Returns the topics and filters that a client subscribes to.
+    pub async fn subscriptions(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), RequestError> {
+        self.read_barrier().await?;
+        let subscriptions = self.node.store.state_machine.lock().subscriptions(name);
+        subscriptions
+            .map(|(_, topics, filters)| (topics, filters))
+            .ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 
-    /// Changes what a client has joined or subscribed to. What is so already stays so.
-    pub async fn change_enlistment(&self, name: &Name, change: Enlistment<'_>) -> Result<(), Failure> {
-        let known = self.node.office.post_office.lock().enlisted(name);
-        // This server may be behind; it is told the right number then.
+    /// Changes a client's subscriptions or inbox settings. Idempotent.
+    pub async fn update_client(&self, name: &Name, change: ClientUpdate<'_>) -> Result<(), RequestError> {
+        let known = self.node.store.state_machine.lock().subscriptions(name);
+        // The local version may be stale. The rejection then carries the current one.
         let mut expected = known.map_or(0, |(changes, ..)| changes);
-        // Others that come at the same time may get in the way, however often: each time one of them is done.
-        while !self.is_over() {
-            let nonce = draw();
-            match self.ask(nonce, &Command::Enlist { nonce, name, expected, change }).await {
+        // Retry until the deadline: each conflict means that a concurrent update succeeded.
+        while !self.is_expired() {
+            let request_id = new_request_id();
+            match self.propose(request_id, &Command::UpdateClient { request_id, name, expected, change }).await {
                 Ok(_) => return Ok(()),
-                Err(Failure::Refused(Refusal::EnlistmentsMoved { current })) => expected = current,
+                Err(RequestError::Rejected(ErrorCode::RevisionMismatch { current })) => expected = current,
                 Err(failure) => return Err(failure),
             }
         }
-        Err(Failure::Busy)
+        Err(RequestError::Busy)
     }
 
-    /// What is set for an inbox, and how many acknowledged messages it keeps.
-    pub async fn inbox_settings(&self, name: &Name) -> Result<(InboxSettings, u64), Failure> {
-        self.barrier().await?;
-        let known = self.node.office.post_office.lock().inbox_settings_of(name);
-        known.ok_or(Failure::Refused(Refusal::NotRegistered))
+    /// Returns an inbox's settings and its number of retained messages.
+    pub async fn inbox_settings(&self, name: &Name) -> Result<(InboxSettings, u64), RequestError> {
+        self.read_barrier().await?;
+        let known = self.node.store.state_machine.lock().inbox_settings_of(name);
+        known.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 
-    /// What an inbox has kept from a position on, with its registration, whether there is more, and the room that it takes.
-    pub async fn history(
+    /// Returns the registration, a page of retained messages starting at `from`, whether more follow, and the page's
+    /// memory permit.
+    pub async fn retained(
         &self,
         name: &Name,
-        from: Position,
+        from: Offset,
         limit: usize,
-    ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool, Room), Failure> {
-        self.barrier().await?;
-        let most = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
-        let bytes = self.node.settings.portions.answer_bytes;
+    ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool, Permit), RequestError> {
+        self.read_barrier().await?;
+        let max = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
+        let bytes = self.node.settings.batch_limits.response_bytes;
         loop {
-            let kept = self.node.office.post_office.lock().history(name, from, most, bytes);
-            let (registration, kept, more) = kept.ok_or(Failure::Refused(Refusal::NotRegistered))?;
-            let room = self.room_for(&kept).await?;
-            let is_empty = kept.is_empty();
-            let failure = Failure::Unavailable(Refusal::Stopping);
-            let found = peek::contents(&self.node, kept).await.ok_or(failure)?;
-            // All of it may be forgotten before it is read. Then others are kept, and an empty page would be taken for the last one.
+            let retained = self.node.store.state_machine.lock().retained(name, from, max, bytes);
+            let (registration, retained, more) = retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
+            let permit = self.reserve_response(&retained).await?;
+            let is_empty = retained.is_empty();
+            let failure = RequestError::Unavailable(ErrorCode::Stopping);
+            let found = peek::load_contents(&self.node, retained).await.ok_or(failure)?;
+            // Retry if the whole page expired while loading, because an empty page would look like the end.
             if is_empty || !found.is_empty() {
-                return Ok((registration, found, more, room));
+                return Ok((registration, found, more, permit));
             }
-            if self.is_over() {
-                return Err(Failure::Busy);
+            if self.is_expired() {
+                return Err(RequestError::Busy);
             }
         }
     }
 
-    /// What changed of who is there behind a log index, as soon as something did.
-    pub async fn presence(&self, since: Option<u64>, wait: Duration) -> Changed {
-        presence::changed(&self.node, since, wait).await
+    /// Waits up to `wait` for presence changes after log index `since`.
+    pub async fn presence(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
+        presence::wait_for_changes(&self.node, since, wait).await
     }
 
-    /// The delivered receipts of a stream, after those up to `collected`, which are forgotten. Waits for the first one.
+    /// Discards a producer's delivery receipts up to `collected` and returns the later ones, waiting up to `wait` for
+    /// the first.
     pub async fn collect_receipts(
         &self,
-        stream: StreamId,
+        producer: ProducerId,
         collected: u64,
         wait: Duration,
-    ) -> Result<Vec<DeliveredReceipt>, Failure> {
-        let until = runtime::now() + wait.min(limits::HTTP_WAIT_MAX);
-        self.barrier().await?;
+    ) -> Result<Vec<ReceiptEntry>, RequestError> {
+        let deadline = runtime::now() + wait.min(limits::HTTP_WAIT_MAX);
+        self.read_barrier().await?;
         if collected > 0 {
-            // Lost, it is said with the next question.
-            self.node.hub.tell(&Command::CollectReceipts { stream, up_to: collected });
+            // If this command is lost, the next poll repeats it.
+            self.node.registry.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });
         }
-        let wake = self.node.hub.lock().apart.watch(stream);
-        let _watch = Watch { visit: self, registration: stream };
+        let wake = self.node.registry.lock().sessionless.watch(producer);
+        let _watch = Watch { session: self, registration: producer };
         loop {
-            // Before it looks, so that nothing that comes is missed.
+            // Register for the notification before checking, so that no wakeup is lost.
             let changed = wake.notified();
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
-            let most = limits::HTTP_INBOX_MESSAGES_MAX;
-            let receipts = self.node.office.post_office.lock().delivered_receipts(stream, collected, most);
-            let receipts = receipts.ok_or(Failure::Stream(SendFailure::StreamClosed))?;
-            let left = until.saturating_duration_since(runtime::now());
-            if !receipts.is_empty() || left.is_zero() || self.node.hub.lock().closed_for.is_some() {
+            let max = limits::HTTP_INBOX_MESSAGES_MAX;
+            let receipts = self.node.store.state_machine.lock().delivery_receipts(producer, collected, max);
+            let receipts = receipts.ok_or(RequestError::Producer(SendFailure::ProducerClosed))?;
+            let remaining = deadline.saturating_duration_since(runtime::now());
+            if !receipts.is_empty() || remaining.is_zero() || self.node.registry.lock().unavailable.is_some() {
                 return Ok(receipts);
             }
-            let _ = runtime::timeout(left, changed).await;
+            let _ = runtime::timeout(remaining, changed).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How one server sees the cluster.
+//! Builds this server's view of the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,37 +12,36 @@ use parking_lot::Mutex;
 use super::node::Node;
 use super::{Phase, Server};
 use crate::raft::{Member, TypeConfig};
-use restante_proto::client::{DiskCondition, DiskStatus, ServerRow, Status, StatusDetail};
-use restante_proto::{Incarnation, Name, Refusal, ServerAddress, Time};
+use restante_proto::client::{DiskCondition, DiskStatus, ServerInfo, Status, StatusDetail};
+use restante_proto::{ErrorCode, Name, ReplicaId, ServerAddress, Time};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
-use restante_state::{Digesting, Listed};
+use restante_state::{DigestProgress, ServerEntry};
 use restante_storage::DataDirectory;
 
-/// Records that are read for a digest under one lock: a few milliseconds.
-const SLICE: usize = 20_000;
-/// The pause between two such slices, in which entries are applied.
-const PAUSE: Duration = Duration::from_millis(1);
-/// A state that changes all the time has no digest that anybody could compare: it is given up after so long.
-const DIGEST: Duration = Duration::from_secs(1);
-/// How long looking at the disk may take.
-const DISK: Duration = Duration::from_millis(500);
+/// Records hashed per hold of the state lock, which takes a few milliseconds.
+const DIGEST_SLICE_RECORDS: usize = 20_000;
+/// Pause between slices, to let entries be applied.
+const DIGEST_SLICE_PAUSE: Duration = Duration::from_millis(1);
+/// The digest is abandoned after this long if the state keeps changing.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(1);
+const DISK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The status of a server that may not belong to a cluster yet.
+/// The status of a server, which may not belong to a cluster yet.
 pub(super) async fn of_server(server: &Server, detail: StatusDetail) -> Status {
     let phase = server.phase.lock().clone();
     let (role, problems) = match &phase {
         Phase::Running(node) => return of_node(node, detail).await,
         Phase::Starting => ("starting", Vec::new()),
-        Phase::Bootstrapping(standing) if standing.set_aside => ("joining", standing.problems.clone()),
-        Phase::Bootstrapping(standing) => ("founding", standing.problems.clone()),
+        Phase::Bootstrapping(state) if state.quarantined => ("joining", state.problems.clone()),
+        Phase::Bootstrapping(state) => ("bootstrapping", state.problems.clone()),
     };
-    let rows = server.settings.servers().into_iter().map(|server| only_listed(server, false));
-    let disk = if detail.disk { look_at_empty(server).await } else { None };
+    let rows = server.settings.servers().into_iter().map(|server| unstarted_server(server, false));
+    let disk = if detail.disk { probe_empty_disk(server).await } else { None };
     Status {
         server: server.settings.name.clone(),
         cluster: None,
-        incarnation: None,
+        replica_id: None,
         role: role.to_owned(),
         leader: None,
         term: 0,
@@ -52,22 +51,22 @@ pub(super) async fn of_server(server: &Server, detail: StatusDetail) -> Status {
         digest: None,
         time: Time(0),
         clients: 0,
-        waiting: 0,
+        backlog: 0,
         checkpoint_index: 0,
         log_bytes: 0,
         servers: rows.collect(),
         problems,
         sessions: 0,
-        serves: false,
+        ready: false,
         disk,
     }
 }
 
-/// The status of a member.
+/// The status of a cluster member.
 pub(super) async fn of_node(node: &Node, detail: StatusDetail) -> Status {
-    let disk = if detail.disk { look_at_disk(node).await } else { None };
+    let disk = if detail.disk { probe_disk(node).await } else { None };
     let digest = if detail.digest { digest(node).await } else { None };
-    let mut status = at_hand(node);
+    let mut status = cached_status(node);
     status.disk = disk;
     if let Some((index, digest)) = digest {
         (status.applied_index, status.digest) = (index, Some(digest));
@@ -75,101 +74,101 @@ pub(super) async fn of_node(node: &Node, detail: StatusDetail) -> Status {
     status
 }
 
-/// The digest of the state, and the index that it is of. The state is read slice by slice, so that nothing waits for it.
+/// Returns the applied index and the state's digest, computed in slices so that apply is not blocked.
 async fn digest(node: &Node) -> Option<(u64, u64)> {
-    // One at a time: each leaves entries little room between its slices, and many would leave none.
-    let _turn = runtime::timeout(DIGEST, node.look.digesting.lock()).await.ok()?;
-    let mut digesting = Digesting::default();
-    let begun = runtime::now();
+    // One digest at a time: several would hold the state lock continuously.
+    let _turn = runtime::timeout(DIGEST_TIMEOUT, node.status_probe.digesting.lock()).await.ok()?;
+    let mut digesting = DigestProgress::default();
+    let started = runtime::now();
     loop {
         {
-            let office = node.office.post_office.lock();
-            // Not every entry is for the post office, and a membership changes it all the same.
-            let applied = node.office.applied().0.map_or(0, |id| id.index);
-            if runtime::now() > begun + DIGEST && digesting.is_of_before(applied) {
+            let state = node.store.state_machine.lock();
+            // Use Raft's applied index: membership entries change the state without passing through `apply_entry`.
+            let applied = node.store.applied().0.map_or(0, |id| id.index);
+            if runtime::now() > started + DIGEST_TIMEOUT && digesting.is_stale(applied) {
                 return None;
             }
-            if let Some(digest) = office.digest_some(&mut digesting, applied, SLICE) {
+            if let Some(digest) = state.digest_step(&mut digesting, applied, DIGEST_SLICE_RECORDS) {
                 return Some((applied, digest));
             }
         }
-        runtime::sleep(PAUSE).await;
+        runtime::sleep(DIGEST_SLICE_PAUSE).await;
     }
 }
 
-/// Looks at the disk, unless it hangs: then nobody waits for it.
-async fn look_at_disk(node: &Node) -> Option<DiskStatus> {
-    let condition = match (node.health.damage(), node.health.hangs(), node.log.disk_full()) {
+/// Probes the disk, unless it is stalled.
+async fn probe_disk(node: &Node) -> Option<DiskStatus> {
+    let condition = match (node.health.damage(), node.health.stalled(), node.log.disk_full()) {
         (Some(reason), ..) => DiskCondition::Damaged(reason),
-        (None, true, _) => DiskCondition::Hangs,
+        (None, true, _) => DiskCondition::Stalled,
         (None, false, true) => DiskCondition::Full,
-        (None, false, false) => DiskCondition::Good,
+        (None, false, false) => DiskCondition::Healthy,
     };
-    let (disk, checkpoint) = (node.disk.clone(), node.office.checkpoint.clone());
+    let (disk, checkpoint) = (node.disk.clone(), node.store.checkpoint.clone());
     let checkpoint_bytes = move || checkpoint.bytes_on_disk().unwrap_or(0);
-    node.look.take(disk, condition, checkpoint_bytes).await
+    node.status_probe.probe(disk, condition, checkpoint_bytes).await
 }
 
-async fn look_at_empty(server: &Server) -> Option<DiskStatus> {
-    DiskLook::default().take(server.disk.clone(), DiskCondition::Good, || 0).await
+async fn probe_empty_disk(server: &Server) -> Option<DiskStatus> {
+    StatusProbe::default().probe(server.disk.clone(), DiskCondition::Healthy, || 0).await
 }
 
-/// The last look at a disk, and whose turn it is to look at the whole state.
+/// Caches the last disk probe and serialises digests.
 #[derive(Debug, Default)]
-pub(super) struct DiskLook {
+pub(super) struct StatusProbe {
     last: Arc<Mutex<Option<DiskStatus>>>,
-    under_way: Arc<AtomicBool>,
-    /// Whoever computes a digest has it.
+    probing: Arc<AtomicBool>,
+    /// Held while a digest is computed.
     digesting: tokio::sync::Mutex<()>,
 }
 
-impl DiskLook {
-    /// Looks, or gives what was seen last: while the disk hangs, and while somebody looks already, since each look that
-    /// waits for a disk holds a thread.
-    async fn take(
+impl StatusProbe {
+    /// Probes the disk. Returns the cached result if the disk is stalled or a probe is running, because each blocked
+    /// probe holds a thread.
+    async fn probe(
         &self,
         disk: Arc<dyn Disk>,
         condition: DiskCondition,
         checkpoint_bytes: impl FnOnce() -> u64 + Send + 'static,
     ) -> Option<DiskStatus> {
-        if condition != DiskCondition::Hangs && !self.under_way.swap(true, Ordering::Relaxed) {
-            let (last, turn) = (self.last.clone(), Turn(self.under_way.clone()));
-            let looking = runtime::blocking(move || {
+        if condition != DiskCondition::Stalled && !self.probing.swap(true, Ordering::Relaxed) {
+            let (last, guard) = (self.last.clone(), ProbeGuard(self.probing.clone()));
+            let probe = runtime::blocking(move || {
                 let seen = DiskStatus {
-                    place: disk.describe(),
+                    path: disk.describe(),
                     free_bytes: disk.free_bytes().ok(),
                     checkpoint_bytes: checkpoint_bytes(),
-                    condition: DiskCondition::Good,
-                    quarantine: DataDirectory::quarantine(&*disk).unwrap_or_default(),
+                    condition: DiskCondition::Healthy,
+                    quarantine: DataDirectory::list_quarantined(&*disk).unwrap_or_default(),
                 };
                 *last.lock() = Some(seen);
-                drop(turn);
+                drop(guard);
             });
-            // One that takes longer shows in the next answer.
-            let _ = runtime::timeout(DISK, looking).await;
+            // The result of a slow probe appears in the next status.
+            let _ = runtime::timeout(DISK_PROBE_TIMEOUT, probe).await;
         }
         let last = self.last.lock().clone();
         last.map(|seen| DiskStatus { condition, ..seen })
     }
 }
 
-/// Whoever looks at the disk. The turn is over when this is dropped, whether or not the look came about.
-struct Turn(Arc<AtomicBool>);
+/// Clears the `probing` flag on drop, even if the probe never ran.
+struct ProbeGuard(Arc<AtomicBool>);
 
-impl Drop for Turn {
+impl Drop for ProbeGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
 }
 
-/// What is known without looking.
-fn at_hand(node: &Node) -> Status {
+/// The part of the status that needs no I/O.
+fn cached_status(node: &Node) -> Status {
     let servers = servers_of(node);
     let metrics = node.raft.metrics().borrow_watched().clone();
-    let closed_for = node.hub.lock().closed_for.clone();
-    let in_touch = closed_for != Some(Refusal::NoLeader);
+    let unavailable = node.registry.lock().unavailable.clone();
+    let in_touch = unavailable != Some(ErrorCode::NoLeader);
     let leader = metrics.current_leader.filter(|_| in_touch);
-    let name_of = |id: Incarnation| servers.iter().find(|s| s.incarnation == Some(id)).map(|s| s.server.name.clone());
+    let name_of = |id: ReplicaId| servers.iter().find(|s| s.replica_id == Some(id)).map(|s| s.server.name.clone());
     let role = match metrics.state {
         ServerState::Leader => "leader",
         ServerState::Follower => "follower",
@@ -179,14 +178,16 @@ fn at_hand(node: &Node) -> Status {
     };
     let mut problems = Vec::new();
     if leader.is_none() {
-        let is_heard = node.heard.last().is_some_and(|at| is_recent(node, at));
-        let heard = metrics.current_leader.filter(|_| is_heard && node.heard.out_of_reach().is_some());
+        let is_heard = node.leader_contact.last().is_some_and(|at| is_recent(node, at));
+        let heard = metrics.current_leader.filter(|_| is_heard && node.leader_contact.unreachable_since().is_some());
         problems.push(match heard.and_then(name_of) {
-            Some(leader) => format!("{} hears the leader, {leader}, and cannot connect to it", node.me.name),
-            None => why_no_leader(node, &servers),
+            Some(leader) => {
+                format!("{} receives heartbeats from the leader, {leader}, but cannot connect to it", node.me.name)
+            }
+            None => explain_no_leader(node, &servers),
         });
     }
-    // A follower talks to the leader alone: what it knows of the others may be of long ago.
+    // A follower talks only to the leader, so its knowledge of other servers may be stale.
     let knows = metrics.state == ServerState::Leader || leader.is_none();
     for row in servers.iter().filter(|_| knows) {
         if let Some(problem) = &row.problem {
@@ -194,31 +195,34 @@ fn at_hand(node: &Node) -> Status {
         }
     }
     if node.log.disk_full() {
-        problems.push(format!("{}: {}", node.disk.describe(), Refusal::DiskFull));
+        problems.push(format!("{}: {}", node.disk.describe(), ErrorCode::DiskFull));
     }
-    if node.health.hangs() {
-        problems.push(format!("{} does not answer: this server leads no more and serves nobody", node.disk.describe()));
+    if node.health.stalled() {
+        problems
+            .push(format!("{} is stalled: this server has stopped leading and serving clients", node.disk.describe()));
     }
     if let Some(reason) = node.health.damage() {
         problems.push(format!(
-            "{reason}. It does so by itself as soon as the other servers can do without it: do not restart it before"
+            "{reason}. The server does this automatically once the cluster has a quorum without it; \
+                 do not restart it before then"
         ));
     }
-    if node.set_aside {
-        let place = node.disk.describe();
+    if node.has_quarantine {
+        let directory = node.disk.describe();
         problems.push(format!(
-            "damaged data of this server was set aside in {place}/quarantine; examine it, then move it away"
+            "damaged data was quarantined in {directory}/quarantine; inspect it, then move it out of \
+                 the data directory"
         ));
     }
     let (time, totals, applied_index) = {
-        let office = node.office.post_office.lock();
-        let (applied, _) = node.office.applied();
-        (node.clock.now(), office.totals(), applied.map_or(0, |id| id.index))
+        let state = node.store.state_machine.lock();
+        let (applied, _) = node.store.applied();
+        (node.clock.now(), state.totals(), applied.map_or(0, |id| id.index))
     };
     Status {
         server: node.me.name.clone(),
         cluster: Some(node.me.cluster),
-        incarnation: Some(node.me.incarnation),
+        replica_id: Some(node.me.replica_id),
         role: role.to_owned(),
         leader: leader.and_then(name_of),
         term: metrics.current_term,
@@ -228,38 +232,39 @@ fn at_hand(node: &Node) -> Status {
         digest: None,
         time,
         clients: totals.clients,
-        waiting: totals.waiting,
-        checkpoint_index: node.office.stored(),
+        backlog: totals.backlog,
+        checkpoint_index: node.store.stored(),
         log_bytes: node.log.bytes_on_disk(),
         servers,
         problems,
-        sessions: node.hub.sessions() as u64,
-        serves: closed_for.is_none(),
+        sessions: node.registry.sessions() as u64,
+        ready: unavailable.is_none(),
         disk: None,
     }
 }
 
-/// The servers, names ascending, as this one knows them.
-pub(super) fn servers_of(node: &Node) -> Vec<ServerRow> {
+/// The cluster's servers as this one knows them, sorted by name.
+pub(super) fn servers_of(node: &Node) -> Vec<ServerInfo> {
     let metrics = node.raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership().clone();
     let voters = voters_of(&metrics);
-    let listed: Vec<(Name, Listed)> = {
-        let office = node.office.post_office.lock();
-        office.servers().map(|(name, server)| (name.clone(), server.clone())).collect()
+    let listed: Vec<(Name, ServerEntry)> = {
+        let state = node.store.state_machine.lock();
+        state.servers().map(|(name, server)| (name.clone(), server.clone())).collect()
     };
     let is_drained = |name: &Name| listed.iter().any(|(known, server)| known == name && server.drained);
-    // It may have moved since it became a member.
+    // Prefer the listed address: the server may have moved since it became a member.
     let address_of = |id, member: &Member| {
-        let is = |server: &&(Name, Listed)| server.0 == member.name && server.1.incarnation == Some(id);
+        let is = |server: &&(Name, ServerEntry)| server.0 == member.name && server.1.replica_id == Some(id);
         listed.iter().find(is).map_or(&member.address, |(_, server)| &server.address).clone()
     };
-    let mut rows: Vec<ServerRow> = Vec::new();
+    let mut rows: Vec<ServerInfo> = Vec::new();
     for (&id, member) in membership.nodes() {
-        let me = id == node.me.incarnation;
-        let (reached, problem) = node.reachability.of(id);
-        // Followers talk to nobody but the leader, whom they hear; only the leader knows about the others.
-        let heard = metrics.current_leader == Some(id) && node.heard.last().is_some_and(|at| is_recent(node, at));
+        let me = id == node.me.replica_id;
+        let (reached, problem) = node.reachability.status(id);
+        // A follower knows only whether it hears the leader. The leader knows about all servers.
+        let heard =
+            metrics.current_leader == Some(id) && node.leader_contact.last().is_some_and(|at| is_recent(node, at));
         let reachable = me || heard || reached.is_some_and(|at| is_recent(node, at));
         let matched = metrics.replication.as_ref().and_then(|r| r.get(&id)).cloned().flatten();
         let lag = metrics
@@ -267,81 +272,80 @@ pub(super) fn servers_of(node: &Node) -> Vec<ServerRow> {
             .as_ref()
             .filter(|_| !me)
             .map(|_| metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index)));
-        let row = ServerRow {
+        let row = ServerInfo {
             server: ServerAddress { name: member.name.clone(), address: address_of(id, member) },
-            incarnation: Some(id),
+            replica_id: Some(id),
             voter: voters.contains(&id),
             reachable,
             lag: if me && metrics.state == ServerState::Leader { Some(0) } else { lag },
-            // A follower hardly ever asks another one: what it met once says nothing of now.
+            // Report only recent errors: a follower rarely contacts its peers.
             problem: problem.filter(|(at, _)| !reachable && is_recent(node, *at)).map(|(_, text)| text),
             drained: is_drained(&member.name),
         };
-        // A name has two incarnations while a new disk catches up: the newer one is the server.
+        // A server has two replica ids while a new disk catches up. Report the newer.
         match rows.iter_mut().find(|r| r.server.name == row.server.name) {
-            Some(known) if known.incarnation < row.incarnation => *known = row,
+            Some(known) if known.replica_id < row.replica_id => *known = row,
             Some(_) => {}
             None => rows.push(row),
         }
     }
-    // Those that were added and have not been started yet.
+    // Servers that were added but never started.
     for (name, server) in &listed {
         if rows.iter().all(|row| row.server.name != *name) {
             let address = ServerAddress { name: name.clone(), address: server.address.clone() };
-            rows.push(only_listed(address, server.drained));
+            rows.push(unstarted_server(address, server.drained));
         }
     }
     if rows.is_empty() {
-        rows = node.settings.servers().into_iter().map(|server| only_listed(server, false)).collect();
+        rows = node.settings.servers().into_iter().map(|server| unstarted_server(server, false)).collect();
     }
     rows.sort_by(|a, b| a.server.cmp(&b.server));
     rows
 }
 
-/// A server of which no more is known than that it belongs to the cluster.
-fn only_listed(server: ServerAddress, drained: bool) -> ServerRow {
-    ServerRow { server, incarnation: None, voter: false, reachable: false, lag: None, problem: None, drained }
+/// A listed server about which nothing else is known.
+fn unstarted_server(server: ServerAddress, drained: bool) -> ServerInfo {
+    ServerInfo { server, replica_id: None, voter: false, reachable: false, lag: None, problem: None, drained }
 }
 
-/// Whether another server answered lately.
-pub(super) fn is_reached(node: &Node, incarnation: Incarnation) -> bool {
-    node.reachability.of(incarnation).0.is_some_and(|at| is_recent(node, at))
+/// Whether the replica responded recently.
+pub(super) fn is_reached(node: &Node, replica_id: ReplicaId) -> bool {
+    node.reachability.status(replica_id).0.is_some_and(|at| is_recent(node, at))
 }
 
-/// Who votes, whatever comes of a membership change that is under way: a disk that replaces another one counts when the
-/// change is complete, and until then the cluster needs those that were there before.
-fn voters_of(metrics: &openraft::RaftMetrics<TypeConfig>) -> BTreeSet<Incarnation> {
+/// The replicas that vote however a pending membership change ends. A replacement counts only once the change is
+/// complete.
+fn voters_of(metrics: &openraft::RaftMetrics<TypeConfig>) -> BTreeSet<ReplicaId> {
     let effective = metrics.membership_config.membership();
     let committed = metrics.committed_membership_config.membership();
-    in_all(committed.get_joint_config().iter().chain(effective.get_joint_config()))
+    intersection(committed.get_joint_config().iter().chain(effective.get_joint_config()))
 }
 
-/// Those that are in all of these sets, apart from empty ones: a server that has only just started knows of no committed
-/// membership yet, and of a change that is under way it may know no more than its first half.
-fn in_all<'a>(configs: impl Iterator<Item = &'a BTreeSet<Incarnation>>) -> BTreeSet<Incarnation> {
+/// Intersects the non-empty configurations. A server that just started has an empty committed membership.
+fn intersection<'a>(configs: impl Iterator<Item = &'a BTreeSet<ReplicaId>>) -> BTreeSet<ReplicaId> {
     let mut configs = configs.filter(|config| !config.is_empty());
     let first = configs.next().cloned().unwrap_or_default();
     configs.fold(first, |both, config| &both & config)
 }
 
 pub(super) fn is_recent(node: &Node, at: restante_runtime::Instant) -> bool {
-    runtime::now().saturating_duration_since(at) <= node.settings.patience()
+    runtime::now().saturating_duration_since(at) <= node.settings.contact_timeout()
 }
 
-fn why_no_leader(node: &Node, servers: &[ServerRow]) -> String {
+fn explain_no_leader(node: &Node, servers: &[ServerInfo]) -> String {
     let voters: Vec<_> = servers.iter().filter(|s| s.voter).collect();
     let needed = voters.len() / 2 + 1;
     let (reached, missing): (Vec<_>, Vec<_>) = voters.into_iter().partition(|s| s.reachable);
-    let names = |rows: &[&ServerRow]| rows.iter().map(|r| r.server.name.as_str()).collect::<Vec<_>>().join(", ");
+    let names = |rows: &[&ServerInfo]| rows.iter().map(|r| r.server.name.as_str()).collect::<Vec<_>>().join(", ");
     if reached.len() >= needed {
         format!(
-            "no leader: {} can talk to {} of the {needed} servers it takes; an election is under way",
+            "no leader: {} reaches {} servers and a quorum is {needed}; election in progress",
             node.me.name,
             reached.len()
         )
     } else {
         format!(
-            "no leader: it takes {needed} of {} servers, and {} reaches only {}; not {}",
+            "no leader: a quorum is {needed} of {} servers, but {} reaches only {}; unreachable: {}",
             reached.len() + missing.len(),
             node.me.name,
             names(&reached),
@@ -355,12 +359,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_disk_votes_when_its_change_is_complete_and_not_before() {
-        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<Incarnation>>();
+    fn new_replica_votes_only_after_the_change_completes() {
+        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<ReplicaId>>();
         let (before, after, none) = (set(&[1, 2, 3]), set(&[1, 3, 9]), set(&[]));
-        let votes = |configs: &[&BTreeSet<Incarnation>]| in_all(configs.iter().copied());
-        assert_eq!(votes(&[&before, &before, &after]), set(&[1, 3]), "committed, and a joint one that is not");
-        assert_eq!(votes(&[&none, &before, &after]), set(&[1, 3]), "by a server that knows of nothing committed");
+        let votes = |configs: &[&BTreeSet<ReplicaId>]| intersection(configs.iter().copied());
+        assert_eq!(votes(&[&before, &before, &after]), set(&[1, 3]), "an uncommitted joint configuration");
+        assert_eq!(votes(&[&none, &before, &after]), set(&[1, 3]), "no committed configuration is known");
         assert_eq!(votes(&[&before, &after]), set(&[1, 3]));
         assert_eq!(votes(&[&after, &after]), after);
         assert_eq!(votes(&[&none]), none);

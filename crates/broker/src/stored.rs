@@ -1,4 +1,4 @@
-//! What a server finds on its disk when it starts as a member: its log, its checkpoint, and the state in it.
+//! Recovers a member's WAL, checkpoint and state at startup.
 
 use std::sync::Arc;
 
@@ -7,72 +7,72 @@ use super::ending::StartError;
 use super::restored;
 use crate::raft::{self, CheckpointMeta, LogId};
 use restante_proto::frame;
-use restante_proto::peer::Founding;
+use restante_proto::peer::BootstrapRecord;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
-use restante_state::PostOffice;
-use restante_storage::{Checkpoint, Log, LogSettings, MetaKey, Seed};
+use restante_state::StateMachine;
+use restante_storage::{Checkpoint, MetaKey, RestoreInfo, Wal, WalSettings};
 
-/// A log and a checkpoint that fit together.
+/// A WAL and checkpoint that are consistent with each other.
 #[derive(Debug)]
-pub struct Stored {
-    /// The log.
-    pub log: Log,
-    /// Counts the server's lives with this log: batches of an earlier one are told from this one's.
+pub struct RecoveredState {
+    /// The write-ahead log.
+    pub log: Wal,
+    /// Counts starts with this WAL, to tell this run's batches from earlier ones.
     pub boot: u64,
-    /// The state up to some entry, on disk.
+    /// The checkpoint on disk.
     pub checkpoint: Checkpoint,
-    /// The same in memory.
-    pub post_office: PostOffice,
+    /// The state loaded from the checkpoint.
+    pub state_machine: StateMachine,
 }
 
-impl Stored {
-    /// Opens what is there, and begins another life with it. `seed`: the state that the directory was made with;
-    /// `founding`: how the cluster was founded, if this disk was there.
+impl RecoveredState {
+    /// Opens the WAL and checkpoint and increments the boot counter. `seed` is the backup that the directory was
+    /// restored from, and `bootstrap_record` is present if this disk is an initial member.
     ///
     /// # Errors
-    /// [`StartError::Damaged`], after which the directory is to be set aside; the disk's.
+    /// [`StartError::Damaged`] if the directory must be quarantined, or an I/O error.
     pub async fn open(
         disk: Arc<dyn Disk>,
         settings: &Settings,
-        seed: Option<&Seed>,
-        founding: Option<Founding>,
+        seed: Option<&RestoreInfo>,
+        bootstrap_record: Option<BootstrapRecord>,
     ) -> Result<Self, StartError> {
         let here = disk.clone();
         if runtime::blocking(move || here.list("log")).await?.is_empty() {
-            return Err(StartError::Damaged("this disk has an identity, and its log is gone".to_owned()));
+            return Err(StartError::Damaged("the data directory has an identity but no WAL".to_owned()));
         }
-        let log = Log::open(disk.clone(), log_settings(settings)).await?;
+        let log = Wal::open(disk.clone(), log_settings(settings)).await?;
         if let Some(seed) = seed {
-            restored::begin_log(&log, seed).await?;
+            restored::initialize_log(&log, seed).await?;
         }
         let boot = match log.get(MetaKey::Boot) {
-            Some(bytes) => raft::link::take::<u64>(&bytes)? + 1,
+            Some(bytes) => raft::link::decode_payload::<u64>(&bytes)? + 1,
             None => 1,
         };
         log.put(MetaKey::Boot, frame::encode(&boot)).await?;
         let cache_bytes = settings.checkpoint_cache_bytes;
         let loaded = runtime::blocking(move || {
             let checkpoint = Checkpoint::open_with_cache(disk, cache_bytes)?;
-            restored::found(&checkpoint, founding.as_ref())?;
-            let post_office = raft::load(&checkpoint)?;
-            Ok::<_, StartError>((checkpoint, post_office))
+            restored::install_membership(&checkpoint, bootstrap_record.as_ref())?;
+            let state_machine = raft::load(&checkpoint)?;
+            Ok::<_, StartError>((checkpoint, state_machine))
         });
-        let loaded = loaded.await.and_then(|(checkpoint, post_office)| {
-            check_reach(&log, &checkpoint)?;
-            Ok((checkpoint, post_office))
+        let loaded = loaded.await.and_then(|(checkpoint, state_machine)| {
+            check_no_gap(&log, &checkpoint)?;
+            Ok((checkpoint, state_machine))
         });
         if loaded.is_err() {
-            // It may be making a segment, and the directory may be about to belong to another log.
-            log.end().await;
+            // Stop the WAL, which may be preallocating a segment, before the directory is reused.
+            log.release().await;
         }
-        let (checkpoint, post_office) = loaded?;
-        Ok(Self { log, boot, checkpoint, post_office })
+        let (checkpoint, state_machine) = loaded?;
+        Ok(Self { log, boot, checkpoint, state_machine })
     }
 }
 
-pub(super) fn log_settings(settings: &Settings) -> LogSettings {
-    LogSettings {
+pub(super) fn log_settings(settings: &Settings) -> WalSettings {
+    WalSettings {
         segment_bytes: settings.segment_bytes,
         cache_bytes: settings.log_cache_bytes,
         shard: 0,
@@ -80,18 +80,19 @@ pub(super) fn log_settings(settings: &Settings) -> LogSettings {
     }
 }
 
-/// Whether checkpoint and log together reach back to the beginning: the log is cleaned only up to a checkpoint that is
-/// durable, so one that ends before the log begins is not the one that was there.
-fn check_reach(log: &Log, checkpoint: &Checkpoint) -> Result<(), StartError> {
+/// Checks that the checkpoint covers everything purged from the WAL. Purging follows a durable checkpoint, so a gap
+/// means that the checkpoint was lost or replaced.
+fn check_no_gap(log: &Wal, checkpoint: &Checkpoint) -> Result<(), StartError> {
     let Some(purged) = log.get(MetaKey::Purged) else { return Ok(()) };
-    let purged: LogId = raft::link::take(&purged)?;
+    let purged: LogId = raft::link::decode_payload(&purged)?;
     let covered = match checkpoint.meta()? {
         Some(meta) => CheckpointMeta::decode(&meta)?.applied.map_or(0, |id| id.index),
         None => 0,
     };
     if covered < purged.index {
-        let why = format!("the log was cleaned up to entry {}, and the checkpoint ends at {covered}", purged.index);
-        return Err(StartError::Damaged(why));
+        let reason =
+            format!("the WAL was truncated up to entry {}, but the checkpoint ends at entry {covered}", purged.index);
+        return Err(StartError::Damaged(reason));
     }
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! What a server does by itself, a few times a second. Each look is at one thing, and may take note of what it saw for
-//! the next one.
+//! The maintenance loop: periodic checks that run twice per heartbeat.
 
 mod checkpoints;
 mod comeback;
@@ -11,69 +10,69 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 
-use self::checkpoints::{Cleaning, HeldUp, too_much_in_memory};
-use self::handing_over::{Drain, FullDisk, HangingDisk};
-use self::touch::Touch;
-use super::Abort;
-use super::ghosts::Ghosts;
+use self::checkpoints::{LogTruncation, PurgeWatch, excess_payload_bytes};
+use self::handing_over::{Drain, FullDisk, StalledDisk};
+use self::touch::ContactMonitor;
+use super::AbortOnDrop;
+use super::ghosts::StaleConsumerReaper;
 use super::node::Node;
-use super::observer::Observer;
-use super::whereabouts::Whereabouts;
+use super::observer::EventRecorder;
+use super::whereabouts::AddressAnnouncer;
 use crate::raft::LogId;
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::{Refusal, Time};
+use restante_proto::{ErrorCode, Time};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
-/// The least time between two ticks, in milliseconds: what is due is done so late at most, if nothing else happens.
-const TICKS: u64 = 50;
-/// After so many milliseconds without an entry there is one that says how late it is, as long as something is to happen by the clock: it
-/// goes on from the last one when all servers are started again.
-const CLOCK_KEPT: u64 = 60_000;
+/// Minimum time between tick entries, which bounds how late a timer fires on an idle cluster.
+const TICK_INTERVAL_MIN_MS: u64 = 50;
+/// While timers are pending, a tick is logged at least this often, because cluster time resumes from the last entry
+/// after a full restart.
+const CLOCK_PERSIST_INTERVAL_MS: u64 = 60_000;
 
-/// Looks after the node for ever.
-pub(super) async fn upkeep(node: Arc<Node>) {
-    let round = (node.settings.heartbeat / 2).max(Duration::from_millis(5));
-    let _comeback = Abort(runtime::spawn(comeback::come_back(node.clone())));
-    let mut observer = Observer::default();
-    let mut hanging = HangingDisk::default();
+/// Runs the maintenance loop until the task is aborted.
+pub(super) async fn run_maintenance(node: Arc<Node>) {
+    let interval = (node.settings.heartbeat / 2).max(Duration::from_millis(5));
+    let _campaign = AbortOnDrop(runtime::spawn(comeback::campaign_after_restart(node.clone())));
+    let mut events = EventRecorder::default();
+    let mut stalled_disk = StalledDisk::default();
     let mut drain = Drain::new();
-    let mut touch = Touch::default();
-    let mut ghosts = Ghosts::new();
-    let mut members = Members::default();
-    let mut whereabouts = Whereabouts::new();
-    let mut cleaning = Cleaning::new(&node);
-    let mut held_up = HeldUp::default();
-    let mut ticks = Ticks::default();
+    let mut leader_contact = ContactMonitor::default();
+    let mut stale_consumers = StaleConsumerReaper::new();
+    let mut members = MembershipWatcher::default();
+    let mut announcer = AddressAnnouncer::new();
+    let mut truncation = LogTruncation::new(&node);
+    let mut purge_watch = PurgeWatch::default();
+    let mut timers = TimerDriver::default();
     let mut full = FullDisk::default();
     loop {
-        runtime::sleep(round).await;
-        observer.look(&node);
-        tell_sizes(&node);
+        runtime::sleep(interval).await;
+        events.tick(&node);
+        report_sizes(&node);
         let leads = node.raft.is_leader();
-        hanging.look(&node, round);
-        let idles = drain.look(&node).await;
-        touch.look(&node, idles);
-        ghosts.look(&node);
-        members.look(&node);
-        whereabouts.look(&node);
-        node.health.brake.look(&node);
-        if hanging.hand_over(&node, leads).await {
-            // The rest waits for the disk.
+        stalled_disk.tick(&node, interval);
+        let is_draining = drain.tick(&node).await;
+        leader_contact.tick(&node, is_draining);
+        stale_consumers.tick(&node);
+        members.tick(&node);
+        announcer.tick(&node);
+        node.health.throttle.update(&node);
+        if stalled_disk.step_down_if_stalled(&node, leads).await {
+            // The remaining checks would block on the stalled disk.
             continue;
         }
-        cleaning.look(&node).await;
-        held_up.look(&node);
+        truncation.tick(&node).await;
+        purge_watch.tick(&node);
         release_entries(&node);
         if leads {
-            ticks.look(&node);
-            full.look(&node).await;
+            timers.tick(&node);
+            full.tick(&node).await;
         }
     }
 }
 
-/// Lets entries leave memory that are applied here, and that no follower is waiting for.
+/// Evicts entries from the WAL cache once they are applied here and replicated to all followers.
 fn release_entries(node: &Node) {
     let done = {
         let metrics = node.raft.metrics();
@@ -83,60 +82,63 @@ fn release_entries(node: &Node) {
     node.log.release_below(done.map_or(0, |id| id.index + 1));
 }
 
-/// Tells whoever watches how much there is of what has to go again.
-fn tell_sizes(node: &Node) {
-    // One more frame may come as long as there is any room.
-    let most = node.settings.pending_bytes + limits::CLIENT_FRAME_BYTES_MAX;
-    let pending = || format!("pending={}/{most}", node.hub.lock().batches.bytes());
+/// Reports resource usage to the simulator's leak checks.
+fn report_sizes(node: &Node) {
+    // One more frame is admitted as long as any capacity is left.
+    let max = node.settings.max_pending_bytes + limits::CLIENT_FRAME_BYTES_MAX;
+    let pending = || format!("pending={}/{max}", node.registry.lock().batcher.bytes());
     runtime::observe(|| Event { kind: "sizes", who: None, detail: pending() });
-    let under_way = || {
-        let books = node.hub.under_way(&node.office.post_office.lock());
-        let (backups, segments) = (node.backups.under_way(), node.log.superfluous());
-        let lost = u8::from(node.hub.lock().closed_for == Some(Refusal::NoLeader));
-        format!("{books} backups={backups} segments={segments} bodies={} out-of-touch={lost}", too_much_in_memory(node))
+    let resources = || {
+        let registry = node.registry.resource_counts(&node.store.state_machine.lock());
+        let (backups, segments) = (node.backups.in_progress(), node.log.obsolete_segments());
+        let lost = u8::from(node.registry.lock().unavailable == Some(ErrorCode::NoLeader));
+        format!(
+            "{registry} backups={backups} segments={segments} bodies={} out-of-touch={lost}",
+            excess_payload_bytes(node)
+        )
     };
-    runtime::observe(|| Event { kind: "under-way", who: None, detail: under_way() });
-    runtime::observe(|| Event { kind: "own-streams", who: None, detail: node.hub.own_streams() });
+    runtime::observe(|| Event { kind: "under-way", who: None, detail: resources() });
+    runtime::observe(|| Event { kind: "own-streams", who: None, detail: node.registry.pooled_producer_ids() });
 }
 
-/// Tells clients which servers there are when the membership has changed.
+/// Publishes the server list when the membership changes.
 #[derive(Debug, Default)]
-struct Members {
-    /// The entry of the membership that they were told of.
-    told: Option<LogId>,
+struct MembershipWatcher {
+    /// Log id of the last published membership.
+    published: Option<LogId>,
 }
 
-impl Members {
-    fn look(&mut self, node: &Node) {
+impl MembershipWatcher {
+    fn tick(&mut self, node: &Node) {
         let membership = *node.raft.metrics().borrow_watched().membership_config.log_id();
-        if membership != self.told {
-            self.told = membership;
-            node.tell_servers();
+        if membership != self.published {
+            self.published = membership;
+            node.publish_server_list();
         }
     }
 }
 
-/// Has the leader propose an entry when something is due and nothing else brings one.
+/// Makes the leader propose a tick when a timer is due.
 #[derive(Debug, Default)]
-struct Ticks {
-    /// When that was last.
+struct TimerDriver {
+    /// Cluster time of the last tick.
     last: Time,
-    /// What was said last.
-    said: u64,
+    /// The batch that holds the last tick.
+    last_batch: u64,
 }
 
-impl Ticks {
-    fn look(&mut self, node: &Node) {
+impl TimerDriver {
+    fn tick(&mut self, node: &Node) {
         let (due, known) = {
-            let office = node.office.post_office.lock();
-            (office.next_due(), office.time())
+            let state = node.store.state_machine.lock();
+            (state.next_due(), state.time())
         };
         let now = node.clock.now();
-        let is_time = due.is_some_and(|due| due <= now || now.0 >= known.0 + CLOCK_KEPT);
-        // The clock may have gone back since: to that of a leader who began when all others had been down.
-        if is_time && now.0.abs_diff(self.last.0) >= TICKS {
+        let is_time = due.is_some_and(|due| due <= now || now.0 >= known.0 + CLOCK_PERSIST_INTERVAL_MS);
+        // Use the absolute difference: a new leader can set the clock back after an outage.
+        if is_time && now.0.abs_diff(self.last.0) >= TICK_INTERVAL_MIN_MS {
             self.last = now;
-            node.hub.tell_again(&mut self.said, &Command::Tick);
+            node.registry.propose_unless_pending(&mut self.last_batch, &Command::Tick);
         }
     }
 }

@@ -1,9 +1,9 @@
-//! A server that was started again at another address says so: the cluster lists it there from then on, and everybody is told.
+//! Announces this server's address when it restarts at a new one.
 //!
-//! That goes through the log, and a leader that looks for it at its old address cannot give it any. So it tells those first that its
-//! settings name and that it knows; whoever leads looks for it there then.
+//! The change goes through the log, but a leader that dials the old address cannot replicate to this server. So the
+//! server first probes all peers that it knows, which tells the leader where to find it.
 //!
-//! It also notices if there is, or was, another one with its disk.
+//! This module also detects a data directory that was cloned or rolled back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,105 +13,102 @@ use super::node::Node;
 use super::{bootstrap, status};
 use restante_proto::command::Command;
 use restante_proto::peer::Bootstrap;
-use restante_proto::{Refusal, ServerAddress};
+use restante_proto::{ErrorCode, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// How often it looks.
-const ROUND: Duration = Duration::from_secs(1);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a disk is set aside that is a copy.
-const COPY: &str = "\
-the cluster knows of a later life of this disk: its directory was put back as it once was, or another server runs \
-with a copy of it. Set the data aside and join anew";
+/// The quarantine reason for a cloned or rolled-back data directory.
+const CLONED_DISK_REASON: &str = "the cluster has seen a later state of this disk: the data directory was rolled back, or another \
+     server is running with a copy of it. Quarantine the data and rejoin";
 
-/// What it has done so far.
-pub(super) struct Whereabouts {
-    looked: Instant,
-    /// It was logged that this server has moved.
+/// The announcer's progress.
+pub(super) struct AddressAnnouncer {
+    last_check: Instant,
+    /// Whether the address change was logged.
     logged: bool,
-    /// Which list of servers clients were told.
-    told: u64,
-    /// What it said last of its address.
-    said: u64,
+    /// The version of the server list last published to clients.
+    published_version: u64,
+    /// The batch that holds the last address update.
+    last_batch: u64,
 }
 
-impl Whereabouts {
-    /// Looks after a while: a state that was only just opened may be old.
+impl AddressAnnouncer {
+    /// The first check is delayed by one interval, because a freshly loaded state may be stale.
     pub fn new() -> Self {
-        Self { looked: runtime::now(), logged: false, told: 0, said: 0 }
+        Self { last_check: runtime::now(), logged: false, published_version: 0, last_batch: 0 }
     }
 
-    /// Says where this server is if the cluster has it elsewhere, and tells clients if another one has moved.
-    pub fn look(&mut self, node: &Arc<Node>) {
-        let changes = node.office.post_office.lock().server_changes();
-        let out_of_touch = || node.hub.lock().closed_for == Some(Refusal::NoLeader);
-        // Clients are told at once: the next server may move in a moment, and then they know nobody.
-        if changes != self.told && !out_of_touch() {
-            self.told = changes;
-            node.tell_servers();
+    /// Announces this server's address if the cluster lists another, and publishes changed addresses to clients.
+    pub fn tick(&mut self, node: &Arc<Node>) {
+        let changes = node.store.state_machine.lock().server_changes();
+        let has_no_leader = || node.registry.lock().unavailable == Some(ErrorCode::NoLeader);
+        // Publish immediately: if the other servers move soon after, clients would know no valid address.
+        if changes != self.published_version && !has_no_leader() {
+            self.published_version = changes;
+            node.publish_server_list();
         }
-        if runtime::now().saturating_duration_since(self.looked) < ROUND {
+        if runtime::now().saturating_duration_since(self.last_check) < ANNOUNCE_INTERVAL {
             return;
         }
-        self.looked = runtime::now();
-        if is_copy(node) {
-            // It may have voted in terms that it has forgotten. And what its clients ask for passes for repeats: they
-            // would wait for ever.
-            node.office.trouble.distrust(COPY);
+        self.last_check = runtime::now();
+        if is_cloned_disk(node) {
+            // This replica may have forgotten votes, and its batches would be dropped as duplicates, so its clients
+            // would hang.
+            node.store.failure.mark_untrusted(CLONED_DISK_REASON);
         }
         let (server, address) = (&node.me.name, node.settings.address());
-        let is_there = {
-            let office = node.office.post_office.lock();
-            let own = office.server(server).filter(|listed| listed.incarnation == Some(node.me.incarnation));
+        let address_matches = {
+            let state = node.store.state_machine.lock();
+            let own = state.server(server).filter(|listed| listed.replica_id == Some(node.me.replica_id));
             own.map(|listed| listed.address == address)
         };
-        if is_there == Some(false) && !std::mem::replace(&mut self.logged, true) {
-            tracing::info!(%address, "this server has another address than before: the others are told");
+        if address_matches == Some(false) && !std::mem::replace(&mut self.logged, true) {
+            tracing::info!(%address, "this server's address has changed; announcing it to the cluster");
         }
-        if out_of_touch() {
-            // The leader may have moved. Its entries say so, and come all the same: this is the way back to it.
+        if has_no_leader() {
+            // The leader may have moved. Its entries still arrive and carry the new address.
             let listed: Vec<_> = status::servers_of(node).into_iter().map(|row| row.server).collect();
-            node.reachability.addresses.list(&listed);
-        } else if node.raft.is_leader() && node.member(node.me.incarnation).is_some_and(|me| me.address != address) {
-            // Who has no cluster yet takes no entries, and looks for everybody where they were at first.
+            node.reachability.addresses.set_listed(&listed);
+        } else if node.raft.is_leader() && node.member(node.me.replica_id).is_some_and(|me| me.address != address) {
+            // Servers that are still bootstrapping accept no entries and know only the original addresses.
             let missing = status::servers_of(node).into_iter().filter(|row| !row.reachable);
-            runtime::spawn(tell_others(node.clone(), missing.map(|row| row.server).collect()));
+            runtime::spawn(announce(node.clone(), missing.map(|row| row.server).collect()));
         }
-        match (is_there, out_of_touch()) {
-            // A founder may have moved before it was given its first entry, which would say where it is looked for.
-            (Some(false) | None, true) => drop(runtime::spawn(tell_others(node.clone(), others(node)))),
+        match (address_matches, has_no_leader()) {
+            // An initial member may have moved before receiving its first entry, so it is not listed yet.
+            (Some(false) | None, true) => drop(runtime::spawn(announce(node.clone(), other_servers(node)))),
             (Some(false), false) => {
-                let enroll = Command::Enroll { server, address, disk: node.disk_id };
-                node.hub.tell_again(&mut self.said, &enroll);
+                let join = Command::Join { server, address, disk: node.disk_id };
+                node.registry.propose_unless_pending(&mut self.last_batch, &join);
             }
-            // A snapshot may have brought another list.
-            (Some(true) | None, false) => node.tell_servers(),
+            // A snapshot may have changed the list.
+            (Some(true) | None, false) => node.publish_server_list(),
             (Some(true), true) => {}
         }
     }
 }
 
-/// Whether the state has batches of this server's disk that this server did not send. By now it may have sent as many
-/// itself, so that was noted when they came.
-fn is_copy(node: &Node) -> bool {
-    let office = node.office.post_office.lock();
-    let books = node.hub.lock();
-    books.batches.foreign || office.is_ahead_of(books.batches.origin, books.batches.next_sequence())
+/// Whether the state contains batches from this replica that this process did not send.
+fn is_cloned_disk(node: &Node) -> bool {
+    let state = node.store.state_machine.lock();
+    let registry = node.registry.lock();
+    registry.batcher.foreign_batch_seen || state.is_ahead_of(registry.batcher.origin, registry.batcher.next_sequence())
 }
 
-/// Tells others where this server is, as those do that have no cluster yet. It matters only that they hear it.
-async fn tell_others(node: Arc<Node>, others: Vec<ServerAddress>) {
+/// Sends a bootstrap probe, which carries this server's address, to each of `others`. The replies are ignored.
+async fn announce(node: Arc<Node>, others: Vec<ServerAddress>) {
     let probe = Bootstrap::Probe { disk: node.disk_id, servers: node.settings.servers() };
-    let tell = |other: ServerAddress| {
+    let send = |other: ServerAddress| {
         let (node, probe) = (&node, &probe);
-        async move { bootstrap::ask(&node.host, &node.me.name, &other, probe, ROUND).await }
+        async move { bootstrap::call_peer(&node.host, &node.me.name, &other, probe, ANNOUNCE_INTERVAL).await }
     };
-    futures::future::join_all(others.into_iter().map(tell)).await;
+    futures::future::join_all(others.into_iter().map(send)).await;
 }
 
-/// All others that this server knows of. Those that its settings name may all be gone by now: it is told of one member when it joins.
-pub(super) fn others(node: &Node) -> Vec<ServerAddress> {
+/// All other known servers, both configured and listed. The configured ones may all have been replaced.
+pub(super) fn other_servers(node: &Node) -> Vec<ServerAddress> {
     let known = status::servers_of(node).into_iter().map(|row| row.server);
     let all: BTreeSet<ServerAddress> = node.settings.servers().into_iter().chain(known).collect();
     all.into_iter().filter(|other| other.name != node.me.name).collect()

@@ -1,42 +1,42 @@
-//! The client's handle.
+//! The [`Client`] handle.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
 
-use super::session::{Answer, Look, Operation, Session};
-use super::shared::{Asking, Handle, Shared};
-use super::{ClientSettings, Error, Inbox, Registration, SendStream, driver};
-use restante_proto::client::{ClientRow, Status, StatusDetail};
+use super::session::{AdminRequest, Query, Response, Session};
+use super::shared::{Handle, ResponseFuture, Shared};
+use super::{ClientSettings, Consumer, Error, Producer, Registration, driver};
+use restante_proto::client::{ClientInfo, Status, StatusDetail};
 use restante_proto::limits;
-use restante_proto::{Name, Refusal, ServerAddress};
+use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
 
-/// A client: one connection to the cluster, which moves by itself to a live server. Cloning shares it.
+/// A connection to a cluster that fails over between servers automatically. Clones share the connection.
 ///
-/// One is enough for a program, whatever it does at a time: it has as many names, streams and inboxes as you like.
+/// One client can serve a whole program: it supports any number of names, producers and consumers.
 ///
-/// When its last handle (client, send stream or inbox) is dropped it closes as [`Client::close`] does, in the
-/// background. A program that ends right after that ends this, too, and what it sent last may never have left: it has to call
-/// [`Client::close`] and wait.
+/// Dropping the last handle (client, producer or consumer) closes the connection in the background. If the program
+/// exits right afterwards, its last sends may never be written, so await [`Client::close`] first.
 ///
 /// ```no_run
-/// # use restante_client::{Client, Error}; use restante_proto::Name;
-/// # async fn example() -> Result<(), Error> {
+/// # use restante_client::Client;
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let client = Client::connect(["127.0.0.1:8080", "127.0.0.1:8081"]).await?;
-/// let (alice, bob) = (Name::new("alice")?, Name::new("bob")?);
-/// client.ensure_registered(&alice).await?;
-/// client.ensure_registered(&bob).await?;
-/// let mut inbox = client.listen(&bob, 100).await?;
-/// let stream = client.open_stream(&alice).await?;
-/// let receipt = stream.send(&bob, "hello").await?; // it is on its way
-/// println!("accepted at position {}", receipt.await.expect("bob is registered").position);
-/// while let Some(delivery) = inbox.next().await {
-///     let delivery = delivery?;
-///     println!("{} says {:?}", delivery.from, delivery.body);
-///     inbox.acknowledge(delivery.position);
+/// client.ensure_registered("alice").await?;
+/// client.ensure_registered("bob").await?;
+///
+/// let producer = client.open_producer("alice").await?;
+/// let ack = producer.send("bob", "hello").await?; // queued for sending
+/// println!("durable at offset {}", ack.await?.offset);
+///
+/// let mut consumer = client.consume("bob", 100).await?;
+/// while let Some(message) = consumer.next().await {
+///     let message = message?;
+///     println!("{} says {:?}", message.from, message.payload);
+///     message.ack();
 /// }
 /// # Ok(())
 /// # }
@@ -60,34 +60,34 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// How many clients are asked for at once.
-const WHO_PAGE: u32 = 1000;
+/// Number of clients fetched per request.
+const CLIENTS_PAGE_SIZE: u32 = 1000;
 
 impl Client {
-    /// Connects to the cluster of which these are some servers (`host:port`), with the default settings.
+    /// Connects with default settings, given the `host:port` of one or more servers.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if none answers within ten seconds. One that has no leader yet does answer: what is asked next then
-    /// waits for one as long.
+    /// [`Error::Unreachable`] if no server responds within 10 seconds. Connecting succeeds even if the cluster has no
+    /// leader yet; the next request then waits for one.
     pub async fn connect(servers: impl IntoIterator<Item = impl Into<String>>) -> Result<Client, Error> {
         Self::connect_with(ClientSettings::new(servers)).await
     }
 
-    /// Connects with these settings, over the machine's network. Compiled once, with this library.
+    /// Connects over TCP with the given settings.
     ///
     /// # Errors
-    /// As [`Client::start`].
+    /// The same as [`Client::start`].
     pub fn connect_with(settings: ClientSettings) -> BoxFuture<'static, Result<Client, Error>> {
         Box::pin(Self::start(settings, Host { network: Arc::new(RealNetwork), disk: None }))
     }
 }
 
 impl Client {
-    /// Connects with these settings.
+    /// Connects through the network of `host`, which may be simulated.
     ///
     /// # Errors
-    /// [`Error::NoServers`]; [`Error::Unreachable`] if none answers within the settings' `timeout`;
-    /// [`Error::NoSuchHome`]; [`Error::WrongCluster`].
+    /// [`Error::NoServers`], [`Error::NoSuchServer`], [`Error::WrongCluster`], or [`Error::Unreachable`] if no server
+    /// responds within [`ClientSettings::timeout`].
     pub async fn start(settings: ClientSettings, host: Host) -> Result<Self, Error> {
         if settings.servers.is_empty() {
             return Err(Error::NoServers);
@@ -100,104 +100,108 @@ impl Client {
         let (sender, server) = watch(None);
         drop(runtime::spawn(driver::drive(Arc::clone(&shared), host, sender)));
         let client = Self { handle: Arc::new(Handle(shared)), server, timeout, close_timeout };
-        client.ask(Session::start).await?;
+        client.request(Session::start).await?;
         Ok(client)
     }
 
-    /// For how long a request is waited for.
+    /// The request timeout.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    pub(super) fn ask(&self, work: impl FnOnce(&mut Session, Duration, usize)) -> Asking {
+    pub(super) fn request(&self, work: impl FnOnce(&mut Session, Duration, usize)) -> ResponseFuture {
         self.handle.0.request(|session, now, token| work(session, now, token))
     }
 
-    /// Registers a name, which stays so until it is deregistered, whether its program runs or not. A lost reply is asked for
-    /// again under the same nonce, so it is no takeover.
+    /// Registers a name and creates its inbox. The registration lasts until it is deregistered, even while no program
+    /// is connected. Retries after a lost reply reuse the request id, so they are idempotent.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`restante_proto::Refusal::AlreadyRegistered`] if the name is taken; no answer in time.
+    /// [`Error::Rejected`] with `AlreadyRegistered` if the name is taken, or a timeout.
     pub async fn register(&self, name: &Name) -> Result<Registration, Error> {
-        match self.ask(|session, now, token| session.register(now, name, token)).await? {
-            Answer::Registered(registration) => Ok(registration),
+        match self.request(|session, now, token| session.register(now, name, token)).await? {
+            Response::Registered(registration) => Ok(registration),
             other => unexpected(&other),
         }
     }
 
-    /// Registers a name unless it is registered already. This is what a program begins with that is started again and again.
+    /// Registers a name unless it is already registered. Call this at program start.
     ///
     /// # Errors
-    /// [`Error::Refused`] for another reason; no answer in time.
+    /// [`Error::Rejected`] for any other reason, or a timeout.
     pub async fn ensure_registered(&self, name: &Name) -> Result<(), Error> {
         match self.register(name).await {
-            Ok(_) | Err(Error::Refused(Refusal::AlreadyRegistered { .. })) => Ok(()),
+            Ok(_) | Err(Error::Rejected(ErrorCode::AlreadyRegistered { .. })) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Ends whichever registration holds the name: what waits for it is dropped.
+    /// Ends the current registration of `name` and discards its inbox.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`restante_proto::Refusal::NotRegistered`]; no answer in time. What is on its way then ends that
-    /// registration and no newer one; asked again, it ends whichever holds the name by then.
+    /// [`Error::Rejected`] with `NotRegistered`, or a timeout. A request that timed out can only end the registration
+    /// it looked up, never a newer one; calling this method again targets whichever registration holds the name by
+    /// then.
     pub async fn deregister(&self, name: &Name) -> Result<(), Error> {
-        let asking = async {
-            let found = self.ask(|session, now, token| session.look(now, Look::Inbox(name.clone()), token)).await?;
-            let Answer::Inbox { registration, .. } = found else { return unexpected(&found) };
-            self.ask(|session, now, token| session.deregister(now, name, Some(registration), token)).await.map(drop)
+        let response = async {
+            let found =
+                self.request(|session, now, token| session.query(now, Query::Inbox(name.clone()), token)).await?;
+            let Response::Inbox { registration, .. } = found else { return unexpected(&found) };
+            self.request(|session, now, token| session.deregister(now, name, Some(registration), token)).await.map(drop)
         };
-        let late = |_| Err(self.handle.0.with(|state, _| state.session.impatience_with("deregistering")));
-        runtime::timeout(self.timeout, asking).await.unwrap_or_else(late)
+        let timed_out = |_| Err(self.handle.0.with(|state, _| state.session.timeout_error_for("deregistering")));
+        runtime::timeout(self.timeout, response).await.unwrap_or_else(timed_out)
     }
 
-    /// Ends that registration, and no newer one of the same name.
+    /// Ends this specific registration, never a newer one with the same name.
     ///
     /// # Errors
-    /// [`Error::Refused`] if it has ended already; no answer in time.
+    /// [`Error::Rejected`] if the registration has already ended, or a timeout.
     pub async fn deregister_exactly(&self, registration: &Registration) -> Result<(), Error> {
         let Registration { name, id, .. } = registration;
-        self.ask(|session, now, token| session.deregister(now, name, Some(*id), token)).await.map(drop)
+        self.request(|session, now, token| session.deregister(now, name, Some(*id), token)).await.map(drop)
     }
 
-    /// Opens a send stream of that name: messages sent through it arrive in the order sent. Open one and keep it: opening
-    /// takes as long as a message.
+    /// Opens a producer that sends as `name`. Reuse it: opening costs a replicated write.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the name is not registered or has too many streams open; no answer in time.
-    pub async fn open_stream(&self, name: &Name) -> Result<SendStream, Error> {
-        match self.ask(|session, now, token| session.open_stream(now, name, token)).await? {
-            Answer::StreamOpened(key) => Ok(SendStream::new(self.clone(), name.clone(), key)),
+    /// [`Error::Rejected`] if the name is not registered or has too many open producers, or a timeout.
+    pub async fn open_producer(&self, name: &Name) -> Result<Producer, Error> {
+        match self.request(|session, now, token| session.open_producer(now, name, token)).await? {
+            Response::ProducerOpened(key) => Ok(Producer::new(self.clone(), name.clone(), key)),
             other => unexpected(&other),
         }
     }
 
-    /// Becomes the reader of an inbox, in place of one that may be there. At most `window` deliveries are held
-    /// unacknowledged at a time. All of them may be in memory here: for large messages it should be small.
+    /// Attaches as the exclusive consumer of the inbox of `name`, fencing any previous consumer.
+    ///
+    /// `prefetch` limits the number of unacked messages. All of them may be held in memory, so keep it small for large
+    /// messages.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the name is not registered; [`Error::BadWindow`]; no answer in time.
-    pub async fn listen(&self, name: &Name, window: u32) -> Result<Inbox, Error> {
-        if window == 0 || window > limits::READER_WINDOW_MAX {
-            return Err(Error::BadWindow { asked: window });
+    /// [`Error::InvalidPrefetch`], [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn consume(&self, name: &Name, prefetch: u32) -> Result<Consumer, Error> {
+        if prefetch == 0 || prefetch > limits::PREFETCH_MAX {
+            return Err(Error::InvalidPrefetch { requested: prefetch });
         }
-        match self.ask(|session, now, token| session.attach(now, name, window, token)).await? {
-            Answer::Listening(key) => Ok(Inbox::new(self.clone(), name.clone(), key)),
+        match self.request(|session, now, token| session.attach(now, name, prefetch, token)).await? {
+            Response::ConsumerAttached(key) => Ok(Consumer::new(self.clone(), name.clone(), key)),
             other => unexpected(&other),
         }
     }
 
-    /// All registered clients, names ascending, as they are when this is asked.
+    /// Lists all registered clients, sorted by name.
     ///
     /// # Errors
-    /// No answer in time.
-    pub async fn who(&self) -> Result<Vec<ClientRow>, Error> {
-        let mut all: Vec<ClientRow> = Vec::new();
+    /// A timeout.
+    pub async fn clients(&self) -> Result<Vec<ClientInfo>, Error> {
+        let mut all: Vec<ClientInfo> = Vec::new();
         loop {
             let after = all.last().map(|row| row.name.clone());
-            match self.ask(|session, now, token| session.who(now, after, WHO_PAGE, token)).await? {
-                Answer::Who { clients, more } => {
-                    // A page that does not go on would never end.
+            match self.request(|session, now, token| session.list_clients(now, after, CLIENTS_PAGE_SIZE, token)).await?
+            {
+                Response::Clients { clients, more } => {
+                    // Stop at an empty page, or a faulty server could keep this loop running forever.
                     let more = more && !clients.is_empty();
                     all.extend(clients);
                     if !more {
@@ -209,126 +213,118 @@ impl Client {
         }
     }
 
-    /// The cluster as the server at hand sees it.
+    /// Returns the cluster status as seen by the connected server.
     ///
     /// # Errors
-    /// No answer in time.
+    /// A timeout.
     pub async fn status(&self) -> Result<Status, Error> {
         self.status_with(StatusDetail::default()).await
     }
 
-    /// [`Client::status`] with what takes time to find out.
+    /// Returns the cluster status, including the expensive parts selected by `detail`.
     ///
     /// # Errors
-    /// No answer in time.
+    /// A timeout.
     pub async fn status_with(&self, detail: StatusDetail) -> Result<Status, Error> {
-        match self.ask(|session, now, token| session.status(now, detail, token)).await? {
-            Answer::Status(status) => Ok(*status),
+        match self.request(|session, now, token| session.status(now, detail, token)).await? {
+            Response::Status(status) => Ok(*status),
             other => unexpected(&other),
         }
     }
 
-    /// Lets a server belong to the cluster from now on. Started with an empty disk and a list of servers that names
-    /// members, it is then taken in, and votes once it has caught up; [`Client::status`] shows how far it is. Adding it
-    /// again changes nothing.
+    /// Adds a server to the cluster. Idempotent.
+    ///
+    /// Start the new server with an empty data directory and a server list that names existing members. It joins as a
+    /// learner and becomes a voter once it has caught up; the status shows its progress.
     ///
     /// # Errors
-    /// [`Error::Refused`], e.g. with [`restante_proto::Refusal::ServerElsewhere`]; no answer in time.
+    /// [`Error::Rejected`], for example if the name or address is already in use, or a timeout.
     pub async fn add_server(&self, name: &Name, address: impl Into<String>) -> Result<(), Error> {
-        self.operate(Operation::Add(ServerAddress { name: name.clone(), address: address.into() })).await
+        self.admin_request(AdminRequest::Add(ServerAddress { name: name.clone(), address: address.into() })).await
     }
 
-    /// Lets a server belong to the cluster no more. When this returns well, it has no vote any more and may be switched
-    /// off; it ends by itself, and its data is kept. Removing it again changes nothing.
+    /// Removes a server from the cluster. Idempotent.
+    ///
+    /// On success the server is no longer a voter. It exits by itself and keeps its data.
     ///
     /// # Errors
-    /// [`Error::Refused`], e.g. with [`restante_proto::Refusal::WouldLoseQuorum`]; no answer in time.
+    /// [`Error::Rejected`], for example with `WouldLoseQuorum`, or a timeout.
     pub async fn remove_server(&self, name: &Name) -> Result<(), Error> {
-        self.operate(Operation::Remove { server: name.clone(), force: false }).await
+        self.admin_request(AdminRequest::Remove { server: name.clone(), force: false }).await
     }
 
-    /// [`Client::remove_server`] even if too few of the others can be reached: then nothing may be accepted or delivered
-    /// until enough of them are back. The server is off the list when this returns; its vote is taken once those that
-    /// are up are a majority of what is left.
+    /// Removes a server even if the reachable remaining servers are not a quorum.
+    ///
+    /// The cluster may then be unavailable until enough servers return. The server is unlisted when this returns, and
+    /// loses its vote once the running servers are a majority of the remaining ones.
     ///
     /// # Errors
-    /// The same, apart from that refusal.
+    /// [`Error::Rejected`], but never with `WouldLoseQuorum`, or a timeout.
     pub async fn remove_server_by_force(&self, name: &Name) -> Result<(), Error> {
-        self.operate(Operation::Remove { server: name.clone(), force: true }).await
+        self.admin_request(AdminRequest::Remove { server: name.clone(), force: true }).await
     }
 
-    /// Lets that server lead. Asking again changes nothing.
+    /// Makes the named server the leader. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`restante_proto::Refusal::NoSuchServer`] or [`restante_proto::Refusal::CannotLead`]; no answer
-    /// in time.
+    /// [`Error::Rejected`] with `NoSuchServer` or `CannotLead`, or a timeout.
     pub async fn transfer_leadership(&self, name: &Name) -> Result<(), Error> {
-        self.operate(Operation::Transfer(name.clone())).await
+        self.admin_request(AdminRequest::Transfer(name.clone())).await
     }
 
-    /// Drains a server: when this returns well it does not lead, and sends its clients elsewhere. It stays a member with
-    /// a vote, so that it may be stopped without anybody noticing, and stays drained until [`Client::undrain_server`],
-    /// also when it is started again. Asking again changes nothing.
+    /// Drains a server: it gives up leadership and redirects its clients. Idempotent.
+    ///
+    /// The server remains a voter and can be stopped without disruption. It stays drained across restarts until
+    /// [`Self::undrain_server`].
     ///
     /// # Errors
-    /// [`Error::Refused`], e.g. with [`restante_proto::Refusal::NobodyElseServes`]; no answer in time.
+    /// [`Error::Rejected`], for example if no other server could serve clients, or a timeout.
     pub async fn drain_server(&self, name: &Name) -> Result<(), Error> {
-        self.operate(Operation::Drain { server: name.clone(), drained: true }).await
+        self.admin_request(AdminRequest::Drain { server: name.clone(), drained: true }).await
     }
 
-    /// Lets a server that was drained serve and lead again. Asking again changes nothing.
+    /// Allows a drained server to serve clients and lead again. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`restante_proto::Refusal::NoSuchServer`]; no answer in time.
+    /// [`Error::Rejected`] with `NoSuchServer`, or a timeout.
     pub async fn undrain_server(&self, name: &Name) -> Result<(), Error> {
-        self.operate(Operation::Drain { server: name.clone(), drained: false }).await
+        self.admin_request(AdminRequest::Drain { server: name.clone(), drained: false }).await
     }
 
-    async fn operate(&self, operation: Operation) -> Result<(), Error> {
-        self.ask(|session, now, token| session.operate(now, operation, token)).await.map(drop)
+    async fn admin_request(&self, operation: AdminRequest) -> Result<(), Error> {
+        self.request(|session, now, token| session.admin_request(now, operation, token)).await.map(drop)
     }
 
-    /// The server that the client is attached to at any time: `None` while it moves, or finds none.
-    ///
-    /// ```no_run
-    /// # use restante_client::Client; use restante_runtime::Watched as _;
-    /// # async fn example(client: Client) {
-    /// let mut server = client.server();
-    /// while server.changed().await.is_ok() {
-    ///     match &*server.borrow_watched() {
-    ///         Some(server) => println!("at {}", server.name),
-    ///         None => println!("cut off"),
-    ///     }
-    /// }
-    /// # }
-    /// ```
+    /// Watches which server the client is connected to. The value is `None` while it is disconnected.
     pub fn server(&self) -> WatchReceiver<Option<ServerAddress>> {
         self.server.clone()
     }
 
-    /// Closes the client, also for its streams and inboxes: waits for receipts that are on their way, makes
-    /// acknowledgements durable and detaches its readers, for as long as the settings' `close_timeout` at most. What has no
-    /// receipt by then may be lost: whoever has to know waits for the receipts before, or for [`SendStream::close`].
+    /// Closes the client with all its producers and consumers.
+    ///
+    /// Waits up to [`ClientSettings::close_timeout`] for outstanding publish acks, flushes acks and detaches consumers.
+    /// Sends that are still unacked by then may be lost; to be certain, first await their publish acks or
+    /// [`Producer::close`].
     pub async fn close(self) {
         use openraft_rt::watch::WatchReceiver as _;
-        self.handle.0.ask(|state, now| state.session.close(now));
+        self.handle.0.with_and_notify(|state, now| state.session.close(now));
         let mut server = self.server.clone();
-        // The driver's end of the channel is dropped when it has said Goodbye. The session bounds that; this bound
-        // only guards against a driver that is gone.
+        // The driver drops its end of the channel after sending `Goodbye`. The session enforces `close_timeout`; this
+        // longer timeout only guards against a stuck driver.
         let bound = self.close_timeout + Duration::from_secs(1);
         let _ = runtime::timeout(bound, async { while server.changed().await.is_ok() {} }).await;
     }
 
-    /// Gives a request that the session puts no end to the settings' patience.
-    pub(super) async fn patiently(&self, asking: Asking, what: &'static str) -> Result<(), Error> {
+    /// Applies the request timeout to a request for which the session sets no deadline.
+    pub(super) async fn with_timeout(&self, asking: ResponseFuture, operation: &'static str) -> Result<(), Error> {
         match runtime::timeout(self.timeout, asking).await {
-            Ok(answer) => answer.map(drop),
-            Err(_) => Err(self.handle.0.with(|state, _| state.session.impatience_with(what))),
+            Ok(response) => response.map(drop),
+            Err(_) => Err(self.handle.0.with(|state, _| state.session.timeout_error_for(operation))),
         }
     }
 }
 
-/// The session answers each request in kind.
-pub(super) fn unexpected<T>(answer: &Answer) -> T {
-    unreachable!("an answer of another kind: {answer:?}")
+/// Panics on a response of the wrong kind, which the session never produces.
+pub(super) fn unexpected<T>(response: &Response) -> T {
+    unreachable!("response does not match the request: {response:?}")
 }

@@ -1,47 +1,47 @@
-//! Carrying a backup away.
+//! Downloading backups.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::session::Answer;
+use super::session::Response;
 use super::{Client, Error};
-use restante_proto::backup::BadBackup;
+use restante_proto::backup::InvalidBackup;
 use restante_proto::backup::{Header, Parser, Part, Summary};
-use restante_proto::{Nonce, Refusal};
+use restante_proto::{ErrorCode, RequestId};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
-use restante_runtime::{FileError, Unfinished};
+use restante_runtime::{FileError, PartialFile};
 
-/// How often a backup is begun anew when its server could not go on with it.
-const ATTEMPTS: u32 = 10;
-/// The pause before.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Maximum number of attempts to download a backup.
+const ATTEMPTS_MAX: u32 = 10;
+/// Delay between download attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Why there is no backup. No file is left behind.
+/// Why a backup failed. No file is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The cluster did not give it.
+    /// The request to the cluster failed.
     #[error(transparent)]
     Client(#[from] Error),
-    /// What came was not as it was sent.
-    #[error("what the server sent is no backup: {0}")]
-    Damaged(#[from] BadBackup),
-    /// Its file cannot be written.
+    /// The received bytes failed validation.
+    #[error("the server sent an invalid backup: {0}")]
+    Damaged(#[from] InvalidBackup),
+    /// The backup file could not be written.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
-/// A backup that is being read: every message that was accepted before it was begun, and all else that the post office
-/// knows, as of one moment.
+/// A backup download: a consistent snapshot of the replicated state, including every message acked before the download
+/// started.
 ///
-/// Its bytes are those of the file ([`restante_broker::backup`]). It is read from one server; if that cannot go on, it ends with
-/// [`Refusal::BackupEnded`] or [`Error::TimedOut`], and another one has to be begun.
+/// It yields the bytes of a backup file, all from one server. If that server fails, the download ends with
+/// `BackupEnded` or [`Error::TimedOut`] and must be restarted.
 #[derive(Debug)]
 pub struct Backup {
     client: Client,
-    id: Nonce,
+    id: RequestId,
     offset: u64,
     parser: Parser,
     header: Option<Header>,
@@ -49,14 +49,13 @@ pub struct Backup {
 }
 
 impl Client {
-    /// Begins a backup of everything that was accepted before now, at the server that the client is attached to. A
-    /// client has one at a time.
+    /// Starts a backup on the connected server. A connection supports one backup at a time.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`Refusal::TooManyBackups`]; no answer in time.
+    /// [`Error::Rejected`] with `TooManyBackups`, or a timeout.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        match self.ask(|session, now, token| session.backup(now, token)).await? {
-            Answer::BackupBegun(id) => Ok(Backup {
+        match self.request(|session, now, token| session.backup(now, token)).await? {
+            Response::BackupStarted(id) => Ok(Backup {
                 client: self.clone(),
                 id,
                 offset: 0,
@@ -68,78 +67,79 @@ impl Client {
         }
     }
 
-    /// Writes a backup to a new file: under the name with `.part` behind it until it is whole and synced. A server that
-    /// cannot go on is replaced by another one, and the backup begun anew. `progress` is told the bytes so far.
+    /// Downloads a backup into a new file, which has a `.part` suffix until it is complete and synced.
+    ///
+    /// If the server fails, the download restarts on another one. `progress` receives the number of bytes written so
+    /// far.
     ///
     /// # Errors
-    /// [`BackupError`]; nothing is left behind. Neither is when the future is dropped.
+    /// See [`BackupError`]. The partial file is removed on error, and also if the future is dropped.
     pub async fn save_backup(
         &self,
         disk: Arc<dyn Disk>,
         file: &str,
         mut progress: impl FnMut(u64) + Send,
     ) -> Result<Summary, BackupError> {
-        let unfinished = Unfinished::create(disk, file).await?;
+        let partial = PartialFile::create(disk, file).await?;
         let mut attempt = 1;
         let saved = loop {
-            match self.fill(&unfinished, &mut progress).await {
-                Err(BackupError::Client(error)) if attempt < ATTEMPTS && may_go_on(&error) => {
-                    tracing::warn!(%error, attempt, "the backup is begun anew");
+            match self.download_into(&partial, &mut progress).await {
+                Err(BackupError::Client(error)) if attempt < ATTEMPTS_MAX && is_retryable(&error) => {
+                    tracing::warn!(%error, attempt, "backup failed; restarting it");
                     attempt += 1;
-                    runtime::sleep(PAUSE).await;
+                    runtime::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => break Err(error),
-                Ok(summary) => break unfinished.publish().await.map(|()| summary).map_err(BackupError::from),
+                Ok(summary) => break partial.publish().await.map(|()| summary).map_err(BackupError::from),
             }
         };
         if saved.is_err() {
-            unfinished.remove().await;
+            partial.remove().await;
         }
         saved
     }
 
-    async fn fill(
+    async fn download_into(
         &self,
-        unfinished: &Unfinished,
+        partial: &PartialFile,
         progress: &mut (impl FnMut(u64) + Send),
     ) -> Result<Summary, BackupError> {
         let mut backup = self.backup().await?;
-        unfinished.write(|file| file.set_len(0)).await?;
+        partial.write(|file| file.set_len(0)).await?;
         progress(0);
-        let mut at = 0;
+        let mut written = 0;
         while let Some(bytes) = backup.next().await? {
             let length = bytes.len() as u64;
-            unfinished.write(move |file| file.write_at(at, &bytes)).await?;
-            at += length;
-            progress(at);
+            partial.write(move |file| file.write_at(written, &bytes)).await?;
+            written += length;
+            progress(written);
         }
-        Ok(backup.summary().cloned().ok_or(BadBackup::CutOff { bytes: at })?)
+        Ok(backup.summary().cloned().ok_or(InvalidBackup::Truncated { bytes: written })?)
     }
 }
 
-/// Whether another attempt, perhaps at another server, may do better.
-fn may_go_on(error: &Error) -> bool {
-    matches!(error, Error::Refused(Refusal::BackupEnded { .. }) | Error::TimedOut { .. } | Error::Unknown { .. })
+/// Whether a new attempt, possibly on another server, could succeed.
+fn is_retryable(error: &Error) -> bool {
+    matches!(error, Error::Rejected(ErrorCode::BackupAborted { .. }) | Error::TimedOut { .. } | Error::Unknown { .. })
 }
 
 impl Backup {
-    /// The next bytes of the file; `None` when it is whole and everything in it is right. Nothing is asked of the server
-    /// before the bytes are wanted.
+    /// Fetches the next chunk, or returns `None` once the backup is complete and validated. Nothing is prefetched.
     ///
     /// # Errors
-    /// [`BackupError::Client`], [`BackupError::Damaged`]; this backup is of no use after either.
+    /// [`BackupError::Client`] or [`BackupError::Damaged`]. The download cannot continue after an error.
     pub async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         while self.summary.is_none() {
             let (id, from) = (self.id, self.offset);
-            match self.client.ask(|session, now, token| session.read_backup(now, id, from, token)).await? {
-                Answer::BackupPart { bytes, last, .. } if bytes.is_empty() && !last => {}
-                Answer::BackupPart { offset, bytes, last } => {
+            match self.client.request(|session, now, token| session.read_backup(now, id, from, token)).await? {
+                Response::BackupPart { bytes, last, .. } if bytes.is_empty() && !last => {}
+                Response::BackupPart { offset, bytes, last } => {
                     if offset != from {
-                        let why = format!("the server sent what belongs at {offset}");
-                        return Err(BadBackup::Damaged { at: from, why }.into());
+                        let reason = format!("the server sent the chunk for byte offset {offset}");
+                        return Err(InvalidBackup::Damaged { at: from, why: reason }.into());
                     }
                     self.offset += bytes.len() as u64;
-                    self.look_at(&bytes)?;
+                    self.validate(&bytes)?;
                     if last && self.summary.is_none() {
                         self.parser.finish()?;
                     }
@@ -151,7 +151,7 @@ impl Backup {
         Ok(None)
     }
 
-    fn look_at(&mut self, bytes: &[u8]) -> Result<(), BadBackup> {
+    fn validate(&mut self, bytes: &[u8]) -> Result<(), InvalidBackup> {
         self.parser.feed(bytes);
         while let Some(part) = self.parser.next_part()? {
             match part {
@@ -163,12 +163,12 @@ impl Backup {
         Ok(())
     }
 
-    /// What the backup says of itself, once that was read.
+    /// The backup's header, once it has been received.
     pub fn header(&self) -> Option<&Header> {
         self.header.as_ref()
     }
 
-    /// What it has come to, once it is whole.
+    /// The backup's summary, once the download is complete.
     pub fn summary(&self) -> Option<&Summary> {
         self.summary.as_ref()
     }

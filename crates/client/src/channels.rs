@@ -1,79 +1,80 @@
-//! Channels: what a client asks about them.
+//! Topics and subscriptions.
 
 use super::api::{Client, unexpected};
-use super::session::{Answer, Change, Sharing};
-use super::{ChannelRow, Error, Member};
+use super::session::{ClientChange, Response, TopicRequest};
+use super::{Error, Subscriber, TopicInfo};
 use restante_proto::Name;
-use restante_proto::sharing::is_pattern;
+use restante_proto::sharing::is_filter;
 
-/// How many rows are asked for at once.
-const PAGE: u32 = 1000;
+/// Number of topics or subscribers fetched per request.
+const PAGE_SIZE: u32 = 1000;
 
 impl Client {
-    /// Makes a channel. Its name may have parts with `.` between them: `orders.new.eu`.
+    /// Creates a topic. Its name may have levels separated by dots, such as `orders.new.eu`.
     ///
     /// # Errors
-    /// [`Error::Refused`], e.g. with [`restante_proto::Refusal::ChannelExists`]; no answer in time.
-    pub async fn create_channel(&self, channel: &Name) -> Result<(), Error> {
-        self.share(Sharing::Create(channel.clone())).await
+    /// [`Error::Rejected`], for example if the topic exists, or a timeout.
+    pub async fn create_topic(&self, topic: &Name) -> Result<(), Error> {
+        self.topic_request(TopicRequest::Create(topic.clone())).await
     }
 
-    /// Ends a channel. What was sent to it is in its members' inboxes and stays there.
+    /// Deletes a topic. Messages already published to it stay in the subscribers' inboxes.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`restante_proto::Refusal::NoSuchChannel`]; [`Error::Unknown`] if the connection died
-    /// meanwhile: asked again, it could end a newer channel of that name; no answer in time.
-    pub async fn delete_channel(&self, channel: &Name) -> Result<(), Error> {
-        self.share(Sharing::Delete(channel.clone())).await
+    /// [`Error::Rejected`] if the topic does not exist, or a timeout. [`Error::Unknown`] if the connection was lost:
+    /// the request is not retried, because a retry could delete a newer topic with the same name.
+    pub async fn delete_topic(&self, topic: &Name) -> Result<(), Error> {
+        self.topic_request(TopicRequest::Delete(topic.clone())).await
     }
 
-    /// Lets a client join a channel: everything that is sent to it from now on comes into its inbox, also while it is
-    /// offline. Joining again changes nothing.
+    /// Subscribes client `name` to a topic. Later messages go to its inbox even while it is offline. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Refused`], e.g. with [`restante_proto::Refusal::NoSuchChannel`]; no answer in time.
-    pub async fn join(&self, name: &Name, channel: &Name) -> Result<(), Error> {
-        self.enlist(name, Change::Join(channel.clone())).await
+    /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
+    pub async fn subscribe(&self, name: &Name, topic: &Name) -> Result<(), Error> {
+        self.update_client(name, ClientChange::Subscribe(topic.clone())).await
     }
 
-    /// Lets a client leave a channel. Leaving again changes nothing.
+    /// Unsubscribes client `name` from a topic. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Refused`], e.g. with [`restante_proto::Refusal::NoSuchChannel`]; no answer in time.
-    pub async fn leave(&self, name: &Name, channel: &Name) -> Result<(), Error> {
-        self.enlist(name, Change::Leave(channel.clone())).await
+    /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
+    pub async fn unsubscribe(&self, name: &Name, topic: &Name) -> Result<(), Error> {
+        self.update_client(name, ClientChange::Unsubscribe(topic.clone())).await
     }
 
-    /// Lets a client get what is sent to any channel whose name fits the pattern, also one that is created later: `*` stands
-    /// for one part of a name, `>` at the end for one or more. What reaches it by several ways comes once.
+    /// Subscribes client `name` to all current and future topics that match `filter`.
+    ///
+    /// `*` matches one level and a trailing `>` matches one or more. A message that matches several subscriptions is
+    /// delivered once.
     ///
     /// # Errors
-    /// [`Error::BadPattern`]; [`Error::Refused`]; no answer in time.
-    pub async fn subscribe(&self, name: &Name, pattern: &str) -> Result<(), Error> {
-        self.enlist(name, Change::Subscribe(checked(pattern)?)).await
+    /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
+    pub async fn subscribe_filter(&self, name: &Name, filter: &str) -> Result<(), Error> {
+        self.update_client(name, ClientChange::SubscribeFilter(validate_filter(filter)?)).await
     }
 
-    /// Ends what [`Client::subscribe`] began. Ending it again changes nothing.
+    /// Removes a subscription made with [`Client::subscribe_filter`]. Idempotent.
     ///
     /// # Errors
-    /// [`Error::BadPattern`]; [`Error::Refused`]; no answer in time.
-    pub async fn unsubscribe(&self, name: &Name, pattern: &str) -> Result<(), Error> {
-        self.enlist(name, Change::Unsubscribe(checked(pattern)?)).await
+    /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
+    pub async fn unsubscribe_filter(&self, name: &Name, filter: &str) -> Result<(), Error> {
+        self.update_client(name, ClientChange::UnsubscribeFilter(validate_filter(filter)?)).await
     }
 
-    /// All channels, names ascending.
+    /// Lists all topics, sorted by name.
     ///
     /// # Errors
-    /// No answer in time.
-    pub async fn channels(&self) -> Result<Vec<ChannelRow>, Error> {
-        let mut all: Vec<ChannelRow> = Vec::new();
+    /// A timeout.
+    pub async fn topics(&self) -> Result<Vec<TopicInfo>, Error> {
+        let mut all: Vec<TopicInfo> = Vec::new();
         loop {
             let after = all.last().map(|row| row.name.clone());
-            match self.ask(|session, now, token| session.channels(now, after, PAGE, token)).await? {
-                Answer::Channels { channels, more } => {
-                    // A page that does not go on would never end.
-                    let more = more && !channels.is_empty();
-                    all.extend(channels);
+            match self.request(|session, now, token| session.topics(now, after, PAGE_SIZE, token)).await? {
+                Response::Topics { topics, more } => {
+                    // Stop at an empty page, or a faulty server could keep this loop running forever.
+                    let more = more && !topics.is_empty();
+                    all.extend(topics);
                     if !more {
                         return Ok(all);
                     }
@@ -83,19 +84,18 @@ impl Client {
         }
     }
 
-    /// All who have joined a channel, in the order in which they registered. Those who subscribe to a pattern are not among
-    /// them.
+    /// Lists the direct subscribers of a topic in registration order. Filter subscriptions are not included.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`restante_proto::Refusal::NoSuchChannel`]; no answer in time.
-    pub async fn members(&self, channel: &Name) -> Result<Vec<Member>, Error> {
-        let mut all: Vec<Member> = Vec::new();
+    /// [`Error::Rejected`] if the topic does not exist, or a timeout.
+    pub async fn subscribers(&self, topic: &Name) -> Result<Vec<Subscriber>, Error> {
+        let mut all: Vec<Subscriber> = Vec::new();
         loop {
-            let (channel, after) = (channel.clone(), all.last().map(|row| row.registration));
-            match self.ask(|session, now, token| session.members(now, channel, after, PAGE, token)).await? {
-                Answer::Members { members, more } => {
-                    let more = more && !members.is_empty();
-                    all.extend(members);
+            let (topic, after) = (topic.clone(), all.last().map(|row| row.registration));
+            match self.request(|session, now, token| session.subscribers(now, topic, after, PAGE_SIZE, token)).await? {
+                Response::Subscribers { subscribers, more } => {
+                    let more = more && !subscribers.is_empty();
+                    all.extend(subscribers);
                     if !more {
                         return Ok(all);
                     }
@@ -105,19 +105,19 @@ impl Client {
         }
     }
 
-    pub(super) async fn enlist(&self, name: &Name, change: Change) -> Result<(), Error> {
-        self.share(Sharing::Enlist { name: name.clone(), change, expected: 0, attempts: 0 }).await
+    pub(super) async fn update_client(&self, name: &Name, change: ClientChange) -> Result<(), Error> {
+        self.topic_request(TopicRequest::UpdateClient { name: name.clone(), change, expected: 0, attempts: 0 }).await
     }
 
-    async fn share(&self, sharing: Sharing) -> Result<(), Error> {
-        self.ask(|session, now, token| session.share(now, sharing, token)).await.map(drop)
+    async fn topic_request(&self, request: TopicRequest) -> Result<(), Error> {
+        self.request(|session, now, token| session.topic_request(now, request, token)).await.map(drop)
     }
 }
 
-fn checked(pattern: &str) -> Result<String, Error> {
-    if is_pattern(pattern) {
-        Ok(pattern.to_owned())
+fn validate_filter(filter: &str) -> Result<String, Error> {
+    if is_filter(filter) {
+        Ok(filter.to_owned())
     } else {
-        Err(Error::BadPattern { given: pattern.chars().take(80).collect() })
+        Err(Error::InvalidFilter { filter: filter.chars().take(80).collect() })
     }
 }

@@ -1,4 +1,4 @@
-//! The task that owns the connection: it carries frames between the socket and the session.
+//! The task that owns the connection and moves frames between the socket and the session.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -13,21 +13,21 @@ use openraft_rt::watch::WatchSender as _;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::session::Output;
-use super::shared::{Notice, Shared};
+use super::shared::{Observation, Shared};
 use restante_proto::ServerAddress;
 use restante_proto::frame;
 use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Event, Host, WatchSender};
 
-/// Room for one read. Bodies are handed out as slices of it.
+/// Size of the read buffer. Payloads are handed to the application as slices of it.
 const READ_BYTES: usize = 128 << 10;
-/// With less room than this left, a new buffer is made rather than many small reads.
+/// The read buffer is replaced when it has less spare capacity than this, to avoid small reads.
 const READ_BYTES_MIN: usize = 16 << 10;
-/// How long the last frames may take to leave when the client closes.
-const FAREWELL: Duration = Duration::from_millis(200);
+/// Time allowed for writing the final frames when the client closes.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Where the bytes come from and go to.
+/// The socket and its buffers.
 struct Driver {
     shared: Arc<Shared>,
     host: Host,
@@ -35,34 +35,35 @@ struct Driver {
     connection: Option<Connection>,
     inbound: BytesMut,
     outbound: BytesMut,
-    /// The connection took no more for a while.
+    /// The last write returned `Pending`.
     stalled: bool,
     server: WatchSender<Option<ServerAddress>>,
 }
 
-/// A runtime may end before the client that was started in it: whoever waits for an answer then would wait for ever.
+/// Fails all pending futures. Otherwise they would hang if the async runtime shut down before the client.
 impl Drop for Driver {
     fn drop(&mut self) {
         let abandon = || self.shared.with(|state, _| state.session.abandon());
-        // After a panic the session may be in any state, and another panic that leaves here would end the process.
+        // After a panic the session may be inconsistent, and a second panic escaping from `drop` would abort the
+        // process.
         let _ = catch_unwind(AssertUnwindSafe(abandon));
     }
 }
 
-/// What the driver woke for.
+/// The reasons the driver woke up.
 #[derive(Default)]
-struct Progress {
+struct Wakeup {
     read: bool,
     wrote: bool,
-    /// What had to wait went on.
-    went_on: bool,
+    /// A stalled write made progress.
+    unstalled: bool,
     connected: Option<io::Result<Connection>>,
     lost: Option<String>,
-    asked: bool,
+    notified: bool,
     tick: bool,
 }
 
-/// Runs a client until it ends.
+/// Drives a client's session until it finishes.
 pub(super) async fn drive(shared: Arc<Shared>, host: Host, server: WatchSender<Option<ServerAddress>>) {
     let mut driver = Driver {
         shared,
@@ -76,29 +77,29 @@ pub(super) async fn drive(shared: Arc<Shared>, host: Host, server: WatchSender<O
     };
     let mut sleep = std::pin::pin!(runtime::sleep_until(runtime::now()));
     loop {
-        if !driver.act() {
-            return driver.farewell().await;
+        if !driver.run_actions() {
+            return driver.shut_down().await;
         }
         let next = driver.fill();
         if let Some(next) = next {
             let next = driver.shared.instant(next);
-            // A timer that fires too early costs one look; setting it anew for each frame would cost more.
+            // Only move the timer earlier: a spurious tick is cheaper than resetting the timer for every frame.
             if sleep.is_elapsed() || next < sleep.deadline() {
                 sleep.as_mut().reset(next);
             }
         }
-        let progress = driver.wait(sleep.as_mut(), next.is_some()).await;
-        driver.report(progress);
+        let wakeup = driver.wait(sleep.as_mut(), next.is_some()).await;
+        driver.report(wakeup);
     }
 }
 
 impl Driver {
-    /// Carries out what the session wants; `false` if it is over.
-    fn act(&mut self) -> bool {
+    /// Executes the session's pending actions. Returns `false` once the session has finished.
+    fn run_actions(&mut self) -> bool {
         loop {
-            let (actions, notices) = self.shared.take_actions();
-            for notice in notices {
-                runtime::observe(|| event(notice));
+            let (actions, observations) = self.shared.take_actions();
+            for observation in observations {
+                runtime::observe(|| event(observation));
             }
             if actions.is_empty() {
                 return true;
@@ -111,12 +112,12 @@ impl Driver {
                     }
                     Output::Disconnect => self.disconnect(),
                     Output::Attached(server) => {
-                        runtime::observe(|| moved(server.as_ref()));
-                        // Nobody may be looking.
+                        runtime::observe(|| attached_event(server.as_ref()));
+                        // Sending fails if there is no watcher, which is fine.
                         let _ = self.server.send(server);
                     }
                     Output::Finish => return false,
-                    _ => unreachable!("the rest is settled where it is shared"),
+                    _ => unreachable!("other outputs are handled by the shared state"),
                 }
             }
         }
@@ -130,7 +131,7 @@ impl Driver {
         self.stalled = false;
     }
 
-    /// Takes what is to be sent, once what was taken before is written; says when the session wants to be ticked.
+    /// Refills the write buffer if it is empty, and returns the time of the session's next tick.
     fn fill(&mut self) -> Option<Duration> {
         let Self { shared, outbound, connection, .. } = self;
         shared.with(|state, now| {
@@ -142,27 +143,28 @@ impl Driver {
         })
     }
 
-    /// Reads, writes and waits until there is something to do. Neither direction can starve the other.
-    async fn wait(&mut self, mut sleep: Pin<&mut tokio::time::Sleep>, timed: bool) -> Progress {
+    /// Polls the socket, the timer and the application until one needs attention. Both socket directions are polled
+    /// each time, so neither starves the other.
+    async fn wait(&mut self, mut sleep: Pin<&mut tokio::time::Sleep>, timed: bool) -> Wakeup {
         let Self { shared, connecting, connection, inbound, outbound, stalled, .. } = self;
         poll_fn(|context| {
-            let mut progress = Progress::default();
+            let mut wakeup = Wakeup::default();
             if let Some(future) = connecting
                 && let Poll::Ready(result) = future.as_mut().poll(context)
             {
                 *connecting = None;
-                progress.connected = Some(result);
+                wakeup.connected = Some(result);
             }
             if let Some(Connection { reader, writer, .. }) = connection {
-                while !outbound.is_empty() && progress.lost.is_none() {
+                while !outbound.is_empty() && wakeup.lost.is_none() {
                     match Pin::new(&mut *writer).poll_write(context, outbound) {
-                        Poll::Ready(Ok(0)) => progress.lost = Some("the connection takes no more".to_owned()),
+                        Poll::Ready(Ok(0)) => wakeup.lost = Some("write returned zero bytes".to_owned()),
                         Poll::Ready(Ok(bytes)) => {
                             outbound.advance(bytes);
-                            progress.wrote = outbound.is_empty();
-                            progress.went_on |= std::mem::take(stalled);
+                            wakeup.wrote = outbound.is_empty();
+                            wakeup.unstalled |= std::mem::take(stalled);
                         }
-                        Poll::Ready(Err(error)) => progress.lost = Some(error.to_string()),
+                        Poll::Ready(Err(error)) => wakeup.lost = Some(error.to_string()),
                         Poll::Pending => {
                             *stalled = true;
                             break;
@@ -172,21 +174,22 @@ impl Driver {
                 if inbound.capacity() - inbound.len() < READ_BYTES_MIN {
                     inbound.reserve(READ_BYTES);
                 }
-                // What is there is read even if writing failed: it may say why, and receipts may be in it.
+                // Read even after a write error: the buffered data may contain publish acks or the reason for the
+                // disconnect.
                 match std::pin::pin!(reader.read_buf(inbound)).poll(context) {
                     Poll::Ready(Ok(0)) => {
-                        progress.lost.get_or_insert_with(|| "the server closed the connection".to_owned());
+                        wakeup.lost.get_or_insert_with(|| "the server closed the connection".to_owned());
                     }
-                    Poll::Ready(Ok(_)) => progress.read = true,
-                    Poll::Ready(Err(error)) => progress.lost = Some(error.to_string()),
+                    Poll::Ready(Ok(_)) => wakeup.read = true,
+                    Poll::Ready(Err(error)) => wakeup.lost = Some(error.to_string()),
                     Poll::Pending => {}
                 }
             }
-            progress.asked = shared.poll_attention(context);
-            progress.tick = timed && sleep.as_mut().poll(context).is_ready();
-            let Progress { read, wrote, went_on, connected, lost, asked, tick } = &progress;
-            if *read || *wrote || *went_on || *asked || *tick || connected.is_some() || lost.is_some() {
-                Poll::Ready(progress)
+            wakeup.notified = shared.poll_notified(context);
+            wakeup.tick = timed && sleep.as_mut().poll(context).is_ready();
+            let Wakeup { read, wrote, unstalled, connected, lost, notified, tick } = &wakeup;
+            if *read || *wrote || *unstalled || *notified || *tick || connected.is_some() || lost.is_some() {
+                Poll::Ready(wakeup)
             } else {
                 Poll::Pending
             }
@@ -194,12 +197,12 @@ impl Driver {
         .await
     }
 
-    /// Tells the session what happened: first what arrived, then what ended.
-    fn report(&mut self, progress: Progress) {
+    /// Feeds a wakeup to the session: received frames first, then any disconnect.
+    fn report(&mut self, wakeup: Wakeup) {
         let Self { shared, connection, inbound, .. } = self;
         shared.with(|state, now| {
             let session = &mut state.session;
-            match progress.connected {
+            match wakeup.connected {
                 Some(Ok(opened)) => {
                     *connection = Some(opened);
                     session.connected(now);
@@ -207,24 +210,24 @@ impl Driver {
                 Some(Err(error)) => session.disconnected(now, error.to_string()),
                 None => {}
             }
-            if progress.went_on {
-                session.sending(now);
+            if wakeup.unstalled {
+                session.on_write_progress(now);
             }
-            let mut lost = progress.lost;
-            if progress.read {
-                session.heard(now);
+            let mut lost = wakeup.lost;
+            if wakeup.read {
+                session.on_bytes_received(now);
                 loop {
                     match frame::split(inbound, limits::CLIENT_FRAME_BYTES_MAX) {
                         Ok(Some(frame)) => session.received(now, &frame),
                         Ok(None) => break,
                         Err(error) => {
-                            lost = Some(format!("the server broke the protocol: {error}"));
+                            lost = Some(format!("protocol violation by the server: {error}"));
                             break;
                         }
                     }
                 }
-                // From its beginning again, unless somebody still has a slice of it. Else a connection that only pings
-                // would come to use all of it within hours, and there may be thousands of them.
+                // Rewind the buffer unless a payload still references it. Otherwise pongs alone would eventually touch
+                // every page of it, which adds up over thousands of idle connections.
                 if inbound.is_empty() {
                     let _ = inbound.try_reclaim(READ_BYTES);
                 }
@@ -240,13 +243,13 @@ impl Driver {
         }
     }
 
-    /// Sends what is left, within a bound, and closes the connection.
-    async fn farewell(&mut self) {
+    /// Writes the remaining frames within [`SHUTDOWN_TIMEOUT`] and closes the connection.
+    async fn shut_down(&mut self) {
         let Some(Connection { mut writer, .. }) = self.connection.take() else { return };
         let outbound = &mut self.outbound;
         self.shared.with(|state, now| state.session.transmit(now, outbound));
-        // The client is closed either way: what does not leave in time is what a lost connection would have cost.
-        let _ = runtime::timeout(FAREWELL, async {
+        // Errors are ignored: failing to write these frames is equivalent to losing the connection.
+        let _ = runtime::timeout(SHUTDOWN_TIMEOUT, async {
             writer.write_all_buf(outbound).await?;
             writer.shutdown().await
         })
@@ -254,16 +257,18 @@ impl Driver {
     }
 }
 
-fn event(notice: Notice) -> Event {
-    let (kind, detail) = match notice {
-        Notice::Receipt { number, accepted: Some(position) } => ("client_receipt", format!("{number} at {position}")),
-        Notice::Receipt { number, accepted: None } => ("client_receipt", format!("{number} none")),
-        Notice::Acknowledged { inbox, up_to } => ("client_acknowledged", format!("{inbox} up to {up_to}")),
+fn event(observation: Observation) -> Event {
+    let (kind, detail) = match observation {
+        Observation::PublishAck { sequence, accepted: Some(offset) } => {
+            ("client_receipt", format!("{sequence} at {offset}"))
+        }
+        Observation::PublishAck { sequence, accepted: None } => ("client_receipt", format!("{sequence} none")),
+        Observation::Acked { consumer: inbox, up_to } => ("client_acknowledged", format!("{inbox} up to {up_to}")),
     };
     Event { kind, who: None, detail }
 }
 
-fn moved(server: Option<&ServerAddress>) -> Event {
+fn attached_event(server: Option<&ServerAddress>) -> Event {
     let detail = server.map_or("nowhere".to_owned(), |server| server.name.to_string());
     Event { kind: "client_attached", who: None, detail }
 }

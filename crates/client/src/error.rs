@@ -1,199 +1,200 @@
-//! What can go wrong, and what to do about it.
+//! Error types.
 
 use std::time::Duration;
 
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
-use restante_proto::{BadName, ClusterId, Epoch, Name, Refusal, SendRefusal};
+use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, Name, SendRejection};
 
-/// Why a request of the client failed. The text says what to do.
+/// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The settings name no server.
-    #[error("no server was named: give the addresses (host:port) of one or more servers of the cluster")]
+    /// The settings contain no server address.
+    #[error("no servers configured: provide the host:port of at least one server")]
     NoServers,
-    /// A text is not a name.
+    /// A string is not a valid name.
     #[error(transparent)]
-    BadName(#[from] BadName),
-    /// No server could be reached, or none that was serves.
-    #[error("none of the servers {servers} answers: is the cluster running? (tried for {after:?}; at last: {cause})")]
+    InvalidName(#[from] BadName),
+    /// No server accepted the connection within the timeout.
+    #[error("cannot reach any of {servers} within {timeout:?}: is the cluster running? (last error: {cause})")]
     Unreachable {
         /// The addresses that were tried.
         servers: String,
-        /// For how long.
-        after: Duration,
+        /// How long the client tried.
+        timeout: Duration,
         /// Why the last attempt failed.
         cause: String,
     },
-    /// A server is reached but gave no answer within the request's patience. What became of the request is unknown;
-    /// asking again is safe.
+    /// The connected server did not respond in time. The outcome is unknown, and retrying is safe.
     #[error(
-        "{what} got no answer from {server} within {after:?}{trouble}; whether it was carried out is unknown, ask again"
+        "{operation} timed out after {timeout:?} on {server}{last_error}; the outcome is unknown, and \
+             retrying is safe"
     )]
     TimedOut {
-        /// What was asked.
-        what: &'static str,
-        /// The request's patience.
-        after: Duration,
-        /// The server that is attached to.
+        /// The operation that timed out.
+        operation: &'static str,
+        /// The request timeout.
+        timeout: Duration,
+        /// Name and address of the connected server.
         server: String,
-        /// What the server complained of lately, with a separator in front; may be empty.
-        trouble: String,
+        /// The server's most recent error with a leading separator, or an empty string.
+        last_error: String,
     },
-    /// The connection died while a request was on its way that must not simply be asked again.
+    /// The connection was lost during a request that cannot be retried automatically.
     #[error(
-        "the connection died while {what} was on its way, so whether it was carried out is unknown; see `who`, then decide"
+        "connection lost while {operation}, so the outcome is unknown; check the current state before \
+             retrying"
     )]
     Unknown {
-        /// What was asked.
-        what: &'static str,
+        /// The interrupted operation.
+        operation: &'static str,
     },
-    /// The cluster refused it.
+    /// The cluster rejected the request, and nothing was changed.
     #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// A server belongs to another cluster than the one this client talked to. The client has ended. If the cluster was founded anew,
-    /// with a backup or without, start another client.
+    Rejected(#[from] ErrorCode),
+    /// A server belongs to a different cluster than expected, and the client has shut down. If the cluster was
+    /// bootstrapped again or restored from a backup, create a new client.
     #[error(
-        "the server at {address} belongs to cluster {actual}, not to {expected}: the list of servers mixes clusters, or \
-         the cluster was founded anew since this client was started"
+        "the server at {address} belongs to cluster {actual}, not to {expected}: the server list \
+             mixes clusters, or the cluster was recreated after this client started"
     )]
     WrongCluster {
         /// The server's address.
         address: String,
-        /// Its cluster.
+        /// The cluster the server belongs to.
         actual: ClusterId,
         /// The cluster that was expected.
         expected: ClusterId,
     },
-    /// No server has the name given as home. The client has ended.
-    #[error("no server is named {home}; the cluster's servers are {servers}")]
-    NoSuchHome {
-        /// The home that was asked for.
-        home: Name,
-        /// The servers there are.
+    /// The preferred server is not a member of the cluster, and the client has shut down.
+    #[error("no server is named {name}; the cluster's servers are {servers}")]
+    NoSuchServer {
+        /// The name of the preferred server.
+        name: Name,
+        /// The names of the cluster's servers, separated by commas.
         servers: String,
     },
-    /// Another reader took the inbox over: this one receives nothing more and its acknowledgements count no more.
-    #[error("another reader took over the inbox of {name}; `listen` again to take it back")]
+    /// Another consumer attached to the inbox. This one receives no more messages, and its acks are ignored.
+    #[error("fenced: another consumer took over the inbox of {name}; consume again to take it back")]
     Fenced {
-        /// Whose inbox.
+        /// The owner of the inbox.
         name: Name,
-        /// The epoch that this reader had.
+        /// This consumer's epoch.
         epoch: Epoch,
-        /// The epoch in force, if known.
+        /// The current epoch, if known.
         by: Option<Epoch>,
     },
-    /// The registration ended while it was being read or sent from.
-    #[error("the registration of {name} has ended; `register` it again")]
+    /// The name was deregistered while a producer or consumer was using it.
+    #[error("the registration of {name} has ended; register it again")]
     RegistrationEnded {
         /// The client's name.
         name: Name,
     },
-    /// The send stream was closed by the cluster while sends were in doubt. Open another one, and decide about those
-    /// sends whose receipt says that their outcome is unknown.
-    #[error("the send stream of {name} was closed while sends were on their way; open another one")]
-    StreamLost {
+    /// The cluster closed the producer while some sends had unknown outcomes. Open a new producer, and decide whether
+    /// to repeat the sends that failed with [`SendError::Unknown`].
+    #[error("the producer of {name} was closed with sends in flight; open a new producer")]
+    ProducerLost {
         /// The sender.
         name: Name,
     },
-    /// A message is larger than a limit. Nothing was sent.
-    #[error("the message's {what} of {bytes} bytes is larger than the {max} allowed")]
+    /// A message exceeds a size limit. Nothing was sent.
+    #[error("message {part} too large: {bytes} bytes, and the limit is {max}")]
     TooLarge {
-        /// `body` or `headers`.
-        what: &'static str,
-        /// Its size.
+        /// `payload` or `headers`.
+        part: &'static str,
+        /// The size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         max: usize,
     },
-    /// The window asked for is out of bounds.
-    #[error("a reader's window is 1 to {max}, not {asked}", max = limits::READER_WINDOW_MAX)]
-    BadWindow {
-        /// What was asked.
-        asked: u32,
+    /// The prefetch is out of range.
+    #[error("prefetch must be between 1 and {max}, not {requested}", max = limits::PREFETCH_MAX)]
+    InvalidPrefetch {
+        /// The requested prefetch.
+        requested: u32,
     },
-    /// A send names no recipient, or too many.
+    /// A send has no recipients, or too many.
     #[error(
-        "a send names 1 to {max} recipients, not {named}; a channel reaches more",
+        "a send needs 1 to {max} recipients, not {count}; use a topic to reach more",
         max = limits::RECIPIENTS_MAX
     )]
-    BadRecipients {
-        /// How many were named.
-        named: usize,
+    InvalidRecipients {
+        /// The number of recipients given.
+        count: usize,
     },
-    /// An inbox is to keep more messages than one may.
-    #[error("an inbox keeps at most {max} acknowledged messages, not {asked}", max = limits::KEPT_MESSAGES_MAX)]
-    KeepsTooMany {
-        /// How many were asked for.
-        asked: u32,
+    /// The requested retention exceeds the limit.
+    #[error("an inbox retains at most {max} acked messages, not {requested}", max = limits::RETAINED_MESSAGES_MAX)]
+    RetentionTooLarge {
+        /// The requested number of messages.
+        requested: u32,
     },
-    /// A text is no pattern of channels' names.
+    /// A string is not a valid topic filter.
     #[error(
-        "{given:?} is no pattern of channels' names: use parts with . between them, * for any one part, > at the end for the rest"
+        "{filter:?} is not a valid topic filter: separate levels with dots, and use * for one level \
+             or a trailing > for the rest"
     )]
-    BadPattern {
-        /// The text that was given.
-        given: String,
+    InvalidFilter {
+        /// The invalid filter, truncated to 80 characters.
+        filter: String,
     },
-    /// The client, the stream or the inbox was closed by its owner, or the runtime has ended that the client was started in: its
-    /// task is gone with it.
-    #[error("the client was closed, or the runtime has ended that it was started in")]
+    /// The client, producer or consumer was closed, or the async runtime that ran the client has shut down.
+    #[error("the client was closed, or its async runtime has shut down")]
     Closed,
 }
 
-/// Why there is no receipt for a send.
+/// Why a send got no publish ack. The variant says whether the message may have been stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The cluster refused it for good; it is in no inbox.
-    #[error("refused: {0}")]
-    Refused(#[from] SendRefusal),
-    /// Nobody can say whether it was accepted. Handed in again it is another message, so that both may arrive.
+    /// The cluster rejected the message permanently. It was not stored.
+    #[error("rejected: {0}")]
+    Rejected(#[from] SendRejection),
+    /// The message may or may not have been stored. Sending it again creates a new message, so both may be delivered.
     #[error("the outcome is unknown: {0}")]
-    Unknown(Doubt),
-    /// It was certainly not carried out.
+    Unknown(AbortReason),
+    /// The cluster could not process the send. The message was not stored.
     #[error("not sent: {0}")]
     Failed(SendFailure),
-    /// It never left this process.
+    /// The message never left this process.
     #[error("not sent: {0}")]
-    NotSent(Doubt),
+    NotSent(AbortReason),
 }
 
-/// Why a client gave a send up.
+/// Why the client stopped waiting for a publish ack.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Doubt {
-    /// The client was closed, or its last handle dropped, before the receipt came.
-    #[error("the client was closed before a receipt came")]
+pub enum AbortReason {
+    /// The client was closed, or its last handle was dropped.
+    #[error("the client was closed before the publish ack arrived")]
     Closed,
-    /// No receipt came within the setting `send_timeout`, or by the deadline of a request. The client goes on resending it
-    /// all the same, so that the stream's later sends can be accepted.
-    #[error("no receipt came within {after:?}{trouble}")]
+    /// The send timeout or a request's deadline expired. The client keeps retrying the send, because the producer's
+    /// later messages depend on it.
+    #[error("no publish ack within {timeout:?}{last_error}")]
     TimedOut {
-        /// The setting.
-        after: Duration,
-        /// What the server complained of, with a separator in front; may be empty.
-        trouble: String,
+        /// The timeout that expired.
+        timeout: Duration,
+        /// The server's most recent error with a leading separator, or an empty string.
+        last_error: String,
     },
-    /// The stream was closed or has expired, and an earlier copy of the send may have been accepted before.
-    #[error("its stream was closed while it was on its way")]
-    StreamClosed,
-    /// The cluster has forgotten the answer.
-    #[error("the cluster answered it once and has forgotten the answer")]
+    /// The producer was closed or expired, and an earlier attempt may already have been stored.
+    #[error("the producer was closed while the send was in flight")]
+    ProducerClosed,
+    /// The cluster processed the send earlier and no longer stores its outcome.
+    #[error("the cluster already processed this send and no longer stores its outcome")]
     Forgotten,
-    /// The client ended by an error.
-    #[error("the client ended: {0}")]
+    /// The client shut down with an error.
+    #[error("the client shut down: {0}")]
     Ended(Box<Error>),
 }
 
-/// Why a delivered receipt does not come to whoever waits for it.
+/// Why a [`ReceiptFuture`](crate::ReceiptFuture) yields no delivery receipt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoDelivery {
-    /// The send was not accepted, or nobody knows.
+pub enum ReceiptError {
+    /// The send failed, or its outcome is unknown.
     #[error("{0}")]
     NotAccepted(SendError),
-    /// The stream was closed, or has expired: the receipt comes into the sender's inbox, as a notice.
-    #[error("the stream of the send was closed; the receipt comes into the sender's inbox")]
-    StreamClosed,
-    /// The client ended: the receipt comes into the sender's inbox, as a notice, once its stream has expired.
-    #[error("the client ended ({0}); the receipt comes into the sender's inbox")]
+    /// The producer was closed or expired. The receipt goes to the sender's inbox instead.
+    #[error("the producer was closed; the delivery receipt goes to the sender's inbox")]
+    ProducerClosed,
+    /// The client shut down. The receipt goes to the sender's inbox once the producer expires.
+    #[error("the client shut down ({0}); the delivery receipt goes to the sender's inbox")]
     Ended(Error),
 }

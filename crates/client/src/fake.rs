@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use runtime::JoinHandle;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use restante_proto::client::{ClientRow, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::client::{ClientInfo, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
@@ -21,9 +21,9 @@ use restante_runtime::{Connection, Network, RealNetwork, WatchReceiver, WatchSen
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     pub(super) id: u64,
-    nonce: Nonce,
+    request_id: RequestId,
     pub(super) epoch: u64,
-    reader: Option<Nonce>,
+    consumer: Option<RequestId>,
     pub(super) messages: BTreeMap<u64, (u64, u64, String, Bytes)>,
     last: u64,
     pub(super) floor: u64,
@@ -32,7 +32,7 @@ pub(super) struct Inbox {
 }
 
 #[derive(Debug, Default)]
-struct Stream {
+struct Producer {
     name: String,
     last: u64,
     confirmed: u64,
@@ -44,14 +44,14 @@ struct Stream {
 #[derive(Debug, Default)]
 pub(super) struct Office {
     pub(super) inboxes: BTreeMap<String, Inbox>,
-    streams: BTreeMap<u64, Stream>,
-    nonces: BTreeMap<Nonce, u64>,
+    producers: BTreeMap<u64, Producer>,
+    request_ids: BTreeMap<RequestId, u64>,
     last_id: u64,
     /// Sends answered with "the disk is full" before they are taken.
     pub(super) full_for: usize,
     pub(super) repeats: usize,
     pub(super) confirms: usize,
-    pub(super) acknowledgements: usize,
+    pub(super) acks: usize,
     pub(super) goodbyes: usize,
 }
 
@@ -104,7 +104,7 @@ impl Cluster {
                 changed: Arc::clone(&changed),
                 address: address.clone(),
                 servers: addresses.clone(),
-                readers: Vec::new(),
+                consumers: Vec::new(),
                 out: BytesMut::new(),
                 cut: false,
                 moved: false,
@@ -142,20 +142,21 @@ impl Cluster {
         });
     }
 
-    pub(super) fn expire_streams(&self) {
-        self.office.lock().streams.values_mut().for_each(|stream| stream.closed = true);
+    pub(super) fn expire_producers(&self) {
+        self.office.lock().producers.values_mut().for_each(|producer| producer.closed = true);
     }
 
     /// The bodies in an inbox, in order.
-    pub(super) fn bodies(&self, name: &str) -> Vec<String> {
+    pub(super) fn payloads(&self, name: &str) -> Vec<String> {
         let office = self.office.lock();
-        let body = |content: &Bytes| String::from_utf8(command::decode_content(content).unwrap().1.to_vec()).unwrap();
-        office.inboxes[name].messages.values().map(|message| body(&message.3)).collect()
+        let payload =
+            |content: &Bytes| String::from_utf8(command::decode_content(content).unwrap().1.to_vec()).unwrap();
+        office.inboxes[name].messages.values().map(|message| payload(&message.3)).collect()
     }
 }
 
 #[derive(Clone)]
-struct Reader {
+struct Consumer {
     registration: u64,
     name: String,
     epoch: u64,
@@ -171,7 +172,7 @@ struct Session {
     changed: Arc<WatchSender<u64>>,
     address: ServerAddress,
     servers: Vec<ServerAddress>,
-    readers: Vec<Reader>,
+    consumers: Vec<Consumer>,
     out: BytesMut,
     cut: bool,
     moved: bool,
@@ -179,13 +180,13 @@ struct Session {
 
 impl Session {
     async fn serve(mut self, connection: Connection, mut changes: WatchReceiver<u64>) {
-        let Connection { mut reader, mut writer, .. } = connection;
+        let Connection { reader: mut consumer, mut writer, .. } = connection;
         let mut inbound = BytesMut::new();
         let mut magic = false;
         loop {
             tokio::select! {
                 biased;
-                read = reader.read_buf(&mut inbound) => match read {
+                read = consumer.read_buf(&mut inbound) => match read {
                     Ok(0) | Err(_) => return,
                     Ok(_) => {}
                 },
@@ -206,7 +207,7 @@ impl Session {
             }
             if magic && self.orders.lock().moves && !self.moved {
                 self.moved = true;
-                self.reply(&Reply::Move { reason: Refusal::Stopping });
+                self.reply(&Reply::Redirect { reason: ErrorCode::Stopping });
             }
             self.deliver();
             if self.cut || writer.write_all(&self.out.split()).await.is_err() {
@@ -237,8 +238,8 @@ impl Session {
                 let actual = self.orders.lock().cluster.unwrap_or(CLUSTER);
                 match cluster {
                     Some(expected) if expected != actual => {
-                        let refusal = Refusal::WrongCluster { actual, expected };
-                        self.reply(&Reply::Refused { nonce: None, refusal });
+                        let error_code = ErrorCode::WrongCluster { actual, expected };
+                        self.reply(&Reply::Rejected { request_id: None, error_code });
                     }
                     _ => {
                         let (server, servers) = (self.address.name.clone(), self.servers.clone());
@@ -247,7 +248,7 @@ impl Session {
                 }
             }
             Request::Ping(n) => self.reply(&Reply::Pong(n)),
-            Request::Who { nonce, after, limit } => {
+            Request::ListClients { request_id, after, limit } => {
                 let office = Arc::clone(&self.office);
                 let office = office.lock();
                 let mut rows =
@@ -255,46 +256,48 @@ impl Session {
                 let clients = rows
                     .by_ref()
                     .take(limit.min(2) as usize)
-                    .map(|(name, inbox)| ClientRow {
+                    .map(|(name, inbox)| ClientInfo {
                         name: Name::new(name).unwrap(),
                         registration: Id(inbox.id),
-                        home: self.address.name.clone(),
-                        online: inbox.reader.is_some(),
+                        server: self.address.name.clone(),
+                        online: inbox.consumer.is_some(),
                         last_seen: Time(0),
-                        waiting: inbox.messages.len() as u64,
-                        waiting_bytes: 0,
-                        streams: 0,
+                        backlog: inbox.messages.len() as u64,
+                        backlog_bytes: 0,
+                        producers: 0,
                     })
                     .collect();
                 let more = rows.next().is_some();
-                self.reply(&Reply::Who { nonce, clients, more });
+                self.reply(&Reply::Clients { request_id, clients, more });
             }
-            Request::Inbox { nonce, client } => {
+            Request::Inbox { request_id, client } => {
                 let found = self.office.lock().inboxes.get(client.as_str()).map(|inbox| Id(inbox.id));
-                let refusal = Refusal::NotRegistered;
+                let error_code = ErrorCode::NotRegistered;
                 self.reply(&match found {
-                    Some(registration) => Reply::Inbox { nonce, registration, settings: Default::default(), kept: 0 },
-                    None => Reply::Refused { nonce: Some(nonce), refusal },
+                    Some(registration) => {
+                        Reply::Inbox { request_id, registration, settings: Default::default(), retained: 0 }
+                    }
+                    None => Reply::Rejected { request_id: Some(request_id), error_code },
                 });
             }
-            Request::Channels { nonce, .. }
-            | Request::Members { nonce, .. }
-            | Request::History { nonce, .. }
-            | Request::Presence { nonce, .. }
-            | Request::Status { nonce, .. } => {
-                let refusal = Refusal::Malformed("this fake has no such thing".into());
-                self.reply(&Reply::Refused { nonce: Some(nonce), refusal });
+            Request::ListTopics { request_id, .. }
+            | Request::ListSubscribers { request_id, .. }
+            | Request::ListRetained { request_id, .. }
+            | Request::Presence { request_id, .. }
+            | Request::Status { request_id, .. } => {
+                let error_code = ErrorCode::Malformed("this fake has no such thing".into());
+                self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
             }
-            Request::AddServer { nonce, .. }
-            | Request::RemoveServer { nonce, .. }
-            | Request::TransferLeadership { nonce, .. }
-            | Request::SetDrained { nonce, .. } => self.reply(&Reply::Done { nonce }),
-            Request::Backup { nonce } | Request::ReadBackup { nonce, .. } => {
-                let refusal = Refusal::BackupEnded { why: "this fake makes none".into() };
-                self.reply(&Reply::Refused { nonce: Some(nonce), refusal });
+            Request::AddServer { request_id, .. }
+            | Request::RemoveServer { request_id, .. }
+            | Request::TransferLeadership { request_id, .. }
+            | Request::SetDrained { request_id, .. } => self.reply(&Reply::Done { request_id }),
+            Request::Backup { request_id } | Request::ReadBackup { request_id, .. } => {
+                let error_code = ErrorCode::BackupAborted { reason: "this fake makes none".into() };
+                self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
             }
             // It answers at once anyway.
-            Request::Hurry => {}
+            Request::Flush => {}
             Request::Goodbye => {
                 self.office.lock().goodbyes += 1;
                 self.cut = true;
@@ -307,85 +310,94 @@ impl Session {
         let mut office = office.lock();
         let office = &mut *office;
         match command {
-            Command::Register { nonce, name, .. } => {
+            Command::Register { request_id, name, .. } => {
                 office.last_id += 1;
                 let id = office.last_id;
-                let inbox = office.inboxes.entry(name.to_owned()).or_insert(Inbox { id, nonce, ..Inbox::default() });
+                let inbox =
+                    office.inboxes.entry(name.to_owned()).or_insert(Inbox { id, request_id, ..Inbox::default() });
                 let registration = Id(inbox.id);
-                if inbox.nonce == nonce {
-                    self.reply(&Reply::Registered { nonce, registration });
+                if inbox.request_id == request_id {
+                    self.reply(&Reply::Registered { request_id, registration });
                 } else {
-                    let refusal = Refusal::AlreadyRegistered { registration };
-                    self.reply(&Reply::Refused { nonce: Some(nonce), refusal });
+                    let error_code = ErrorCode::AlreadyRegistered { registration };
+                    self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
                 }
             }
-            Command::Deregister { nonce, name, .. } => match office.inboxes.remove(name) {
+            Command::Deregister { request_id, name, .. } => match office.inboxes.remove(name) {
                 Some(_) => {
                     self.stir();
-                    self.reply(&Reply::Deregistered { nonce });
+                    self.reply(&Reply::Deregistered { request_id });
                 }
-                None => self.reply(&Reply::Refused { nonce: Some(nonce), refusal: Refusal::NotRegistered }),
+                None => {
+                    self.reply(&Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered })
+                }
             },
-            Command::OpenStream { nonce, name } => {
+            Command::OpenProducer { request_id, name } => {
                 let Some(inbox) = office.inboxes.get(name) else {
-                    return self.reply(&Reply::Refused { nonce: Some(nonce), refusal: Refusal::NotRegistered });
+                    return self.reply(&Reply::Rejected {
+                        request_id: Some(request_id),
+                        error_code: ErrorCode::NotRegistered,
+                    });
                 };
                 office.last_id += 1;
-                let id = *office.nonces.entry(nonce).or_insert(office.last_id);
-                office.streams.entry(id).or_insert(Stream { name: name.to_owned(), ..Stream::default() });
+                let id = *office.request_ids.entry(request_id).or_insert(office.last_id);
+                office.producers.entry(id).or_insert(Producer { name: name.to_owned(), ..Producer::default() });
                 let registration = Id(inbox.id);
-                self.reply(&Reply::StreamOpened { nonce, stream: Id(id), registration });
+                self.reply(&Reply::ProducerOpened { request_id, producer: Id(id), registration });
             }
-            Command::CloseStream { nonce, stream } => {
-                if let Some(stream) = office.streams.get_mut(&stream.0) {
-                    stream.closed = true;
+            Command::CloseProducer { request_id, producer } => {
+                if let Some(producer) = office.producers.get_mut(&producer.0) {
+                    producer.closed = true;
                 }
-                self.reply(&Reply::StreamClosed { nonce });
+                self.reply(&Reply::ProducerClosed { request_id });
             }
-            Command::Send { stream, number, confirmed, to } => {
-                self.send(office, stream, number, confirmed, to, content)
+            Command::Send { producer, sequence, confirmed, to } => {
+                self.send(office, producer, sequence, confirmed, to, content)
             }
-            Command::Confirm { stream, confirmed } => {
+            Command::Confirm { producer, confirmed } => {
                 office.confirms += 1;
-                if let Some(stream) = office.streams.get_mut(&stream.0) {
-                    stream.confirmed = stream.confirmed.max(confirmed.0);
+                if let Some(producer) = office.producers.get_mut(&producer.0) {
+                    producer.confirmed = producer.confirmed.max(confirmed.0);
                 }
             }
-            Command::Attach { nonce, name, expected, window, .. } => {
+            Command::Attach { request_id, name, expected, prefetch: window, .. } => {
                 let Some(inbox) = office.inboxes.get_mut(name) else {
-                    return self.reply(&Reply::Refused { nonce: Some(nonce), refusal: Refusal::NotRegistered });
+                    return self.reply(&Reply::Rejected {
+                        request_id: Some(request_id),
+                        error_code: ErrorCode::NotRegistered,
+                    });
                 };
-                if inbox.reader != Some(nonce) {
+                if inbox.consumer != Some(request_id) {
                     if inbox.epoch != expected.0 {
-                        let refusal = Refusal::EpochMoved { current: Epoch(inbox.epoch) };
-                        return self.reply(&Reply::Refused { nonce: Some(nonce), refusal });
+                        let error_code = ErrorCode::EpochMismatch { current: Epoch(inbox.epoch) };
+                        return self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
                     }
                     inbox.epoch += 1;
-                    inbox.reader = Some(nonce);
+                    inbox.consumer = Some(request_id);
                     self.stir();
                 }
-                let (registration, epoch, acknowledged) = (Id(inbox.id), Epoch(inbox.epoch), Position(inbox.floor));
-                self.readers.retain(|reader| reader.registration != inbox.id || reader.epoch != inbox.epoch);
-                self.readers.push(Reader {
+                let (registration, epoch, acked) = (Id(inbox.id), Epoch(inbox.epoch), Offset(inbox.floor));
+                self.consumers.retain(|consumer| consumer.registration != inbox.id || consumer.epoch != inbox.epoch);
+                self.consumers.push(Consumer {
                     registration: inbox.id,
                     name: name.to_owned(),
                     epoch: inbox.epoch,
                     window: window as usize,
                     delivered: inbox.floor,
                 });
-                self.reply(&Reply::Attached { nonce, registration, epoch, acknowledged });
+                self.reply(&Reply::Attached { request_id, registration, epoch, acked });
             }
-            Command::Detach { nonce, registration, epoch, delivered } => {
+            Command::Detach { request_id, registration, epoch, delivered } => {
                 if let Some(inbox) = office.inboxes.values_mut().find(|i| i.id == registration.0 && i.epoch == epoch.0)
                 {
-                    inbox.reader = None;
-                    inbox.detached_at = delivered.map(|position| position.0);
+                    inbox.consumer = None;
+                    inbox.detached_at = delivered.map(|offset| offset.0);
                 }
-                self.readers.retain(|reader| reader.registration != registration.0);
-                self.reply(&Reply::Detached { nonce });
+                self.consumers.retain(|consumer| consumer.registration != registration.0);
+                self.reply(&Reply::Detached { request_id });
             }
-            Command::Acknowledge { registration, epoch, up_to, ranges } => {
-                office.acknowledgements += 1;
+            Command::Ack { registration, epoch, up_to, ranges } => {
+                office.acks += 1;
                 let Some(inbox) = office.inboxes.values_mut().find(|i| i.id == registration.0 && i.epoch == epoch.0)
                 else {
                     return;
@@ -395,60 +407,68 @@ impl Session {
                 while inbox.above.remove(&(inbox.floor + 1)) {
                     inbox.floor += 1;
                 }
-                inbox.messages.retain(|position, _| *position > inbox.floor && !inbox.above.contains(position));
-                let up_to = Position(inbox.floor);
-                self.reply(&Reply::Acknowledged { registration, epoch, up_to });
+                inbox.messages.retain(|offset, _| *offset > inbox.floor && !inbox.above.contains(offset));
+                let up_to = Offset(inbox.floor);
+                self.reply(&Reply::Acked { registration, epoch, up_to });
             }
-            Command::Enroll { .. }
+            Command::Join { .. }
             | Command::SetQuotas(_)
             | Command::Tick
-            | Command::Vanished { .. }
+            | Command::ConsumerLost { .. }
             | Command::AddServer { .. }
             | Command::RemoveServer { .. }
-            | Command::SetHome { .. }
-            | Command::MoveClients { .. }
-            | Command::AttachApart { .. }
-            | Command::AcknowledgeApart { .. }
-            | Command::Post { .. }
+            | Command::AssignServer { .. }
+            | Command::ReassignClients { .. }
+            | Command::AttachSessionless { .. }
+            | Command::AckSessionless { .. }
+            | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
-            | Command::CreateChannel { .. }
-            | Command::DeleteChannel { .. }
-            | Command::Enlist { .. }
+            | Command::CreateTopic { .. }
+            | Command::DeleteTopic { .. }
+            | Command::UpdateClient { .. }
             | Command::SetDrained { .. } => {
                 panic!("no client sends {command:?}")
             }
         }
     }
 
-    fn send(&mut self, office: &mut Office, id: StreamId, number: Number, confirmed: Number, to: &str, content: Bytes) {
-        let fail = |reason| Reply::SendFailed { stream: id, number, reason };
-        let Some(stream) = office.streams.get_mut(&id.0).filter(|stream| !stream.closed) else {
-            return self.reply(&fail(SendFailure::StreamClosed));
+    fn send(
+        &mut self,
+        office: &mut Office,
+        id: ProducerId,
+        sequence: Sequence,
+        confirmed: Sequence,
+        to: &str,
+        content: Bytes,
+    ) {
+        let fail = |reason| Reply::SendFailed { producer: id, sequence, reason };
+        let Some(producer) = office.producers.get_mut(&id.0).filter(|producer| !producer.closed) else {
+            return self.reply(&fail(SendFailure::ProducerClosed));
         };
         if office.full_for > 0 {
             office.full_for -= 1;
-            return self.reply(&fail(SendFailure::Unavailable(Refusal::DiskFull)));
+            return self.reply(&fail(SendFailure::Unavailable(ErrorCode::DiskFull)));
         }
-        stream.confirmed = stream.confirmed.max(confirmed.0);
-        if number.0 > stream.last + 1 {
-            return self.reply(&fail(SendFailure::Gap { expected: Number(stream.last + 1) }));
+        producer.confirmed = producer.confirmed.max(confirmed.0);
+        if sequence.0 > producer.last + 1 {
+            return self.reply(&fail(SendFailure::Gap { expected: Sequence(producer.last + 1) }));
         }
-        if number.0 <= stream.last {
+        if sequence.0 <= producer.last {
             office.repeats += 1;
-            let outcome = stream.outcomes[&number.0];
-            return self.reply(&Reply::Receipts { stream: id, first: number, outcomes: vec![outcome] });
+            let outcome = producer.outcomes[&sequence.0];
+            return self.reply(&Reply::PublishAcks { producer: id, first: sequence, outcomes: vec![outcome] });
         }
-        assert!(number.0 - stream.confirmed <= u64::from(limits::STREAM_WINDOW_DEFAULT), "the window is kept");
+        assert!(sequence.0 - producer.confirmed <= u64::from(limits::PRODUCER_IN_FLIGHT_DEFAULT), "the window is kept");
         let outcome = match office.inboxes.get_mut(to) {
             Some(inbox) => {
                 inbox.last += 1;
-                inbox.messages.insert(inbox.last, (id.0, number.0, stream.name.clone(), content));
-                SendOutcome::Accepted(Position(inbox.last))
+                inbox.messages.insert(inbox.last, (id.0, sequence.0, producer.name.clone(), content));
+                SendOutcome::Accepted(Offset(inbox.last))
             }
-            None => SendOutcome::Refused(SendRefusal::NoSuchClient),
+            None => SendOutcome::Rejected(SendRejection::NoSuchClient),
         };
-        stream.last = number.0;
-        stream.outcomes.insert(number.0, outcome);
+        producer.last = sequence.0;
+        producer.outcomes.insert(sequence.0, outcome);
         self.stir();
         let mut orders = self.orders.lock();
         if let Some(left) = &mut orders.cut_after {
@@ -460,7 +480,7 @@ impl Session {
             *left -= 1;
         }
         drop(orders);
-        self.reply(&Reply::Receipts { stream: id, first: number, outcomes: vec![outcome] });
+        self.reply(&Reply::PublishAcks { producer: id, first: sequence, outcomes: vec![outcome] });
     }
 
     fn stir(&self) {
@@ -474,27 +494,27 @@ impl Session {
     fn deliver(&mut self) {
         let office = Arc::clone(&self.office);
         let office = office.lock();
-        for mut reader in std::mem::take(&mut self.readers) {
-            let (registration, epoch) = (Id(reader.registration), Epoch(reader.epoch));
-            let inbox = office.inboxes.get(&reader.name).filter(|inbox| inbox.id == reader.registration);
-            let Some(inbox) = inbox.filter(|inbox| inbox.epoch == reader.epoch) else {
+        for mut consumer in std::mem::take(&mut self.consumers) {
+            let (registration, epoch) = (Id(consumer.registration), Epoch(consumer.epoch));
+            let inbox = office.inboxes.get(&consumer.name).filter(|inbox| inbox.id == consumer.registration);
+            let Some(inbox) = inbox.filter(|inbox| inbox.epoch == consumer.epoch) else {
                 let by = inbox.map(|inbox| Epoch(inbox.epoch));
                 self.reply(&Reply::Fenced { registration, epoch, by });
                 continue;
             };
             let (mut deliveries, mut contents) = (Vec::new(), Vec::new());
-            for (&position, (stream, number, from, content)) in inbox.messages.iter().take(reader.window) {
-                if position > reader.delivered {
-                    reader.delivered = position;
+            for (&offset, (producer, sequence, from, content)) in inbox.messages.iter().take(consumer.window) {
+                if offset > consumer.delivered {
+                    consumer.delivered = offset;
                     contents.extend_from_slice(content);
                     deliveries.push(Delivery {
-                        channel: None,
-                        notice: None,
-                        position: Position(position),
-                        message: Id(position),
+                        topic: None,
+                        receipt: None,
+                        offset: Offset(offset),
+                        message: Id(offset),
                         from: Name::new(from).unwrap(),
-                        stream: Id(*stream),
-                        number: Number(*number),
+                        producer: Id(*producer),
+                        sequence: Sequence(*sequence),
                         time: Time(0),
                         redelivered: false,
                         content_bytes: content.len() as u32,
@@ -504,7 +524,7 @@ impl Session {
             if !deliveries.is_empty() {
                 frame::put(&mut self.out, REPLY_KIND, &Reply::Deliver { registration, epoch, deliveries }, &contents);
             }
-            self.readers.push(reader);
+            self.consumers.push(consumer);
         }
     }
 }

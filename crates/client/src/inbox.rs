@@ -1,4 +1,4 @@
-//! Inboxes.
+//! The [`Consumer`] handle.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -7,91 +7,87 @@ use std::task::{Context, Poll};
 
 use super::session::Next;
 use super::{Client, Delivery, Error};
-use restante_proto::{Name, Position, RegistrationId};
+use restante_proto::{Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
-/// The reader of an inbox: deliveries in order, until a newer reader takes over.
+/// The exclusive consumer of an inbox: a [`Stream`](futures::Stream) of messages in offset order.
 ///
-/// It is also a [`futures::Stream`]. Dropping it detaches the reader in the background; what was not acknowledged is
-/// delivered again to the next one, marked as a repeat if it was taken here.
+/// Dropping it detaches in the background. Unacked messages go to the next consumer, marked as redelivered if the
+/// application had received them.
 ///
 /// ```no_run
-/// # use restante_client::{Client, Error}; use restante_proto::Name;
-/// # async fn example(client: Client, bob: Name) -> Result<(), Error> {
-/// let mut inbox = client.listen(&bob, 1024).await?;
-/// while let Some(delivery) = inbox.next().await {
-///     let delivery = delivery?;
-///     // ... do what it asks for, durably ...
-///     inbox.acknowledge(delivery.position);
-///     if &delivery.body[..] == b"stop" {
+/// # use restante_client::{Client, Error};
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// let mut consumer = client.consume("bob", 1024).await?;
+/// while let Some(message) = consumer.next().await {
+///     let message = message?;
+///     // Process the message durably, then ack it.
+///     message.ack();
+///     if message.payload == "stop" {
 ///         break;
 ///     }
 /// }
-/// inbox.flush().await?; // the acknowledgements are durable
-/// inbox.close().await
+/// consumer.flush().await?; // the acks are durable
+/// consumer.close().await
 /// # }
 /// ```
 ///
-/// Several workers of one program share it like this: each message is acknowledged when it is done, whatever came before it.
-/// Two programs cannot share it, since the newer reader ends the other one. If each of them listens again whenever that happens, neither
-/// gets far.
+/// Messages can be processed concurrently and acked in any order. Two processes cannot share an inbox, because each new
+/// consumer fences the previous one.
 ///
 /// ```no_run
-/// # use restante_client::{Client, Delivery, Error}; use restante_proto::{Name, Position};
-/// # async fn work(job: Delivery) -> Position { job.position }
-/// # async fn example(client: Client, jobs: Name) -> Result<(), Error> {
-/// use futures::stream::{FuturesUnordered, StreamExt as _};
+/// # use restante_client::{Client, Delivery, Error};
+/// # async fn work(job: &Delivery) {}
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// use futures::TryStreamExt as _;
 ///
-/// let mut inbox = client.listen(&jobs, 5).await?; // five at a time
-/// let mut working = FuturesUnordered::new();
-/// loop {
-///     tokio::select! {
-///         biased;
-///         Some(done) = working.next() => inbox.acknowledge_one(done),
-///         job = inbox.next() => match job {
-///             Some(job) => working.push(work(job?)),
-///             None => return Ok(()),
-///         },
-///     }
-/// }
+/// let jobs = client.consume("jobs", 5).await?; // five at a time
+/// jobs.try_for_each_concurrent(None, async |job| {
+///     work(&job).await;
+///     job.ack();
+///     Ok(())
+/// })
+/// .await
 /// # }
 /// ```
-pub struct Inbox {
+pub struct Consumer {
     client: Client,
     name: Name,
     key: usize,
     open: bool,
 }
 
-impl fmt::Debug for Inbox {
+impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inbox").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Inbox {
+impl Consumer {
     pub(super) fn new(client: Client, name: Name, key: usize) -> Self {
         Self { client, name, key, open: true }
     }
 
-    /// Whose inbox it is.
+    /// The name that owns the inbox.
     pub fn name(&self) -> &Name {
         &self.name
     }
 
-    /// The registration that it belongs to: another one of the same name has another inbox.
+    /// The registration that owns the inbox. Registering the same name again creates a different inbox.
     pub fn registration(&self) -> Option<RegistrationId> {
         self.client.handle.0.with(|state, _| state.session.registration_of(self.key))
     }
 
-    /// Whether nothing more comes.
+    /// Whether the consumer has stopped receiving messages.
     pub(super) fn has_ended(&self) -> bool {
         self.client.handle.0.with(|state, _| state.session.has_ended(self.key))
     }
 
-    /// The next delivery. `None` when the reader has ended; an error comes once before that and says why, e.g.
-    /// [`Error::Fenced`] or [`Error::RegistrationEnded`]. Nothing is lost if the future is dropped while it waits.
+    /// Returns the next message, or `None` once the consumer has ended. Cancel safe.
+    ///
+    /// If the consumer ends abnormally, one error such as [`Error::Fenced`] or [`Error::RegistrationEnded`] precedes
+    /// `None`.
     pub async fn next(&mut self) -> Option<Result<Delivery, Error>> {
         poll_fn(|context| self.poll_delivery(context)).await
     }
@@ -99,7 +95,7 @@ impl Inbox {
     fn poll_delivery(&self, context: &mut Context<'_>) -> Poll<Option<Result<Delivery, Error>>> {
         let next = self.client.handle.0.with(|state, _| {
             let next = state.session.next_delivery(self.key);
-            if let Next::Nothing = next {
+            if let Next::Pending = next {
                 state.wait_for_arrival(self.key, context.waker());
             }
             next
@@ -111,61 +107,62 @@ impl Inbox {
                     who: Some(self.name.to_string()),
                     detail: format!(
                         "{} from {} {} {}",
-                        delivery.position, delivery.from, delivery.stream, delivery.number
+                        delivery.offset, delivery.from, delivery.producer, delivery.sequence
                     ),
                 });
                 Poll::Ready(Some(Ok(delivery)))
             }
-            Next::Nothing => Poll::Pending,
+            Next::Pending => Poll::Pending,
             Next::Ended(error) => Poll::Ready(error.map(Err)),
         }
     }
 
-    /// Acknowledges everything up to a position that was taken: it is not delivered again. Returns at once; see
-    /// [`Inbox::flush`].
-    pub fn acknowledge(&self, up_to: Position) {
-        self.client.handle.0.ask(|state, _| state.session.acknowledge(self.key, up_to));
-        self.observe_acknowledgement("up to", up_to);
+    /// Acks every received message up to and including `up_to`. Returns immediately; use [`Consumer::flush`] to wait
+    /// for durability.
+    pub fn ack_up_to(&self, up_to: Offset) {
+        self.client.handle.0.with_and_notify(|state, _| state.session.ack_up_to(self.key, up_to));
+        self.observe_ack("up to", up_to);
     }
 
-    /// Acknowledges one delivery that was taken, whatever came before it.
-    pub fn acknowledge_one(&self, position: Position) {
-        self.client.handle.0.ask(|state, _| state.session.acknowledge_one(self.key, position));
-        self.observe_acknowledgement("only", position);
+    /// Acks the single received message at `offset`. Returns immediately; use [`Consumer::flush`] to wait for
+    /// durability.
+    pub fn ack(&self, offset: Offset) {
+        self.client.handle.0.with_and_notify(|state, _| state.session.ack_one(self.key, offset));
+        self.observe_ack("only", offset);
     }
 
-    fn observe_acknowledgement(&self, what: &'static str, position: Position) {
+    fn observe_ack(&self, scope: &'static str, offset: Offset) {
         runtime::observe(|| Event {
             kind: "client_acknowledge",
             who: Some(self.name.to_string()),
-            detail: format!("{what} {position}"),
+            detail: format!("{scope} {offset}"),
         });
     }
 
-    /// Waits until the acknowledgements so far are durable.
+    /// Waits until all acks so far are durable.
     ///
     /// # Errors
-    /// No answer in time; [`Error::Fenced`] and the like if they do not count any more.
+    /// A timeout, or an error such as [`Error::Fenced`] if the acks can no longer take effect.
     pub async fn flush(&self) -> Result<(), Error> {
         self.client.handle.0.request(|session, now, token| session.flush(now, self.key, token)).await.map(drop)
     }
 
-    /// Makes the acknowledgements durable and detaches the reader. What it took but did not acknowledge comes to the
-    /// next reader marked as a repeat; what it never took comes unmarked.
+    /// Flushes acks and detaches. The next consumer gets the unacked messages, marked as redelivered only if the
+    /// application had received them.
     ///
-    /// This is no error either if another reader took over or the registration ended: there is nothing to detach then, and
-    /// the last acknowledgements may not count. [`Inbox::flush`] says whether they do.
+    /// Closing also succeeds if the consumer was fenced or its registration ended, although the last acks may then have
+    /// been ignored. Call [`Consumer::flush`] first to find out.
     ///
     /// # Errors
-    /// No answer in time, in which case it detaches later; whatever ended the client.
+    /// A timeout, in which case detaching continues in the background, or the error that shut the client down.
     pub async fn close(mut self) -> Result<(), Error> {
         self.open = false;
-        let asking = self.client.handle.0.request(|session, _, token| session.detach(self.key, Some(token)));
-        self.client.patiently(asking, "detaching").await
+        let response = self.client.handle.0.request(|session, _, token| session.detach(self.key, Some(token)));
+        self.client.with_timeout(response, "detaching").await
     }
 }
 
-impl futures::Stream for Inbox {
+impl futures::Stream for Consumer {
     type Item = Result<Delivery, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -173,10 +170,10 @@ impl futures::Stream for Inbox {
     }
 }
 
-impl Drop for Inbox {
+impl Drop for Consumer {
     fn drop(&mut self) {
         if self.open {
-            self.client.handle.0.ask(|state, _| state.session.detach(self.key, None));
+            self.client.handle.0.with_and_notify(|state, _| state.session.detach(self.key, None));
         }
     }
 }

@@ -1,17 +1,17 @@
-//! The client: everything a program needs to exchange messages over a cluster.
+//! The Rust client for Restante.
 //!
-//! * [`Client`]: connects, registers, asks; its connection moves by itself to a live server
-//! * [`SendStream`]: sends in order; thousands may wait for their [`Receipt`]s
-//! * [`Inbox`]: deliveries in order, acknowledged explicitly
-//! * [`Presence`]: who is there, and what changes of it
-//! * [`Requester`]: questions that are answered within a deadline, or not
-//! * [`Backup`]: the whole post office in one file
+//! * [`Client`] connects to a cluster, registers names and manages topics. It fails over automatically.
+//! * [`Producer`] sends ordered, deduplicated messages, with thousands of [`PublishAck`]s outstanding.
+//! * [`Consumer`] is a stream of an inbox's messages, each acked with [`Delivery::ack`].
+//! * [`Requester`] implements request/reply with a deadline.
+//! * [`Presence`] reports clients registering, connecting and leaving.
+//! * [`Admin`] changes cluster membership, reads the status and downloads backups.
 //!
-//! Inside: [`session`] is a pure state machine that knows what to send next and what a reply means; [`driver`] is the
-//! task that carries its frames; [`shared`] is what the two and the handles share.
+//! After a failover, unanswered operations are resent to the next server. This creates no duplicates, because sends
+//! carry sequence numbers and other requests carry request ids.
 //!
-//! What a lost connection leaves unanswered is sent again at the next server. That doubles nothing, since every send
-//! has a number and every other request a nonce.
+//! Internally, `session` is a state machine without I/O, `driver` is the task that connects it to a socket, and
+//! `shared` holds the state that the driver shares with the handles.
 
 mod api;
 mod backup;
@@ -37,15 +37,15 @@ mod tests;
 
 pub use self::api::Client;
 pub use self::backup::{Backup, BackupError};
-pub use self::error::{Doubt, Error, NoDelivery, SendError};
-pub use self::history::History;
-pub use self::inbox::Inbox;
-pub use self::message::{Delivery, Message, Receipt, Registration};
-pub use self::presence::{Change as PresenceChange, Presence};
+pub use self::error::{AbortReason, Error, ReceiptError, SendError};
+pub use self::history::RetainedPage;
+pub use self::inbox::Consumer;
+pub use self::message::{Delivery, Message, PublishAck, Registration};
+pub use self::presence::{Presence, PresenceUpdate as PresenceChange};
 pub use self::request::{CORRELATION_ID, DEADLINE_MS, REPLY_TO, RequestError, Requester};
 pub use self::settings::ClientSettings;
-pub use self::stream::{PendingDelivery, PendingReceipt, SendStream, Tracked};
+pub use self::stream::{Producer, PublishAckFuture, ReceiptFuture, TrackedSend};
 pub use restante_proto::client::{
-    ChannelRow, ClientRow, DiskCondition, DiskStatus, Member, ServerRow, SetAside, Status, StatusDetail,
+    ClientInfo, DiskCondition, DiskStatus, QuarantineInfo, ServerInfo, Status, StatusDetail, Subscriber, TopicInfo,
 };
-pub use restante_proto::sharing::{Fate, InboxSettings, Notice, Overflow, Recipients};
+pub use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients};

@@ -1,4 +1,4 @@
-//! Messages, receipts and deliveries as the application sees them.
+//! Outgoing messages, publish acks and received messages.
 
 use std::time::Duration;
 
@@ -7,93 +7,92 @@ use bytes::Bytes;
 use super::Error;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
-use restante_proto::sharing::Notice;
-use restante_proto::{MessageId, Name, Number, Position, RegistrationId, StreamId, Time};
+use restante_proto::sharing::DeliveryReceipt;
+use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
 
-/// A message to send: a body, and headers if wanted.
+/// A message to send: a payload with optional headers, TTL and delay.
 ///
 /// ```
 /// use restante_client::Message;
 /// let plain = Message::from("hello");
-/// let more = Message::new(vec![1, 2, 3]).header("content-type", "application/octet-stream");
-/// # assert_eq!(plain.body(), "hello".as_bytes());
-/// # assert_eq!(more.headers().len(), 1);
+/// let typed = Message::new(vec![1, 2, 3]).header("content-type", "application/octet-stream");
+/// # assert_eq!(plain.payload(), "hello".as_bytes());
+/// # assert_eq!(typed.headers().len(), 1);
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Message {
     headers: Headers,
-    body: Bytes,
-    expires_ms: u64,
+    payload: Bytes,
+    ttl_ms: u64,
     delay_ms: u64,
 }
 
 impl Message {
-    /// A message with this body and no headers.
-    pub fn new(body: impl Into<Bytes>) -> Self {
-        Self { headers: Headers::new(), body: body.into(), expires_ms: 0, delay_ms: 0 }
+    /// Creates a message without headers.
+    pub fn new(payload: impl Into<Bytes>) -> Self {
+        Self { headers: Headers::new(), payload: payload.into(), ttl_ms: 0, delay_ms: 0 }
     }
 
-    /// Adds a header. Names may repeat; their order is kept.
+    /// Appends a header. Names may repeat, and their order is preserved.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers.push((name.into(), value.into()));
         self
     }
 
-    /// Lets it expire so long after it was accepted, by the cluster's clock, to the millisecond: from then on nobody gets it
-    /// any more. With [`Self::deliver_after`] the time counts from when it is to come.
+    /// Sets the time to live, measured in milliseconds of cluster time from when the message is stored. An expired
+    /// message is not delivered. With [`Self::delay`], the TTL starts when the delay ends.
     #[must_use]
-    pub fn expires_after(mut self, time: Duration) -> Self {
-        self.expires_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
+    pub fn ttl(mut self, duration: Duration) -> Self {
+        self.ttl_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
         self
     }
 
-    /// Lets it come into the inboxes so long after it is accepted, by the cluster's clock, to the millisecond: see
-    /// [`Receipt::scheduled`].
+    /// Delays delivery, measured in milliseconds of cluster time from when the message is stored.
     ///
-    /// It is as safe as any other from its receipt on. Whoever is named has a place kept in the inbox until then; who a
-    /// channel's message goes to is found when its time has come. It stands in no order with what was sent before or after it
-    /// on its stream.
+    /// A delayed message is durable once it is acked; see [`PublishAck::scheduled`]. Capacity is reserved in the
+    /// inboxes of named recipients, whereas a topic's subscribers are determined when the delay ends. Delayed messages
+    /// are exempt from the producer's ordering.
     #[must_use]
-    pub fn deliver_after(mut self, time: Duration) -> Self {
-        self.delay_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    pub fn delay(mut self, duration: Duration) -> Self {
+        self.delay_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         self
     }
 
-    /// Milliseconds after which it comes into the inboxes; 0 for at once.
+    /// The delay in milliseconds, or 0 for none.
     pub(super) fn delay_ms(&self) -> u64 {
         self.delay_ms
     }
 
-    /// Milliseconds after which it expires; 0 for never.
-    pub(super) fn expires_ms(&self) -> u64 {
-        self.expires_ms
+    /// The TTL in milliseconds, or 0 for none.
+    pub(super) fn ttl_ms(&self) -> u64 {
+        self.ttl_ms
     }
 
-    /// The headers, in the order given.
+    /// The headers, in insertion order.
     pub fn headers(&self) -> &Headers {
         &self.headers
     }
 
-    /// The body.
-    pub fn body(&self) -> &Bytes {
-        &self.body
+    /// The payload.
+    pub fn payload(&self) -> &Bytes {
+        &self.payload
     }
 
-    /// Checks it against the limits.
+    /// Checks the size limits.
     ///
     /// # Errors
     /// [`Error::TooLarge`].
     pub(super) fn check(&self) -> Result<(), Error> {
-        if self.body.len() > limits::BODY_BYTES_MAX {
-            return Err(Error::TooLarge { what: "body", bytes: self.body.len(), max: limits::BODY_BYTES_MAX });
+        if self.payload.len() > limits::PAYLOAD_BYTES_MAX {
+            return Err(Error::TooLarge { part: "payload", bytes: self.payload.len(), max: limits::PAYLOAD_BYTES_MAX });
         }
         if self.headers.is_empty() {
             return Ok(());
         }
         let bytes = encode_content(&self.headers, &[]).len();
         if bytes > limits::HEADERS_BYTES_MAX {
-            return Err(Error::TooLarge { what: "headers", bytes, max: limits::HEADERS_BYTES_MAX });
+            return Err(Error::TooLarge { part: "headers", bytes, max: limits::HEADERS_BYTES_MAX });
         }
         Ok(())
     }
@@ -112,77 +111,77 @@ impl From<String> for Message {
 }
 
 impl From<Vec<u8>> for Message {
-    fn from(body: Vec<u8>) -> Self {
-        Self::new(body)
+    fn from(payload: Vec<u8>) -> Self {
+        Self::new(payload)
     }
 }
 
 impl From<&[u8]> for Message {
-    fn from(body: &[u8]) -> Self {
-        Self::new(body.to_vec())
+    fn from(payload: &[u8]) -> Self {
+        Self::new(payload.to_vec())
     }
 }
 
 impl From<Bytes> for Message {
-    fn from(body: Bytes) -> Self {
-        Self::new(body)
+    fn from(payload: Bytes) -> Self {
+        Self::new(payload)
     }
 }
 
-/// A send was accepted: it is durable on a majority of the servers.
+/// The cluster's confirmation that a message is durable on a majority of servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Receipt {
-    /// The send's number in its stream.
-    pub number: Number,
-    /// The message's place in the recipient's inbox; 0 if it went to others than one client.
-    pub position: Position,
-    /// How many inboxes it is in; 0 if it comes later.
+pub struct PublishAck {
+    /// The message's sequence number within its producer.
+    pub sequence: Sequence,
+    /// The message's offset in the recipient's inbox, or 0 unless it was sent to exactly one client.
+    pub offset: Offset,
+    /// The number of inboxes that received the message, or 0 if it is delayed.
     pub inboxes: u32,
-    /// How many of a channel's recipients, or of everybody, do without since their inbox is full.
-    pub full: u32,
-    /// When it comes into the inboxes, by the cluster's clock, if that is later: see [`Message::deliver_after`].
+    /// The number of topic or broadcast recipients skipped because their inbox was full.
+    pub skipped_full: u32,
+    /// The cluster time at which a delayed message becomes deliverable. See [`Message::delay`].
     pub scheduled: Option<Time>,
 }
 
-/// A name that is registered.
+/// A registered name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
     /// The name.
     pub name: Name,
-    /// Its registration.
+    /// Distinguishes this registration from earlier and later ones of the same name.
     pub id: RegistrationId,
-    /// The server that the client was attached to when the answer came.
-    pub home: Name,
+    /// The server the client was connected to when it registered.
+    pub server: Name,
 }
 
-/// A message that was received.
+/// A received message.
 ///
-/// The body shares the buffer that it was read into: copy it to keep a small one for long.
+/// The payload shares the connection's read buffer. Copy a small payload before storing it for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
-    /// Its place in the inbox, by which it is acknowledged.
-    pub position: Position,
-    /// Its id.
-    pub message: MessageId,
+    /// The message's offset in the inbox.
+    pub offset: Offset,
+    /// The cluster-wide message id.
+    pub message_id: MessageId,
     /// The sender's name.
     pub from: Name,
-    /// The sender's stream.
-    pub stream: StreamId,
-    /// Its number in the stream.
-    pub number: Number,
-    /// When it was accepted, by the cluster's clock, in milliseconds.
+    /// The producer that sent the message.
+    pub producer: ProducerId,
+    /// The message's sequence number within its producer.
+    pub sequence: Sequence,
+    /// When the message was stored, in milliseconds of cluster time.
     pub time: Time,
-    /// Another process may have received it before.
+    /// Whether an earlier consumer may have received this message.
     pub redelivered: bool,
-    /// The channel that it was sent to, if it was.
-    pub channel: Option<Name>,
-    /// It is no message, but the delivered receipt of a send of this client's: the stream that it was sent on was closed
-    /// before the receipt came, or before its program had taken it.
-    pub notice: Option<Notice>,
+    /// The topic the message was published to, if any.
+    pub topic: Option<Name>,
+    /// Set if this is a delivery receipt instead of a message. Receipts go to the sender's inbox when the producer
+    /// closes before collecting them.
+    pub receipt: Option<DeliveryReceipt>,
     /// The headers.
     pub headers: Headers,
-    /// The body.
-    pub body: Bytes,
-    /// The sender's software encoded the message wrongly: there are no headers, and the body is what it sent, raw.
+    /// The payload.
+    pub payload: Bytes,
+    /// Whether the sender encoded the message incorrectly. If so, `headers` is empty and `payload` holds the raw bytes.
     pub malformed: bool,
 }

@@ -1,49 +1,51 @@
-//! Requests and replies: a message that names an inbox for its answer, and a deadline for it.
+//! Request/reply on top of ordinary messages.
 //!
-//! They are ordinary messages. A [`Requester`] has an inbox of its own, so that the one of the client that asks is read by
-//! whoever reads it. A request carries where its reply is to go and an id that the reply repeats; see the constants.
+//! A [`Requester`] registers a private inbox for replies, so it does not interfere with the sender's own consumer. Each
+//! request carries the [`REPLY_TO`], [`CORRELATION_ID`] and [`DEADLINE_MS`] headers.
 
 use std::time::Duration;
 
 use rand::Rng;
 
-use super::{Client, Delivery, Doubt, Error, Inbox, Message, Registration, SendError, SendStream};
+use super::{AbortReason, Client, Consumer, Delivery, Error, Message, Producer, Registration, SendError};
 use restante_proto::Name;
 use restante_proto::command::reply_name;
 pub use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};
 use restante_runtime as runtime;
 
-/// Replies that may wait in a requester's hands.
-const WINDOW: u32 = 64;
+/// Prefetch of the reply inbox.
+const REPLY_PREFETCH: u32 = 64;
 
-/// Why there is no reply.
+/// Why a request got no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// There is no receipt for the request: there is nobody of that name, or their inbox is full. Or nobody knows whether it was
-    /// accepted ([`SendError::Unknown`]), since the deadline came before the receipt; then it may still be, and be answered.
+    /// The request got no publish ack, for example because the recipient does not exist or its inbox is full. With
+    /// [`SendError::Unknown`], the request may still be delivered and answered.
     #[error(transparent)]
-    NotAsked(#[from] SendError),
-    /// No reply came in time. The request was accepted, and is or was before the other one.
-    #[error("no reply came within {after:?}; the request was accepted, and may still be answered")]
+    Send(#[from] SendError),
+    /// The request was stored, but no reply arrived before the deadline.
+    #[error("no reply within {timeout:?}; the request was stored and may still be answered")]
     NoReply {
-        /// The deadline.
-        after: Duration,
+        /// The time allowed for the reply.
+        timeout: Duration,
     },
     /// The client failed.
     #[error(transparent)]
     Client(#[from] Error),
 }
 
-/// Asks others in the name of a client, one question at a time. Keep it, and have as many as there are questions at a time: to open one
-/// takes several messages, and one that is dropped and not closed leaves its registration for a day.
+/// Sends requests on behalf of a client, one at a time.
+///
+/// Opening a requester takes several replicated writes, so reuse it, and open one per concurrent request. If it is
+/// dropped without [`Requester::close`], its reply inbox stays registered for a day.
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # use restante_client::{Client, RequestError, Requester}; use restante_proto::Name;
-/// # async fn example(client: Client, alice: Name, bob: Name) -> Result<(), RequestError> {
-/// let mut requester = Requester::open(&client, &alice).await?;
-/// let reply = requester.request(&bob, "what is the time?", Duration::from_secs(5)).await?;
-/// println!("{:?}", reply.body);
+/// # use restante_client::{Client, RequestError, Requester};
+/// # async fn example(client: Client) -> Result<(), RequestError> {
+/// let mut requester = Requester::open(&client, "alice").await?;
+/// let reply = requester.request("bob", "what is the time?", Duration::from_secs(5)).await?;
+/// println!("{:?}", reply.payload);
 /// requester.close().await?;
 /// # Ok(())
 /// # }
@@ -51,120 +53,122 @@ pub enum RequestError {
 #[derive(Debug)]
 pub struct Requester {
     client: Client,
-    stream: SendStream,
+    producer: Producer,
     replies: Registration,
-    inbox: Inbox,
-    asked: u64,
+    consumer: Consumer,
+    requests_sent: u64,
 }
 
 impl Requester {
-    /// Gets ready to ask in the name of `from`: opens a send stream, and registers a client for the replies, whose name
-    /// begins with that of `from`. [`Requester::close`] deregisters it; if the process dies before, the servers do so after a day
-    /// in which nobody has read there.
+    /// Opens a producer for `from` and registers a reply inbox whose name starts with `from`.
+    ///
+    /// [`Requester::close`] deregisters the reply inbox. Otherwise the cluster does so after a day without a consumer.
     ///
     /// # Errors
-    /// [`Error::Refused`] if `from` is not registered; no answer in time.
+    /// [`Error::Rejected`] if `from` is not registered, or a timeout.
     pub async fn open(client: &Client, from: &Name) -> Result<Self, Error> {
-        let stream = client.open_stream(from).await?;
+        let producer = client.open_producer(from).await?;
         let replies = client.register(&reply_name(from, runtime::rng().next_u64())?).await?;
-        let inbox = client.listen(&replies.name, WINDOW).await?;
-        Ok(Self { client: client.clone(), stream, replies, inbox, asked: 0 })
+        let consumer = client.consume(&replies.name, REPLY_PREFETCH).await?;
+        Ok(Self { client: client.clone(), producer, replies, consumer, requests_sent: 0 })
     }
 
-    /// Asks, and waits for the reply until the deadline. What comes too late for an earlier question is passed over.
+    /// Sends a request and waits up to `deadline` for its reply. Late replies to earlier requests are discarded.
     ///
     /// # Errors
-    /// [`RequestError::NotAsked`] at once if there is nobody of that name, and at the deadline if there is no receipt by then;
-    /// [`RequestError::NoReply`]; [`RequestError::Client`].
+    /// [`RequestError::Send`] if the request is rejected or has no publish ack by the deadline,
+    /// [`RequestError::NoReply`], or [`RequestError::Client`].
     pub async fn request(
         &mut self,
         to: &Name,
         message: impl Into<Message>,
         deadline: Duration,
     ) -> Result<Delivery, RequestError> {
-        let after = deadline;
-        let deadline = self.get_ready(after).await?;
-        self.asked += 1;
-        let id = self.asked.to_string();
+        let timeout = deadline;
+        let deadline = self.prepare(timeout).await?;
+        self.requests_sent += 1;
+        let id = self.requests_sent.to_string();
         let message = message
             .into()
             .header(REPLY_TO, self.replies.name.to_string())
             .header(CORRELATION_ID, &id)
             .header(DEADLINE_MS, deadline.as_millis().to_string());
-        let Self { stream, inbox, .. } = self;
+        let Self { producer, consumer, .. } = self;
         let mut accepted = false;
-        let asking = async {
-            stream.send(to, message).await?.await?;
+        let exchange = async {
+            producer.send(to, message).await?.await?;
             accepted = true;
             loop {
-                let Some(next) = inbox.next().await else { return Err(Error::Closed.into()) };
+                let Some(next) = consumer.next().await else { return Err(Error::Closed.into()) };
                 let reply = next?;
-                inbox.acknowledge(reply.position);
+                consumer.ack_up_to(reply.offset);
                 if reply.header(CORRELATION_ID) == Some(&id) {
                     return Ok(reply);
                 }
                 runtime::probe("a reply to an earlier request passed over");
             }
         };
-        let asked = runtime::timeout(deadline, asking).await;
-        asked.unwrap_or_else(|_| {
-            // Without a receipt nobody may say that it was accepted.
+        let result = runtime::timeout(deadline, exchange).await;
+        result.unwrap_or_else(|_| {
+            // `NoReply` implies that the request was stored, so it requires a publish ack.
             Err(match accepted {
-                true => RequestError::NoReply { after },
-                false => SendError::Unknown(Doubt::TimedOut { after, trouble: String::new() }).into(),
+                true => RequestError::NoReply { timeout },
+                false => SendError::Unknown(AbortReason::TimedOut { timeout, last_error: String::new() }).into(),
             })
         })
     }
 
-    /// Sees to it that there is a stream to ask on and an inbox for the reply. Says how much of the deadline is left.
-    async fn get_ready(&mut self, deadline: Duration) -> Result<Duration, RequestError> {
-        if !self.stream.is_lost() && !self.inbox.has_ended() {
+    /// Replaces the producer or reply inbox if necessary, and returns the remaining time.
+    async fn prepare(&mut self, deadline: Duration) -> Result<Duration, RequestError> {
+        if !self.producer.is_lost() && !self.consumer.has_ended() {
             return Ok(deadline);
         }
-        let begun = runtime::now();
+        let started = runtime::now();
         match runtime::timeout(deadline, self.renew()).await {
             Ok(renewed) => renewed?,
             Err(_) => {
-                let doubt = Doubt::TimedOut { after: deadline, trouble: String::new() };
-                return Err(SendError::NotSent(doubt).into());
+                let abort_reason = AbortReason::TimedOut { timeout: deadline, last_error: String::new() };
+                return Err(SendError::NotSent(abort_reason).into());
             }
         }
-        Ok(deadline.saturating_sub(runtime::now().saturating_duration_since(begun)))
+        Ok(deadline.saturating_sub(runtime::now().saturating_duration_since(started)))
     }
 
-    /// The stream is lost if it was closed while an earlier request was in doubt, and nobody else could open another one. The inbox
-    /// ends with its registration if nobody was there for a day: a request would be carried out, and its reply find nobody.
+    /// Replaces a producer that was closed with an unknown send outcome, or a reply inbox that expired after a day
+    /// offline. Without a reply inbox, requests would be processed but their replies rejected.
     async fn renew(&mut self) -> Result<(), Error> {
-        if self.inbox.has_ended() {
-            *self = until_answered(|| Self::open(&self.client, self.stream.name())).await?;
+        if self.consumer.has_ended() {
+            *self = retry_on_timeout(|| Self::open(&self.client, self.producer.name())).await?;
         } else {
-            self.stream = until_answered(|| self.client.open_stream(self.stream.name())).await?;
+            self.producer = retry_on_timeout(|| self.client.open_producer(self.producer.name())).await?;
         }
         Ok(())
     }
 
-    /// Ends it: what waits for it is dropped with its registration. Each part of it is ended, also if another one could not be.
+    /// Closes the producer and deregisters the reply inbox, discarding unread replies. Every step is attempted even if
+    /// an earlier one fails.
     ///
     /// # Errors
-    /// No answer in time.
+    /// A timeout.
     pub async fn close(self) -> Result<(), Error> {
-        let Self { client, stream, replies, inbox, .. } = self;
-        let detached = inbox.close().await;
-        // A request that has no receipt keeps its stream open for as long as nobody answers.
+        let Self { client, producer, replies, consumer, .. } = self;
+        let detached = consumer.close().await;
+        // `Producer::close` waits indefinitely for an unacked request, so it needs its own timeout.
         let closing = async {
-            let closed = runtime::timeout(client.timeout(), stream.close()).await;
-            let late = |_| Err(client.handle.0.with(|state, _| state.session.impatience_with("closing a send stream")));
-            closed.unwrap_or_else(late)
+            let closed = runtime::timeout(client.timeout(), producer.close()).await;
+            let timed_out =
+                |_| Err(client.handle.0.with(|state, _| state.session.timeout_error_for("closing a producer")));
+            closed.unwrap_or_else(timed_out)
         };
         let (deregistered, closed) = futures::join!(client.deregister_exactly(&replies), closing);
         detached.and(deregistered).and(closed)
     }
 }
 
-/// Asks again as long as there is no answer: a request's deadline may be further off than the client's patience, and ends it.
-async fn until_answered<T, F: Future<Output = Result<T, Error>>>(ask: impl Fn() -> F) -> Result<T, Error> {
+/// Retries after client timeouts. The caller bounds the total time with the request's deadline, which may be longer.
+async fn retry_on_timeout<T, F: Future<Output = Result<T, Error>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
     loop {
-        match ask().await {
+        match attempt().await {
             Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => {}
             answered => return answered,
         }
@@ -172,31 +176,31 @@ async fn until_answered<T, F: Future<Output = Result<T, Error>>>(ask: impl Fn() 
 }
 
 impl Delivery {
-    /// The value of the first header of that name.
+    /// Returns the value of the first header called `name`.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Where a reply to this message is to go; `None` if it asks for none.
+    /// The client to send a reply to, or `None` if this message is not a request.
     pub fn reply_to(&self) -> Option<Name> {
         self.header(REPLY_TO).and_then(|name| Name::new(name).ok())
     }
 
-    /// `message` as the reply to this one.
+    /// Turns `message` into a reply to this request by copying the correlation id.
     ///
     /// ```no_run
-    /// # use restante_client::{Inbox, SendError, SendStream}; use restante_proto::SendRefusal;
-    /// # async fn example(mut inbox: Inbox, stream: SendStream) -> Result<(), Box<dyn std::error::Error>> {
-    /// while let Some(request) = inbox.next().await {
+    /// # use restante_client::{Consumer, Producer, SendError, SendRejection};
+    /// # async fn example(mut consumer: Consumer, producer: Producer) -> Result<(), Box<dyn std::error::Error>> {
+    /// while let Some(request) = consumer.next().await {
     ///     let request = request?;
     ///     if let Some(to) = request.reply_to() {
-    ///         match stream.send(&to, request.reply("noon")).await?.await {
-    ///             // Whoever asked may have given up, and its inbox with it.
-    ///             Ok(_) | Err(SendError::Refused(SendRefusal::NoSuchClient)) => {}
+    ///         match producer.send(&to, request.reply("noon")).await?.await {
+    ///             // The requester may have timed out and deregistered its inbox.
+    ///             Ok(_) | Err(SendError::Rejected(SendRejection::NoSuchClient)) => {}
     ///             Err(error) => return Err(error.into()),
     ///         }
     ///     }
-    ///     inbox.acknowledge(request.position); // not before the reply is safe
+    ///     request.ack(); // only once the reply is durable
     /// }
     /// # Ok(())
     /// # }

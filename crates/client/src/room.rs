@@ -1,147 +1,145 @@
-//! Who waits for room to send, in the order in which they came.
+//! The FIFO queue of sends that are blocked by backpressure.
 //!
-//! In an outage these may be many: what one of them costs does not grow with their number.
+//! An outage can block many sends, so the cost per waiter must not grow with the length of the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::Error;
-use super::session::Sending;
+use super::session::SendAttempt;
 use super::shared::{Shared, State};
 
-/// See the module.
+/// Blocked sends, ordered by ticket number.
 #[derive(Debug, Default)]
 pub(super) struct Waitlist {
-    /// By the order in which they came.
-    waiting: BTreeMap<u64, Waiting>,
-    /// The same, by stream.
-    by_stream: BTreeSet<(usize, u64)>,
-    /// Of them, those that wait for the room that all streams share.
-    crowded: BTreeSet<u64>,
-    /// How many have waited.
-    came: u64,
+    /// All waiters, by ticket.
+    waiting: BTreeMap<u64, Waiter>,
+    /// The same tickets, indexed by producer.
+    by_producer: BTreeSet<(usize, u64)>,
+    /// Tickets blocked by `max_pending_bytes`, which all producers share.
+    shared_limit: BTreeSet<u64>,
+    last_ticket: u64,
 }
 
 #[derive(Debug)]
-struct Waiting {
-    stream: usize,
-    /// It was woken, and has not looked since.
+struct Waiter {
+    producer: usize,
+    /// The waiter was woken and has not been polled since.
     woken: bool,
     waker: Waker,
 }
 
-impl Waiting {
+impl Waiter {
     fn wake(&mut self) -> Waker {
         self.woken = true;
         self.waker.clone()
     }
 }
 
-/// Somebody who waits for the same and came before.
+/// Describes the earlier waiters that compete with a send for the same capacity.
 struct Ahead {
-    /// The first of them waits for the room that all streams share.
-    crowded: bool,
-    /// All of them are about to look.
+    /// The earliest of them is blocked by the shared byte limit.
+    shared_limit: bool,
+    /// All of them have been woken.
     woken: bool,
 }
 
 impl Waitlist {
-    /// There is room in a stream, or in all.
-    pub fn wake(&mut self, stream: Option<usize>, wakers: &mut Vec<Waker>) {
-        let Self { waiting, by_stream, .. } = self;
-        match stream {
-            None => wakers.extend(waiting.values_mut().map(Waiting::wake)),
-            Some(stream) => {
-                for (_, number) in by_stream.range((stream, 0)..=(stream, u64::MAX)) {
-                    wakers.extend(waiting.get_mut(number).map(Waiting::wake));
+    /// Wakes the waiters of one producer, or all waiters for `None`.
+    pub fn wake(&mut self, producer: Option<usize>, wakers: &mut Vec<Waker>) {
+        let Self { waiting, by_producer, .. } = self;
+        match producer {
+            None => wakers.extend(waiting.values_mut().map(Waiter::wake)),
+            Some(producer) => {
+                for (_, ticket) in by_producer.range((producer, 0)..=(producer, u64::MAX)) {
+                    wakers.extend(waiting.get_mut(ticket).map(Waiter::wake));
                 }
             }
         }
     }
 
-    /// Who waits for the same as a send on that stream, and came before `number`.
-    fn ahead(&self, stream: usize, number: u64) -> Option<Ahead> {
-        let of_stream = || self.by_stream.range((stream, 0)..(stream, number)).map(|(_, number)| number);
-        let crowded = || self.crowded.range(..number);
-        let first = of_stream().next().into_iter().chain(crowded().next()).min()?;
-        let is_woken = |number: &u64| self.waiting.get(number).is_some_and(|waiting| waiting.woken);
-        let woken = of_stream().chain(crowded()).all(is_woken);
-        Some(Ahead { crowded: self.crowded.contains(first), woken })
+    /// Describes the waiters before `ticket` that compete with a send on `producer`.
+    fn ahead(&self, producer: usize, ticket: u64) -> Option<Ahead> {
+        let of_producer = || self.by_producer.range((producer, 0)..(producer, ticket)).map(|(_, ticket)| ticket);
+        let shared_limit = || self.shared_limit.range(..ticket);
+        let first = of_producer().next().into_iter().chain(shared_limit().next()).min()?;
+        let is_woken = |ticket: &u64| self.waiting.get(ticket).is_some_and(|waiting| waiting.woken);
+        let woken = of_producer().chain(shared_limit()).all(is_woken);
+        Some(Ahead { shared_limit: self.shared_limit.contains(first), woken })
     }
 
-    fn put(&mut self, number: Option<u64>, crowded: bool, waiting: Waiting) -> u64 {
-        let number = number.unwrap_or(self.came + 1);
-        self.came = self.came.max(number);
-        self.by_stream.insert((waiting.stream, number));
-        if crowded {
-            self.crowded.insert(number);
+    fn enqueue(&mut self, ticket: Option<u64>, shared_limit: bool, waiting: Waiter) -> u64 {
+        let ticket = ticket.unwrap_or(self.last_ticket + 1);
+        self.last_ticket = self.last_ticket.max(ticket);
+        self.by_producer.insert((waiting.producer, ticket));
+        if shared_limit {
+            self.shared_limit.insert(ticket);
         } else {
-            self.crowded.remove(&number);
+            self.shared_limit.remove(&ticket);
         }
-        self.waiting.insert(number, waiting);
-        number
+        self.waiting.insert(ticket, waiting);
+        ticket
     }
 
-    /// It waits no more. The next ones that wait for the same are to look.
-    fn leave(&mut self, number: u64) -> (Option<Waiting>, Vec<Waker>) {
-        let Some(left) = self.waiting.remove(&number) else { return (None, Vec::new()) };
-        self.by_stream.remove(&(left.stream, number));
-        self.crowded.remove(&number);
-        let of_stream = self.by_stream.range((left.stream, 0)..=(left.stream, u64::MAX)).next();
-        let next = [self.crowded.first().copied(), of_stream.map(|(_, number)| *number)];
-        let wakers = next.iter().flatten().filter_map(|number| self.waiting.get_mut(number).map(Waiting::wake));
+    /// Removes a waiter, and returns it with the wakers of its successors.
+    fn leave(&mut self, ticket: u64) -> (Option<Waiter>, Vec<Waker>) {
+        let Some(left) = self.waiting.remove(&ticket) else { return (None, Vec::new()) };
+        self.by_producer.remove(&(left.producer, ticket));
+        self.shared_limit.remove(&ticket);
+        let of_producer = self.by_producer.range((left.producer, 0)..=(left.producer, u64::MAX)).next();
+        let next = [self.shared_limit.first().copied(), of_producer.map(|(_, ticket)| *ticket)];
+        let wakers = next.iter().flatten().filter_map(|ticket| self.waiting.get_mut(ticket).map(Waiter::wake));
         let wakers = wakers.collect();
         (Some(left), wakers)
     }
 
     #[cfg(test)]
     fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.by_stream.is_empty() && self.crowded.is_empty()
+        self.waiting.is_empty() && self.by_producer.is_empty() && self.shared_limit.is_empty()
     }
 }
 
-/// The place of a send among those that wait for room. Whoever comes first has it first: who sends again as soon as there is some
-/// would leave the others none. Those that are given up leave nothing behind.
-pub(super) struct RoomPlace<'a> {
+/// One send's entry in the [`Waitlist`]. FIFO order stops a busy sender from starving the others. Dropping the entry
+/// removes it from the queue.
+pub(super) struct SendWaiter<'a> {
     shared: &'a Shared,
-    number: Option<u64>,
-    /// It has let those before it look first.
+    ticket: Option<u64>,
+    /// This send has already yielded once to woken waiters ahead of it.
     yielded: bool,
 }
 
-impl<'a> RoomPlace<'a> {
+impl<'a> SendWaiter<'a> {
     pub fn new(shared: &'a Shared) -> Self {
-        Self { shared, number: None, yielded: false }
+        Self { shared, ticket: None, yielded: false }
     }
 
-    /// Hands in a send on that stream when it is its turn and there is room.
+    /// Runs `send` once it is this waiter's turn, and stays pending while there is no capacity.
     pub fn poll_send<R>(
         &mut self,
-        stream: usize,
+        producer: usize,
         context: &Context<'_>,
-        send: impl FnOnce(&mut State, Duration) -> Result<R, Sending>,
+        send: impl FnOnce(&mut State, Duration) -> Result<R, SendAttempt>,
     ) -> Poll<Result<R, Error>> {
         let shared = self.shared;
-        let polled = shared.ask(|state, now| {
-            let crowded = match state.room.ahead(stream, self.number.unwrap_or(u64::MAX)) {
-                // Those that were woken are about to look. But their task may be busy, even waiting for this very send: so they are
-                // let go first once, and no more.
-                Some(Ahead { crowded, woken }) if !(woken && self.yielded) => {
+        let polled = shared.with_and_notify(|state, now| {
+            let shared_limit = match state.waitlist.ahead(producer, self.ticket.unwrap_or(u64::MAX)) {
+                // Yield to woken waiters only once: their task may be busy, or even blocked on this very send.
+                Some(Ahead { shared_limit, woken }) if !(woken && self.yielded) => {
                     self.yielded = woken;
-                    crowded
+                    shared_limit
                 }
                 _ => match send(state, now) {
                     Ok(sent) => return Poll::Ready(Ok(sent)),
-                    Err(Sending::Failed(error)) => return Poll::Ready(Err(error)),
+                    Err(SendAttempt::Failed(error)) => return Poll::Ready(Err(error)),
                     Err(reason) => {
                         self.yielded = false;
-                        matches!(reason, Sending::Crowded)
+                        matches!(reason, SendAttempt::BufferFull)
                     }
                 },
             };
-            let waiting = Waiting { stream, woken: self.yielded, waker: context.waker().clone() };
-            self.number = Some(state.room.put(self.number, crowded, waiting));
+            let waiting = Waiter { producer, woken: self.yielded, waker: context.waker().clone() };
+            self.ticket = Some(state.waitlist.enqueue(self.ticket, shared_limit, waiting));
             Poll::Pending
         });
         if polled.is_pending() && self.yielded {
@@ -151,11 +149,11 @@ impl<'a> RoomPlace<'a> {
     }
 }
 
-impl Drop for RoomPlace<'_> {
+impl Drop for SendWaiter<'_> {
     fn drop(&mut self) {
-        let Some(number) = self.number else { return };
-        let (left, next) = self.shared.leave_room(|room| room.leave(number));
-        // The last of a task may go with its waker, and want the lock itself.
+        let Some(ticket) = self.ticket else { return };
+        let (left, next) = self.shared.with_waitlist(|room| room.leave(ticket));
+        // Drop the waker outside the lock: it may own a task whose destructor takes the same lock.
         drop(left);
         next.into_iter().for_each(Waker::wake);
     }
@@ -171,7 +169,7 @@ mod tests {
     use crate::ClientSettings;
     use crate::session::Session;
 
-    /// Counts how often it is woken.
+    /// A waker that counts its wakeups.
     struct Woken(AtomicUsize);
 
     impl Wake for Woken {
@@ -181,30 +179,30 @@ mod tests {
     }
 
     #[test]
-    fn sends_get_room_in_the_order_they_came_and_those_given_up_leave_nothing() {
+    fn waiters_are_served_fifo_and_cancelled_ones_are_removed() {
         let session = Session::new(ClientSettings::new(["a:1"]), [0; 32]);
         let shared = Shared::new(session, restante_runtime::now);
         let woken = Arc::new(Woken(AtomicUsize::new(0)));
         let waker = Waker::from(woken.clone());
         let context = Context::from_waker(&waker);
-        let try_send = |place: &mut RoomPlace<'_>, stream, outcome: Result<(), Sending>| {
-            place.poll_send(stream, &context, |_, _| outcome).is_ready()
+        let try_send = |waiter: &mut SendWaiter<'_>, producer, outcome: Result<(), SendAttempt>| {
+            waiter.poll_send(producer, &context, |_, _| outcome).is_ready()
         };
-        let [mut first, mut second, mut third, mut other] = [0; 4].map(|_| RoomPlace::new(&shared));
-        assert!(!try_send(&mut first, 1, Err(Sending::Full)));
-        assert!(!try_send(&mut second, 1, Ok(())), "there is room, but somebody came before");
-        assert!(try_send(&mut other, 2, Ok(())), "another stream has room of its own");
-        assert!(!try_send(&mut third, 3, Err(Sending::Crowded)));
-        assert!(!try_send(&mut other, 2, Ok(())), "that room is everybody's");
+        let [mut first, mut second, mut third, mut other] = [0; 4].map(|_| SendWaiter::new(&shared));
+        assert!(!try_send(&mut first, 1, Err(SendAttempt::InFlightLimit)));
+        assert!(!try_send(&mut second, 1, Ok(())), "an earlier waiter goes first");
+        assert!(try_send(&mut other, 2, Ok(())), "other producers are not blocked");
+        assert!(!try_send(&mut third, 3, Err(SendAttempt::BufferFull)));
+        assert!(!try_send(&mut other, 2, Ok(())), "the byte limit is shared");
         assert!(try_send(&mut first, 1, Ok(())));
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);
         drop(first);
-        assert_eq!(woken.0.load(Ordering::Relaxed), 2, "the next of the stream, and the next of all");
+        assert_eq!(woken.0.load(Ordering::Relaxed), 2, "wakes the next waiter of each queue");
         assert!(try_send(&mut second, 1, Ok(())));
-        // The third was woken, and its task does something else: the last one lets it go first once.
+        // `third` was woken but is not polled, so `other` yields once and then proceeds.
         assert!(!try_send(&mut other, 2, Ok(())));
         assert!(try_send(&mut other, 2, Ok(())));
         drop((second, third, other));
-        assert!(shared.with(|state, _| state.room.is_empty()));
+        assert!(shared.with(|state, _| state.waitlist.is_empty()));
     }
 }

@@ -1,7 +1,7 @@
-//! What the application's handles and the driver's task share: the session, and who waits for what.
+//! State shared by the application's handles and the driver task.
 //!
-//! A send takes the lock, encodes its frame into the session and returns; the driver is woken only if it sleeps. A
-//! receipt finds its future by an index into a slab. So in a loaded client no message costs a task switch or an
+//! A send takes the lock, encodes its frame into the session and returns, waking the driver only if it is asleep. A
+//! publish ack finds its future through a slab index. Under load, a message therefore costs no task switch or
 //! allocation of its own.
 
 use std::collections::BTreeMap;
@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use slab::Slab;
 
 use super::room::Waitlist;
-use super::session::{Answer, Output, Session, Token};
-use super::{Error, Fate, NoDelivery, Receipt, SendError};
-use restante_proto::Number;
+use super::session::{Output, Response, Session, Token};
+use super::{DeliveryOutcome, Error, PublishAck, ReceiptError, SendError};
+use restante_proto::Sequence;
 use restante_runtime::Instant;
 
-/// See the module.
+/// The locked state, and the clock that the session runs on.
 pub(super) struct Shared {
     state: Mutex<State>,
     started: Instant,
@@ -31,61 +31,61 @@ pub(super) struct Shared {
 
 pub(super) struct State {
     pub(super) session: Session,
-    pub(super) receipts: Tickets<Result<Receipt, SendError>>,
-    pub(super) deliveries: Tickets<Result<Fate, NoDelivery>>,
-    answers: Tickets<Result<Answer, Error>>,
-    /// Who waits for room to send.
-    pub(super) room: Waitlist,
-    /// Who waits for deliveries, by inbox.
+    pub(super) publish_acks: Tickets<Result<PublishAck, SendError>>,
+    pub(super) receipts: Tickets<Result<DeliveryOutcome, ReceiptError>>,
+    responses: Tickets<Result<Response, Error>>,
+    /// Sends blocked by backpressure.
+    pub(super) waitlist: Waitlist,
+    /// Wakers of consumers waiting for a message, by consumer key.
     arrivals: BTreeMap<usize, Waker>,
-    /// What only the driver can carry out.
+    /// Session outputs that need I/O, queued for the driver.
     actions: VecDeque<Output>,
-    /// What whoever watches the world is told.
-    notices: Vec<Notice>,
-    /// The driver's, while it sleeps.
+    /// Events that the driver has yet to report to the runtime.
+    observations: Vec<Observation>,
+    /// The driver's waker while it is asleep.
     driver: Option<Waker>,
-    /// The session has something for the driver.
-    attention: bool,
-    /// No handle is left.
+    /// The session has work for the driver.
+    driver_notified: bool,
+    /// All application handles have been dropped.
     pub(super) abandoned: bool,
 }
 
 /// Something for [`restante_runtime::runtime::observe`].
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Notice {
-    Receipt { number: Number, accepted: Option<u64> },
-    Acknowledged { inbox: usize, up_to: u64 },
+pub(super) enum Observation {
+    PublishAck { sequence: Sequence, accepted: Option<u64> },
+    Acked { consumer: usize, up_to: u64 },
 }
 
 impl Shared {
     pub(super) fn new(session: Session, clock: fn() -> Instant) -> Self {
         let state = State {
             session,
+            publish_acks: Tickets::default(),
             receipts: Tickets::default(),
-            deliveries: Tickets::default(),
-            answers: Tickets::default(),
-            room: Waitlist::default(),
+            responses: Tickets::default(),
+            waitlist: Waitlist::default(),
             arrivals: BTreeMap::new(),
             actions: VecDeque::new(),
-            notices: Vec::new(),
+            observations: Vec::new(),
             driver: None,
-            attention: false,
+            driver_notified: false,
             abandoned: false,
         };
         Self { state: Mutex::new(state), started: clock(), clock }
     }
 
-    /// The time since the session began, which is the time it knows.
+    /// The session's time: the duration since it was created.
     pub(super) fn now(&self) -> Duration {
         (self.clock)().saturating_duration_since(self.started)
     }
 
-    /// When that is on the world's clock.
+    /// Converts session time to an instant of the runtime's clock.
     pub(super) fn instant(&self, at: Duration) -> Instant {
         self.started + at
     }
 
-    /// Does something with the session; whoever waits for what comes of it is woken after the lock is free again.
+    /// Runs `work` under the lock and dispatches the session's outputs. Tasks are woken after the lock is released.
     pub(super) fn with<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
         let now = self.now();
         let mut wakers = Vec::new();
@@ -101,103 +101,103 @@ impl Shared {
         result
     }
 
-    /// Changes who waits for room, and nothing else.
-    pub(super) fn leave_room<R>(&self, work: impl FnOnce(&mut Waitlist) -> R) -> R {
-        work(&mut self.state.lock().room)
+    /// Runs `work` on the waitlist without dispatching outputs.
+    pub(super) fn with_waitlist<R>(&self, work: impl FnOnce(&mut Waitlist) -> R) -> R {
+        work(&mut self.state.lock().waitlist)
     }
 
-    /// The same on behalf of the application: the driver looks at the session afterwards.
-    pub(super) fn ask<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
+    /// Like [`Shared::with`], and also notifies the driver.
+    pub(super) fn with_and_notify<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
         self.with(|state, now| {
-            state.attention = true;
+            state.driver_notified = true;
             work(state, now)
         })
     }
 
-    /// Asks for something that has one answer.
-    pub(super) fn request(self: &Arc<Self>, work: impl FnOnce(&mut Session, Duration, Token)) -> Asking {
-        let token = self.ask(|state, now| {
-            let token = state.answers.add();
+    /// Submits a request and returns the future for its response.
+    pub(super) fn request(self: &Arc<Self>, work: impl FnOnce(&mut Session, Duration, Token)) -> ResponseFuture {
+        let token = self.with_and_notify(|state, now| {
+            let token = state.responses.add();
             work(&mut state.session, now, token);
             token
         });
-        Asking { shared: Arc::clone(self), token: Some(token) }
+        ResponseFuture { shared: Arc::clone(self), token: Some(token) }
     }
 
-    /// What the driver is to do and when it is to come back; the rest is settled.
-    pub(super) fn take_actions(&self) -> (VecDeque<Output>, Vec<Notice>) {
+    /// Ticks the session and takes the actions and observations queued for the driver.
+    pub(super) fn take_actions(&self) -> (VecDeque<Output>, Vec<Observation>) {
         self.with(|state, now| {
-            state.attention = false;
+            state.driver_notified = false;
             if state.abandoned {
                 state.session.close(now);
             }
             state.session.tick(now);
         });
         let mut state = self.state.lock();
-        (std::mem::take(&mut state.actions), std::mem::take(&mut state.notices))
+        (std::mem::take(&mut state.actions), std::mem::take(&mut state.observations))
     }
 
-    /// Whether the driver is wanted; if not, it is woken when it is.
-    pub(super) fn poll_attention(&self, context: &Context<'_>) -> bool {
+    /// Returns whether the driver has work, and registers its waker if not.
+    pub(super) fn poll_notified(&self, context: &Context<'_>) -> bool {
         let mut state = self.state.lock();
-        if !state.attention {
+        if !state.driver_notified {
             state.driver = Some(context.waker().clone());
         }
-        state.attention
+        state.driver_notified
     }
 }
 
 impl State {
-    /// Hands out what came of the session's work.
+    /// Routes the session's outputs to their futures or to the driver.
     fn settle(&mut self, now: Duration, wakers: &mut Vec<Waker>) {
         while let Some(output) = self.session.poll_output() {
             match output {
-                Output::Answered { token, result } => {
-                    if let Err(unwanted) = self.answers.resolve(token, result, wakers) {
+                Output::Response { token, result } => {
+                    if let Err(unwanted) = self.responses.resolve(token, result, wakers) {
                         self.undo(now, unwanted);
                     }
                 }
-                Output::Receipt { token, number, result } => {
-                    let accepted = result.as_ref().ok().map(|receipt| receipt.position.0);
-                    self.notices.push(Notice::Receipt { number, accepted });
+                Output::PublishAck { token, sequence, result } => {
+                    let accepted = result.as_ref().ok().map(|receipt| receipt.offset.0);
+                    self.observations.push(Observation::PublishAck { sequence, accepted });
                     if let Some(token) = token {
-                        // Nobody waits for it if the future was dropped, which cancels nothing.
-                        let _ = self.receipts.resolve(token, result, wakers);
+                        // The future may have been dropped, which does not cancel the send.
+                        let _ = self.publish_acks.resolve(token, result, wakers);
                     }
                 }
-                Output::Delivered { token, result } => {
-                    let _ = self.deliveries.resolve(token, result, wakers);
+                Output::DeliveryReceipt { token, result } => {
+                    let _ = self.receipts.resolve(token, result, wakers);
                 }
-                Output::Room(stream) => self.room.wake(stream, wakers),
-                Output::Arrived(inbox) => wakers.extend(self.arrivals.remove(&inbox)),
-                Output::Acknowledged { inbox, up_to } => self.notices.push(Notice::Acknowledged { inbox, up_to }),
+                Output::Capacity(producer) => self.waitlist.wake(producer, wakers),
+                Output::Arrived(consumer) => wakers.extend(self.arrivals.remove(&consumer)),
+                Output::Acked { consumer, up_to } => self.observations.push(Observation::Acked { consumer, up_to }),
                 action @ (Output::Connect { .. } | Output::Disconnect | Output::Attached(_) | Output::Finish) => {
                     self.actions.push_back(action);
-                    self.attention = true;
+                    self.driver_notified = true;
                 }
             }
         }
-        if self.attention {
+        if self.driver_notified {
             wakers.extend(self.driver.take());
         }
     }
 
-    /// What came into being for somebody who has given up waiting is closed again.
-    fn undo(&mut self, now: Duration, unwanted: Result<Answer, Error>) {
+    /// Closes a producer or consumer whose requesting future was dropped.
+    fn undo(&mut self, now: Duration, unwanted: Result<Response, Error>) {
         match unwanted {
-            Ok(Answer::StreamOpened(key)) => self.session.close_stream(now, key, None),
-            Ok(Answer::Listening(key)) => self.session.detach(key, None),
+            Ok(Response::ProducerOpened(key)) => self.session.close_producer(now, key, None),
+            Ok(Response::ConsumerAttached(key)) => self.session.detach(key, None),
             _ => return,
         }
-        self.attention = true;
+        self.driver_notified = true;
     }
 
-    pub(super) fn wait_for_arrival(&mut self, inbox: usize, waker: &Waker) {
-        self.arrivals.insert(inbox, waker.clone());
+    pub(super) fn wait_for_arrival(&mut self, consumer: usize, waker: &Waker) {
+        self.arrivals.insert(consumer, waker.clone());
     }
 }
 
-/// Those who wait for a value each.
+/// A slab of one-shot slots, indexed by token.
 #[derive(Debug)]
 pub(super) struct Tickets<T>(Slab<Ticket<T>>);
 
@@ -205,7 +205,7 @@ pub(super) struct Tickets<T>(Slab<Ticket<T>>);
 enum Ticket<T> {
     Waiting(Option<Waker>),
     Done(T),
-    /// The future was dropped; the place is free once the value comes.
+    /// The future was dropped. The slot is freed when its value arrives.
     Dropped,
 }
 
@@ -216,7 +216,7 @@ impl<T> Default for Tickets<T> {
 }
 
 impl<T> Tickets<T> {
-    /// The token that [`Tickets::add`] gives next.
+    /// The token that the next [`Tickets::add`] returns.
     pub(super) fn next(&self) -> Token {
         self.0.vacant_key()
     }
@@ -225,7 +225,7 @@ impl<T> Tickets<T> {
         self.0.insert(Ticket::Waiting(None))
     }
 
-    /// The value is there. It is given back if nobody wants it.
+    /// Stores a slot's value, or returns it if the future was dropped.
     fn resolve(&mut self, token: Token, value: T, wakers: &mut Vec<Waker>) -> Result<(), T> {
         match self.0.get_mut(token) {
             Some(ticket @ Ticket::Waiting(_)) => {
@@ -238,7 +238,7 @@ impl<T> Tickets<T> {
                 self.0.remove(token);
                 Err(value)
             }
-            Some(Ticket::Done(_)) | None => unreachable!("the session answers each token once"),
+            Some(Ticket::Done(_)) | None => unreachable!("the session resolves each token once"),
         }
     }
 
@@ -252,12 +252,12 @@ impl<T> Tickets<T> {
             }
             _ => match self.0.try_remove(token) {
                 Some(Ticket::Done(value)) => Poll::Ready(value),
-                _ => unreachable!("a future that is done is polled no more"),
+                _ => unreachable!("a completed future is not polled again"),
             },
         }
     }
 
-    /// The future is dropped; its value, if it came.
+    /// Releases the slot of a dropped future, returning its value if it has arrived.
     pub(super) fn abandon(&mut self, token: Token) -> Option<T> {
         match self.0.get_mut(token) {
             Some(ticket @ Ticket::Waiting(_)) => {
@@ -272,25 +272,25 @@ impl<T> Tickets<T> {
     }
 }
 
-/// A request on its way.
-pub(super) struct Asking {
+/// The future for a request's response.
+pub(super) struct ResponseFuture {
     shared: Arc<Shared>,
-    /// `None` once it was answered.
+    /// `None` once the future has completed.
     token: Option<Token>,
 }
 
-impl fmt::Debug for Asking {
+impl fmt::Debug for ResponseFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Asking").field("token", &self.token).finish_non_exhaustive()
     }
 }
 
-impl Future for Asking {
-    type Output = Result<Answer, Error>;
+impl Future for ResponseFuture {
+    type Output = Result<Response, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(token) = self.token else { return Poll::Pending };
-        let polled = self.shared.with(|state, _| state.answers.poll(token, context));
+        let polled = self.shared.with(|state, _| state.responses.poll(token, context));
         if polled.is_ready() {
             self.token = None;
         }
@@ -298,11 +298,11 @@ impl Future for Asking {
     }
 }
 
-impl Drop for Asking {
+impl Drop for ResponseFuture {
     fn drop(&mut self) {
         if let Some(token) = self.token {
             self.shared.with(|state, now| {
-                if let Some(unwanted) = state.answers.abandon(token) {
+                if let Some(unwanted) = state.responses.abandon(token) {
                     state.undo(now, unwanted);
                 }
             });
@@ -310,11 +310,11 @@ impl Drop for Asking {
     }
 }
 
-/// One of the application's handles on the client. When the last is gone the client closes.
+/// Shared by all application handles. Dropping it closes the client.
 pub(super) struct Handle(pub(super) Arc<Shared>);
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.ask(|state, _| state.abandoned = true);
+        self.0.with_and_notify(|state, _| state.abandoned = true);
     }
 }

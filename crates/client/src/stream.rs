@@ -1,4 +1,4 @@
-//! Send streams and pending receipts.
+//! The [`Producer`] handle and its futures.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -6,90 +6,93 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::room::RoomPlace;
-use super::session::{Sending, Token};
+use super::room::SendWaiter;
+use super::session::{SendAttempt, Token};
 use super::shared::Shared;
-use super::{Client, Error, Fate, Message, NoDelivery, Receipt, Recipients, SendError};
-use restante_proto::{Name, Number};
+use super::{Client, DeliveryOutcome, Error, Message, PublishAck, ReceiptError, Recipients, SendError};
+use restante_proto::{Name, Sequence};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
-/// A send stream: its messages arrive in the order sent, each once.
+/// Sends messages in order and without duplicates, across retries and failovers.
 ///
-/// Its tasks may share it. Dropping it closes it in the background, after its sends were answered.
+/// Several tasks may share a producer. Dropping it closes it in the background once its sends have completed.
 ///
-/// That each arrives once holds for what is handed in once. What has no receipt when its program dies may have arrived, and handed in
-/// again, by this program or the next one, it is another message. Who must not do something twice, like paying, gives the message an id
-/// of its own, by which the recipient knows it again; or sends it by HTTP, under a number or an `Idempotency-Key` (`docs/api.md`).
+/// Deduplication covers the client's own retries. If a program crashes before a publish ack and then sends the message
+/// again, both copies may be delivered. Where that matters, include an application-level id, or send over HTTP with a
+/// sequence number or an `Idempotency-Key`.
 ///
 /// ```no_run
-/// # use restante_client::{Client, Error, SendError}; use restante_proto::Name;
-/// # async fn example(client: Client, alice: Name, bob: Name) -> Result<(), Error> {
-/// let stream = client.open_stream(&alice).await?;
-/// let mut pending = Vec::new();
+/// # use restante_client::{Client, Error, SendError};
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// let producer = client.open_producer("alice").await?;
+/// let mut acks = Vec::new();
 /// for n in 0..1000 {
-///     pending.push(stream.send(&bob, format!("number {n}")).await?);
+///     acks.push(producer.send("bob", format!("message {n}")).await?);
 /// }
-/// for receipt in pending {
-///     match receipt.await {
-///         Ok(receipt) => println!("accepted at {}", receipt.position),
-///         Err(SendError::Refused(why)) => println!("refused: {why}"),
+/// for ack in acks {
+///     match ack.await {
+///         Ok(ack) => println!("stored at offset {}", ack.offset),
+///         Err(SendError::Rejected(reason)) => println!("rejected: {reason}"),
 ///         Err(error) => println!("{error}"),
 ///     }
 /// }
-/// stream.close().await
+/// producer.close().await
 /// # }
 /// ```
-pub struct SendStream {
+pub struct Producer {
     client: Client,
     name: Name,
     key: usize,
     open: bool,
 }
 
-impl fmt::Debug for SendStream {
+impl fmt::Debug for Producer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SendStream").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl SendStream {
+impl Producer {
     pub(super) fn new(client: Client, name: Name, key: usize) -> Self {
         Self { client, name, key, open: true }
     }
 
-    /// The sender.
+    /// The sender's name.
     pub fn name(&self) -> &Name {
         &self.name
     }
 
-    /// Whether it was closed while sends were in doubt, so that it takes no more.
+    /// Whether the cluster closed the producer with unknown send outcomes, which makes it unusable.
     pub(super) fn is_lost(&self) -> bool {
         self.client.handle.0.with(|state, _| state.session.is_lost(self.key))
     }
 
-    /// Hands in a message. Waits only while the window is full (see the settings' `stream_window` and
-    /// `pending_bytes`): the receipt comes later, and dropping it cancels nothing. A message that is handed in is sent
-    /// again, also at other servers, until it is answered. If this future is dropped while it waits, it is not handed in.
+    /// Queues a message for the inbox of `to` and returns a future for its publish ack.
+    ///
+    /// Waits only for backpressure: see `max_in_flight` and `max_pending_bytes` in the settings. Cancelling this call
+    /// queues nothing. Once queued, the message is retried across failovers until the cluster responds, even if the
+    /// returned future is dropped.
     ///
     /// # Errors
-    /// [`Error::TooLarge`]; [`Error::StreamLost`]; whatever ended the client. Nothing was sent then.
-    pub async fn send(&self, to: &Name, message: impl Into<Message>) -> Result<PendingReceipt, Error> {
+    /// [`Error::InvalidName`], [`Error::TooLarge`], [`Error::ProducerLost`], or the error that shut the client down.
+    /// Nothing is sent on error.
+    pub async fn send(&self, to: &Name, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
         let message = message.into();
-        if message.expires_ms() > 0 || message.delay_ms() > 0 {
-            return self.post(to, message).await;
+        if message.ttl_ms() > 0 || message.delay_ms() > 0 {
+            return self.publish(to, message).await;
         }
         message.check()?;
         let shared = &self.client.handle.0;
-        let mut place = RoomPlace::new(shared);
-        let (token, number) = poll_fn(|context| {
-            place.poll_send(self.key, context, |state, now| {
-                let token = state.receipts.next();
+        let mut waiter = SendWaiter::new(shared);
+        let (token, sequence) = poll_fn(|context| {
+            waiter.poll_send(self.key, context, |state, now| {
+                let token = state.publish_acks.next();
                 match state.session.send(now, self.key, to, &message, token) {
-                    Sending::Sent(number) => {
-                        let added = state.receipts.add();
-                        debug_assert_eq!(added, token, "nothing was added in between");
-                        Ok((token, number))
+                    SendAttempt::Sent(sequence) => {
+                        let added = state.publish_acks.add();
+                        debug_assert_eq!(added, token, "the reserved token is still vacant");
+                        Ok((token, sequence))
                     }
                     not_sent => Err(not_sent),
                 }
@@ -99,143 +102,192 @@ impl SendStream {
         runtime::observe(|| Event {
             kind: "client_send",
             who: Some(self.name.to_string()),
-            detail: format!("{number} to {to}, {} bytes", message.body().len()),
+            detail: format!("{sequence} to {to}, {} bytes", message.payload().len()),
         });
-        Ok(PendingReceipt { shared: Arc::clone(shared), token: Some(token), number })
+        Ok(PublishAckFuture { shared: Arc::clone(shared), token: Some(token), sequence })
     }
 
-    /// Hands in a message to several clients, a channel, or everybody: otherwise like [`SendStream::send`].
+    /// Queues a message for a topic, several clients or all clients. Otherwise like [`Producer::send`].
     ///
     /// # Errors
-    /// The same, and [`Error::BadRecipients`]. Nothing was sent then.
-    pub async fn post(&self, to: impl Into<Recipients>, message: impl Into<Message>) -> Result<PendingReceipt, Error> {
+    /// Those of [`Producer::send`], and [`Error::InvalidRecipients`]. Nothing is sent on error.
+    pub async fn publish(
+        &self,
+        to: impl Into<Recipients>,
+        message: impl Into<Message>,
+    ) -> Result<PublishAckFuture, Error> {
         let (to, message) = (to.into(), message.into());
-        let (token, _, number) = self.hand_in(&to, &message, false).await?;
-        Ok(PendingReceipt { shared: Arc::clone(&self.client.handle.0), token: Some(token), number })
+        let (token, _, sequence) = self.enqueue(&to, &message, false).await?;
+        Ok(PublishAckFuture { shared: Arc::clone(&self.client.handle.0), token: Some(token), sequence })
     }
 
-    /// Hands in a message, and asks to be told when its recipients have acknowledged it.
+    /// Like [`Producer::publish`], and also requests a delivery receipt for when the message has left every inbox.
     ///
-    /// That receipt is as durable as the message. It comes to this stream as long as that is open, however often the client
-    /// moves to another server meanwhile. If the stream is closed before, or its program dies, it comes into the sender's own
-    /// inbox instead, as a [`super::Delivery`] with a [`super::Notice`]. The sender's inbox keeps room for it, so that a full
-    /// one refuses the send.
+    /// The receipt is durable and reaches this producer across failovers. If the producer closes first, the receipt
+    /// goes to the sender's inbox as a [`Delivery`](crate::Delivery) with `receipt` set. Capacity is reserved for it,
+    /// so the send is rejected if the sender's inbox is full.
     ///
-    /// A receipt that has come to this client counts as told. If the future was dropped by then, or the program dies
-    /// before it looks, nobody learns what it said.
+    /// A receipt counts as collected once it reaches this client. It is lost if its future was dropped or the program
+    /// crashes before reading it.
     ///
     /// ```no_run
-    /// # use restante_client::{Error, SendStream}; use restante_proto::Name;
-    /// # async fn example(stream: SendStream, bob: Name) -> Result<(), Error> {
-    /// let sent = stream.post_with_receipt(&bob, "the contract").await?;
-    /// println!("accepted at {}", sent.accepted.await.expect("bob is registered").position);
-    /// println!("bob has it: {}", sent.delivered.await.expect("the stream is open").is_delivered());
+    /// # use restante_client::{Producer, Recipients};
+    /// # async fn example(producer: Producer, bob: Recipients) -> Result<(), Box<dyn std::error::Error>> {
+    /// let sent = producer.publish_with_receipt(bob, "the contract").await?;
+    /// println!("stored at offset {}", sent.ack.await?.offset);
+    /// println!("delivered: {}", sent.receipt.await?.is_delivered());
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// As for [`SendStream::post`].
-    pub async fn post_with_receipt(
+    /// The same as [`Producer::publish`].
+    pub async fn publish_with_receipt(
         &self,
         to: impl Into<Recipients>,
         message: impl Into<Message>,
-    ) -> Result<Tracked, Error> {
+    ) -> Result<TrackedSend, Error> {
         let (to, message) = (to.into(), message.into());
-        let (token, delivered, number) = self.hand_in(&to, &message, true).await?;
+        let (token, delivered, sequence) = self.enqueue(&to, &message, true).await?;
         let shared = &self.client.handle.0;
-        Ok(Tracked {
-            accepted: PendingReceipt { shared: Arc::clone(shared), token: Some(token), number },
-            delivered: PendingDelivery { shared: Arc::clone(shared), token: delivered },
+        Ok(TrackedSend {
+            ack: PublishAckFuture { shared: Arc::clone(shared), token: Some(token), sequence },
+            receipt: ReceiptFuture { shared: Arc::clone(shared), token: delivered },
         })
     }
 
-    async fn hand_in(
+    async fn enqueue(
         &self,
         to: &Recipients,
         message: &Message,
         receipt: bool,
-    ) -> Result<(Token, Option<Token>, Number), Error> {
+    ) -> Result<(Token, Option<Token>, Sequence), Error> {
         if let Recipients::Clients(clients) = to
-            && !to.is_allowed()
+            && !to.is_valid()
         {
-            return Err(Error::BadRecipients { named: clients.len() });
+            return Err(Error::InvalidRecipients { count: clients.len() });
         }
         message.check()?;
-        let mut place = RoomPlace::new(&self.client.handle.0);
-        let handed_in = poll_fn(|context| {
-            place.poll_send(self.key, context, |state, now| {
-                let token = state.receipts.next();
-                let delivered = receipt.then(|| state.deliveries.next());
-                match state.session.post(now, self.key, to, message, token, delivered) {
-                    Sending::Sent(number) => {
-                        state.receipts.add();
+        let mut waiter = SendWaiter::new(&self.client.handle.0);
+        let enqueued = poll_fn(|context| {
+            waiter.poll_send(self.key, context, |state, now| {
+                let token = state.publish_acks.next();
+                let delivered = receipt.then(|| state.receipts.next());
+                match state.session.send_with_options(now, self.key, to, message, token, delivered) {
+                    SendAttempt::Sent(sequence) => {
+                        state.publish_acks.add();
                         if receipt {
-                            state.deliveries.add();
+                            state.receipts.add();
                         }
-                        Ok((token, delivered, number))
+                        Ok((token, delivered, sequence))
                     }
                     not_sent => Err(not_sent),
                 }
             })
         });
-        let (token, delivered, number) = handed_in.await?;
+        let (token, delivered, sequence) = enqueued.await?;
         runtime::observe(|| Event {
             kind: "client_send",
             who: Some(self.name.to_string()),
-            detail: format!("{number} to {to:?}, {} bytes", message.body().len()),
+            detail: format!("{sequence} to {to:?}, {} bytes", message.payload().len()),
         });
-        Ok((token, delivered, number))
+        Ok((token, delivered, sequence))
     }
 
-    /// Closes the stream for ever, after all its sends were answered, however long that takes. What the answers were, only the
-    /// receipts say.
+    /// Waits without a timeout for all sends to complete, then closes the producer. Send failures are reported only
+    /// through their publish ack futures.
     ///
     /// # Errors
-    /// No answer to the closing in time, in which case it is closed later; whatever ended the client.
+    /// A timeout of the close request, in which case closing continues in the background, or the error that shut the
+    /// client down.
     pub async fn close(mut self) -> Result<(), Error> {
         self.open = false;
         self.client
             .handle
             .0
-            .request(|session, now, token| session.close_stream(now, self.key, Some(token)))
+            .request(|session, now, token| session.close_producer(now, self.key, Some(token)))
             .await
             .map(drop)
     }
 }
 
-impl Drop for SendStream {
+impl Drop for Producer {
     fn drop(&mut self) {
         if self.open {
-            self.client.handle.0.ask(|state, now| state.session.close_stream(now, self.key, None));
+            self.client.handle.0.with_and_notify(|state, now| state.session.close_producer(now, self.key, None));
         }
     }
 }
 
-/// A receipt that is to come. Dropping it does not cancel the send.
-#[must_use = "the receipt says whether the message was accepted"]
-pub struct PendingReceipt {
+/// Resolves to a send's [`PublishAck`]. Dropping it does not cancel the send.
+#[must_use = "the publish ack says whether the message was stored"]
+pub struct PublishAckFuture {
     shared: Arc<Shared>,
-    /// `None` once it has come.
+    /// `None` once the future has completed.
     token: Option<Token>,
-    number: Number,
+    sequence: Sequence,
 }
 
-impl PendingReceipt {
-    /// The number that the send had in its stream when it was handed in.
-    pub fn number(&self) -> Number {
-        self.number
+impl PublishAckFuture {
+    /// The sequence number assigned when the message was queued.
+    pub fn sequence(&self) -> Sequence {
+        self.sequence
     }
 }
 
-impl fmt::Debug for PendingReceipt {
+impl fmt::Debug for PublishAckFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PendingReceipt").field("number", &self.number).finish_non_exhaustive()
+        f.debug_struct("PendingReceipt").field("number", &self.sequence).finish_non_exhaustive()
     }
 }
 
-impl Future for PendingReceipt {
-    type Output = Result<Receipt, SendError>;
+impl Future for PublishAckFuture {
+    type Output = Result<PublishAck, SendError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(token) = self.token else { return Poll::Pending };
+        let polled = self.shared.with(|state, _| state.publish_acks.poll(token, context));
+        if polled.is_ready() {
+            self.token = None;
+        }
+        polled
+    }
+}
+
+impl Drop for PublishAckFuture {
+    fn drop(&mut self) {
+        if let Some(token) = self.token {
+            self.shared.with(|state, _| drop(state.publish_acks.abandon(token)));
+        }
+    }
+}
+
+/// The futures of a send that requested a delivery receipt.
+#[derive(Debug)]
+pub struct TrackedSend {
+    /// Resolves when the message is durable.
+    pub ack: PublishAckFuture,
+    /// Resolves when the message has left every inbox. If this is dropped, a receipt that arrives while the producer is
+    /// open is lost.
+    pub receipt: ReceiptFuture,
+}
+
+/// Resolves to the outcome in a send's delivery receipt.
+#[must_use = "the delivery receipt says whether the message was consumed"]
+pub struct ReceiptFuture {
+    shared: Arc<Shared>,
+    /// `None` once the future has completed.
+    token: Option<Token>,
+}
+
+impl fmt::Debug for ReceiptFuture {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PendingDelivery").finish_non_exhaustive()
+    }
+}
+
+impl Future for ReceiptFuture {
+    type Output = Result<DeliveryOutcome, ReceiptError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(token) = self.token else { return Poll::Pending };
@@ -247,55 +299,10 @@ impl Future for PendingReceipt {
     }
 }
 
-impl Drop for PendingReceipt {
+impl Drop for ReceiptFuture {
     fn drop(&mut self) {
         if let Some(token) = self.token {
             self.shared.with(|state, _| drop(state.receipts.abandon(token)));
-        }
-    }
-}
-
-/// A send that is on its way, and whose recipients are waited for.
-#[derive(Debug)]
-pub struct Tracked {
-    /// Whether it was accepted.
-    pub accepted: PendingReceipt,
-    /// What became of it, once it waits in no inbox any more. Dropping this cancels nothing, but a receipt that comes
-    /// then, while the stream is open, is lost.
-    pub delivered: PendingDelivery,
-}
-
-/// A delivered receipt that is to come.
-#[must_use = "the receipt says what became of the message"]
-pub struct PendingDelivery {
-    shared: Arc<Shared>,
-    /// `None` once it has come.
-    token: Option<Token>,
-}
-
-impl fmt::Debug for PendingDelivery {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PendingDelivery").finish_non_exhaustive()
-    }
-}
-
-impl Future for PendingDelivery {
-    type Output = Result<Fate, NoDelivery>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some(token) = self.token else { return Poll::Pending };
-        let polled = self.shared.with(|state, _| state.deliveries.poll(token, context));
-        if polled.is_ready() {
-            self.token = None;
-        }
-        polled
-    }
-}
-
-impl Drop for PendingDelivery {
-    fn drop(&mut self) {
-        if let Some(token) = self.token {
-            self.shared.with(|state, _| drop(state.deliveries.abandon(token)));
         }
     }
 }

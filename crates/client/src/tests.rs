@@ -1,4 +1,4 @@
-//! The whole client against a fake cluster over loopback.
+//! End-to-end tests of the client against an in-memory cluster over loopback.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use openraft_rt::watch::WatchReceiver as _;
 
 use super::fake::Cluster;
 use super::*;
-use restante_proto::{ClusterId, Name, Position, Refusal, SendRefusal};
+use restante_proto::{ClusterId, ErrorCode, Name, Offset, SendRejection};
 use restante_runtime as runtime;
 use restante_runtime::{Host, RealNetwork};
 
@@ -28,12 +28,12 @@ async fn start(settings: ClientSettings) -> Client {
     within(Client::start(settings, host())).await.unwrap()
 }
 
-/// Fails a test that hangs, long after anything it waits for should have happened.
+/// Fails the test if `future` hangs.
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    runtime::timeout(Duration::from_secs(60), future).await.expect("it hangs")
+    runtime::timeout(Duration::from_secs(60), future).await.expect("timed out")
 }
 
-/// Waits until the client is attached to the server of that name.
+/// Waits until the client is connected to the named server.
 async fn attached(client: &Client, server: &str) {
     let mut servers = client.server();
     within(async {
@@ -51,329 +51,329 @@ async fn pair(client: &Client) -> (Name, Name) {
     (alice, bob)
 }
 
-fn numbers(count: usize) -> Vec<String> {
+fn numbered_payloads(count: usize) -> Vec<String> {
     (1..=count).map(|n| n.to_string()).collect()
 }
 
-async fn send_all(stream: &SendStream, to: &Name, bodies: &[String]) -> Vec<PendingReceipt> {
+async fn send_all(producer: &Producer, to: &Name, payloads: &[String]) -> Vec<PublishAckFuture> {
     let mut pending = Vec::new();
-    for body in bodies {
-        pending.push(within(stream.send(to, body.as_str())).await.unwrap());
+    for payload in payloads {
+        pending.push(within(producer.send(to, payload.as_str())).await.unwrap());
     }
     pending
 }
 
 #[tokio::test]
-async fn messages_go_in_order_and_come_with_their_headers() {
+async fn messages_arrive_in_order_with_headers() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let mut inbox = client.listen(&bob, 10).await.unwrap();
-    let stream = client.open_stream(&alice).await.unwrap();
+    let mut consumer = client.consume(&bob, 10).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
     let message = Message::new("1").header("kind", "first").header("kind", "again");
-    let first = stream.send(&bob, message.clone()).await.unwrap();
-    let rest = send_all(&stream, &bob, &numbers(100)[1..]).await;
-    assert_eq!(within(first).await.unwrap().position, Position(1));
+    let first = producer.send(&bob, message.clone()).await.unwrap();
+    let rest = send_all(&producer, &bob, &numbered_payloads(100)[1..]).await;
+    assert_eq!(within(first).await.unwrap().offset, Offset(1));
     assert!(within(join_all(rest)).await.iter().all(Result::is_ok));
     for n in 1..=100u64 {
-        let delivery = within(inbox.next()).await.unwrap().unwrap();
-        assert_eq!((delivery.position.0, delivery.number.0), (n, n));
-        assert_eq!(delivery.body, n.to_string());
+        let delivery = within(consumer.next()).await.unwrap().unwrap();
+        assert_eq!((delivery.offset.0, delivery.sequence.0), (n, n));
+        assert_eq!(delivery.payload, n.to_string());
         assert_eq!(delivery.from, alice);
         if n == 1 {
             assert_eq!(delivery.headers, *message.headers());
         }
-        inbox.acknowledge(delivery.position);
+        consumer.ack_up_to(delivery.offset);
     }
-    within(inbox.flush()).await.unwrap();
+    within(consumer.flush()).await.unwrap();
     assert_eq!(cluster.office.lock().inboxes["bob"].floor, 100);
-    let refused = within(stream.send(&name("nobody"), "x").await.unwrap()).await;
-    assert_eq!(refused, Err(SendError::Refused(SendRefusal::NoSuchClient)));
-    let who: Vec<String> = client.who().await.unwrap().into_iter().map(|row| row.name.to_string()).collect();
-    assert_eq!(who, ["alice", "bob"]);
-    assert!(matches!(client.status().await, Err(Error::Refused(_))));
+    let rejected = within(producer.send(&name("unknown"), "x").await.unwrap()).await;
+    assert_eq!(rejected, Err(SendError::Rejected(SendRejection::NoSuchClient)));
+    let names: Vec<String> = client.clients().await.unwrap().into_iter().map(|row| row.name.to_string()).collect();
+    assert_eq!(names, ["alice", "bob"]);
+    assert!(matches!(client.status().await, Err(Error::Rejected(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_survive_a_cut_connection_and_a_killed_server() {
+async fn pipelined_sends_survive_dropped_connections_and_a_killed_server() {
     let cluster = Cluster::new(3).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let mut inbox = client.listen(&bob, 500).await.unwrap();
-    let stream = client.open_stream(&alice).await.unwrap();
-    // The first server applies some and dies before it says so; the second likewise, and then all of it is killed.
+    let mut consumer = client.consume(&bob, 500).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
+    // The first two servers each apply a send and drop the connection before acking it. The third is killed later.
     cluster.servers[0].orders.lock().cut_after = Some(2500);
     cluster.servers[1].orders.lock().cut_after = Some(4000);
-    let bodies = numbers(20_000);
+    let payloads = numbered_payloads(20_000);
     let sender = runtime::spawn({
-        let (bob, bodies) = (bob.clone(), bodies.clone());
+        let (bob, payloads) = (bob.clone(), payloads.clone());
         async move {
-            let pending = send_all(&stream, &bob, &bodies).await;
+            let pending = send_all(&producer, &bob, &payloads).await;
             within(join_all(pending)).await
         }
     });
     let mut got = Vec::new();
-    while got.len() < bodies.len() {
-        let delivery = within(inbox.next()).await.unwrap().unwrap();
-        got.push(String::from_utf8(delivery.body.to_vec()).unwrap());
-        assert_eq!(delivery.position.0, got.len() as u64, "each once, in order");
-        inbox.acknowledge(delivery.position);
+    while got.len() < payloads.len() {
+        let delivery = within(consumer.next()).await.unwrap().unwrap();
+        got.push(String::from_utf8(delivery.payload.to_vec()).unwrap());
+        assert_eq!(delivery.offset.0, got.len() as u64, "each once, in order");
+        consumer.ack_up_to(delivery.offset);
         if got.len() == 12_000 {
             cluster.kill(2);
         }
     }
-    assert_eq!(got, bodies);
+    assert_eq!(got, payloads);
     let receipts = sender.await.unwrap();
     for (n, receipt) in (1..).zip(&receipts) {
-        assert_eq!(receipt.as_ref().map(|r| (r.number.0, r.position.0)), Ok((n, n)));
+        assert_eq!(receipt.as_ref().map(|r| (r.sequence.0, r.offset.0)), Ok((n, n)));
     }
-    within(inbox.close()).await.unwrap();
-    let office = cluster.office.lock();
-    assert!(office.repeats > 0, "something was sent again");
-    assert_eq!((office.inboxes["bob"].floor, office.inboxes["bob"].detached_at), (20_000, Some(20_000)));
-    assert!(office.inboxes["bob"].epoch >= 3, "the reader attached again after each move");
-    assert!(office.acknowledgements < 10_000, "acknowledgements are joined: {}", office.acknowledgements);
+    within(consumer.close()).await.unwrap();
+    let state = cluster.office.lock();
+    assert!(state.repeats > 0, "some sends were retried");
+    assert_eq!((state.inboxes["bob"].floor, state.inboxes["bob"].detached_at), (20_000, Some(20_000)));
+    assert!(state.inboxes["bob"].epoch >= 3, "the consumer reattached after each failover");
+    assert!(state.acks < 10_000, "acks are coalesced: {}", state.acks);
 }
 
 #[tokio::test]
-async fn it_moves_when_told_to_and_goes_on() {
+async fn client_follows_redirect() {
     let cluster = Cluster::new(2).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
     attached(&client, "a").await;
     cluster.servers[0].orders.lock().moves = true;
     cluster.stir();
     attached(&client, "b").await;
-    within(within(stream.send(&bob, "x")).await.unwrap()).await.unwrap();
-    assert_eq!(cluster.bodies("bob"), ["x"]);
+    within(within(producer.send(&bob, "x")).await.unwrap()).await.unwrap();
+    assert_eq!(cluster.payloads("bob"), ["x"]);
 }
 
 #[tokio::test]
-async fn it_leaves_a_server_that_is_silent() {
+async fn client_fails_over_from_silent_server() {
     let cluster = Cluster::new(2).await;
     let mut quick = settings(&cluster);
-    quick.silence = Duration::from_millis(90);
+    quick.heartbeat_timeout = Duration::from_millis(90);
     let client = start(quick).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
     cluster.servers[0].orders.lock().mute = true;
-    let receipt = stream.send(&bob, "x").await.unwrap();
+    let receipt = producer.send(&bob, "x").await.unwrap();
     within(receipt).await.unwrap();
     attached(&client, "b").await;
 }
 
 #[tokio::test]
-async fn an_idle_connection_is_kept_by_pings() {
+async fn pings_keep_idle_connection_alive() {
     let cluster = Cluster::new(2).await;
     let mut quick = settings(&cluster);
-    quick.silence = Duration::from_millis(300);
+    quick.heartbeat_timeout = Duration::from_millis(300);
     let client = start(quick).await;
     attached(&client, "a").await;
     let mut server = client.server();
     drop(server.borrow_and_update());
     let moved = runtime::timeout(Duration::from_secs(1), server.changed()).await;
-    assert!(moved.is_err(), "it stays where it is");
+    assert!(moved.is_err(), "the client did not fail over");
 }
 
 #[tokio::test]
-async fn a_newer_reader_fences_the_older_one() {
+async fn new_consumer_fences_the_old_one() {
     let cluster = Cluster::new(2).await;
     let (one, two) = (start(settings(&cluster)).await, start(settings(&cluster)).await);
     let (_, bob) = pair(&one).await;
-    let mut old = one.listen(&bob, 10).await.unwrap();
-    let _new = two.listen(&bob, 10).await.unwrap();
+    let mut old = one.consume(&bob, 10).await.unwrap();
+    let _new = two.consume(&bob, 10).await.unwrap();
     let error = within(old.next()).await.unwrap().unwrap_err();
     assert_eq!(error, Error::Fenced { name: bob, epoch: restante_proto::Epoch(1), by: Some(restante_proto::Epoch(2)) });
     assert!(within(old.next()).await.is_none());
     within(old.close()).await.unwrap();
-    assert_eq!(cluster.office.lock().inboxes["bob"].epoch, 2, "it does not fence back");
+    assert_eq!(cluster.office.lock().inboxes["bob"].epoch, 2, "the fenced consumer does not reattach");
 }
 
 #[tokio::test]
-async fn a_reader_that_was_replaced_while_it_moved_is_fenced() {
+async fn consumer_replaced_during_failover_is_fenced() {
     let cluster = Cluster::new(2).await;
     let (one, mut only_b) = (start(settings(&cluster)).await, settings(&cluster));
-    only_b.home = Some(name("b"));
+    only_b.preferred_server = Some(name("b"));
     let two = start(only_b).await;
     let (_, bob) = pair(&one).await;
-    let mut old = one.listen(&bob, 10).await.unwrap();
+    let mut old = one.consume(&bob, 10).await.unwrap();
     cluster.servers[0].orders.lock().mute = true;
-    let _new = two.listen(&bob, 10).await.unwrap();
+    let _new = two.consume(&bob, 10).await.unwrap();
     cluster.kill(0);
     let error = within(old.next()).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Fenced { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn the_end_of_a_registration_ends_its_reader() {
+async fn deregistration_ends_the_consumer() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
     let again = client.register(&bob).await.unwrap_err();
-    assert!(matches!(again, Error::Refused(Refusal::AlreadyRegistered { .. })), "{again}");
+    assert!(matches!(again, Error::Rejected(ErrorCode::AlreadyRegistered { .. })), "{again}");
     client.ensure_registered(&bob).await.unwrap();
-    let mut inbox = client.listen(&bob, 10).await.unwrap();
+    let mut consumer = client.consume(&bob, 10).await.unwrap();
     client.deregister(&bob).await.unwrap();
-    let error = within(inbox.next()).await.unwrap().unwrap_err();
+    let error = within(consumer.next()).await.unwrap().unwrap_err();
     assert_eq!(error, Error::RegistrationEnded { name: bob.clone() });
-    let gone = client.listen(&bob, 10).await.unwrap_err();
-    assert_eq!(gone, Error::Refused(Refusal::NotRegistered));
-    assert_eq!(client.listen(&alice, 0).await.unwrap_err(), Error::BadWindow { asked: 0 });
+    let gone = client.consume(&bob, 10).await.unwrap_err();
+    assert_eq!(gone, Error::Rejected(ErrorCode::NotRegistered));
+    assert_eq!(client.consume(&alice, 0).await.unwrap_err(), Error::InvalidPrefetch { requested: 0 });
 }
 
 #[tokio::test]
-async fn an_idle_stream_that_expired_opens_again_by_itself() {
+async fn expired_producer_reopens_automatically() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
-    within(stream.send(&bob, "1").await.unwrap()).await.unwrap();
-    cluster.expire_streams();
-    let pending = send_all(&stream, &bob, &numbers(9)[1..]).await;
+    let producer = client.open_producer(&alice).await.unwrap();
+    within(producer.send(&bob, "1").await.unwrap()).await.unwrap();
+    cluster.expire_producers();
+    let pending = send_all(&producer, &bob, &numbered_payloads(9)[1..]).await;
     assert!(within(join_all(pending)).await.iter().all(Result::is_ok));
-    assert_eq!(cluster.bodies("bob"), numbers(9));
+    assert_eq!(cluster.payloads("bob"), numbered_payloads(9));
 }
 
 #[tokio::test]
-async fn a_full_disk_delays_but_loses_nothing() {
+async fn full_disk_delays_sends_without_loss() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
     cluster.office.lock().full_for = 3;
-    let pending = send_all(&stream, &bob, &numbers(9)).await;
+    let pending = send_all(&producer, &bob, &numbered_payloads(9)).await;
     assert!(within(join_all(pending)).await.iter().all(Result::is_ok));
-    assert_eq!(cluster.bodies("bob"), numbers(9));
+    assert_eq!(cluster.payloads("bob"), numbered_payloads(9));
 }
 
 #[tokio::test]
-async fn a_send_is_given_up_only_if_asked_for() {
+async fn send_timeout_reports_unknown_with_last_error() {
     let cluster = Cluster::new(1).await;
-    let mut impatient = settings(&cluster);
-    impatient.send_timeout = Some(Duration::from_secs(1));
-    let client = start(impatient).await;
+    let mut short_timeout = settings(&cluster);
+    short_timeout.send_timeout = Some(Duration::from_secs(1));
+    let client = start(short_timeout).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
     cluster.office.lock().full_for = usize::MAX;
-    let error = within(stream.send(&bob, "x").await.unwrap()).await.unwrap_err();
-    let SendError::Unknown(Doubt::TimedOut { trouble, .. }) = &error else { panic!("{error}") };
-    assert!(trouble.contains("disk is full"), "{trouble}");
+    let error = within(producer.send(&bob, "x").await.unwrap()).await.unwrap_err();
+    let SendError::Unknown(AbortReason::TimedOut { last_error, .. }) = &error else { panic!("{error}") };
+    assert!(last_error.contains("disk is full"), "{last_error}");
 }
 
 #[tokio::test]
-async fn sending_waits_for_room() {
+async fn send_waits_for_capacity() {
     let cluster = Cluster::new(1).await;
     let mut small = settings(&cluster);
-    small.pending_bytes = 100_000;
-    small.stream_window = 3;
+    small.max_pending_bytes = 100_000;
+    small.max_in_flight = 3;
     let client = start(small).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
     cluster.servers[0].orders.lock().mute = true;
-    let mut pending = send_all(&stream, &bob, &numbers(3)).await;
-    let mut fourth = Box::pin(stream.send(&bob, "4"));
-    assert!(futures::poll!(fourth.as_mut()).is_pending(), "the window is full");
+    let mut pending = send_all(&producer, &bob, &numbered_payloads(3)).await;
+    let mut fourth = Box::pin(producer.send(&bob, "4"));
+    assert!(futures::poll!(fourth.as_mut()).is_pending(), "max_in_flight is reached");
     cluster.servers[0].orders.lock().mute = false;
     cluster.stir();
     pending.push(within(fourth).await.unwrap());
     assert!(within(join_all(pending)).await.iter().all(Result::is_ok));
     cluster.servers[0].orders.lock().mute = true;
-    let big = stream.send(&bob, vec![b'5'; 90_000]).await.unwrap();
+    let big = producer.send(&bob, vec![b'5'; 90_000]).await.unwrap();
     let other = client.handle.0.clone();
-    let mut more = Box::pin(stream.send(&bob, vec![b'6'; 20_000]));
-    assert!(futures::poll!(more.as_mut()).is_pending(), "the bytes are used up");
+    let mut more = Box::pin(producer.send(&bob, vec![b'6'; 20_000]));
+    assert!(futures::poll!(more.as_mut()).is_pending(), "max_pending_bytes is reached");
     drop(other);
     cluster.servers[0].orders.lock().mute = false;
     cluster.stir();
     within(big).await.unwrap();
     within(within(more).await.unwrap()).await.unwrap();
-    let large = stream.send(&bob, vec![0; restante_proto::limits::BODY_BYTES_MAX + 1]).await.unwrap_err();
-    assert!(matches!(large, Error::TooLarge { what: "body", .. }), "{large}");
+    let large = producer.send(&bob, vec![0; restante_proto::limits::PAYLOAD_BYTES_MAX + 1]).await.unwrap_err();
+    assert!(matches!(large, Error::TooLarge { part: "payload", .. }), "{large}");
     let headers = Message::from("x").header("h", "v".repeat(restante_proto::limits::HEADERS_BYTES_MAX));
-    let large = stream.send(&bob, headers).await.unwrap_err();
-    assert!(matches!(large, Error::TooLarge { what: "headers", .. }), "{large}");
+    let large = producer.send(&bob, headers).await.unwrap_err();
+    assert!(matches!(large, Error::TooLarge { part: "headers", .. }), "{large}");
 }
 
 #[tokio::test]
-async fn flushing_covers_what_was_acknowledged_out_of_order() {
+async fn flush_covers_out_of_order_acks() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let mut inbox = client.listen(&bob, 1000).await.unwrap();
-    let stream = client.open_stream(&alice).await.unwrap();
-    within(join_all(send_all(&stream, &bob, &numbers(600)).await)).await;
+    let mut consumer = client.consume(&bob, 1000).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
+    within(join_all(send_all(&producer, &bob, &numbered_payloads(600)).await)).await;
     for _ in 0..600 {
-        let delivery = within(inbox.next()).await.unwrap().unwrap();
-        if delivery.position.0 % 2 == 0 {
-            inbox.acknowledge_one(delivery.position);
+        let delivery = within(consumer.next()).await.unwrap().unwrap();
+        if delivery.offset.0 % 2 == 0 {
+            consumer.ack(delivery.offset);
         }
     }
-    // Far more ranges than one command may name.
-    within(inbox.flush()).await.unwrap();
+    // The 300 ack ranges do not fit into one command.
+    within(consumer.flush()).await.unwrap();
     let left: Vec<u64> = cluster.office.lock().inboxes["bob"].messages.keys().copied().collect();
     assert_eq!(left, (1..600).step_by(2).collect::<Vec<u64>>());
-    inbox.acknowledge(Position(u64::MAX));
-    within(inbox.flush()).await.unwrap();
-    assert_eq!(cluster.office.lock().inboxes["bob"].floor, 600, "no more than what was taken");
+    consumer.ack_up_to(Offset(u64::MAX));
+    within(consumer.flush()).await.unwrap();
+    assert_eq!(cluster.office.lock().inboxes["bob"].floor, 600, "acks are clamped to the received offset");
 }
 
 #[tokio::test]
-async fn closing_says_goodbye_and_leaves_nothing_open() {
+async fn close_waits_for_acks_and_detaches_consumers() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let mut inbox = client.listen(&bob, 10).await.unwrap();
-    let stream = client.open_stream(&alice).await.unwrap();
-    let pending = send_all(&stream, &bob, &numbers(20)).await;
+    let mut consumer = client.consume(&bob, 10).await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
+    let pending = send_all(&producer, &bob, &numbered_payloads(20)).await;
     for _ in 0..5 {
-        let delivery = within(inbox.next()).await.unwrap().unwrap();
-        inbox.acknowledge(Position(delivery.position.0 - 1));
+        let delivery = within(consumer.next()).await.unwrap().unwrap();
+        consumer.ack_up_to(Offset(delivery.offset.0 - 1));
     }
     within(client.clone().close()).await;
-    assert!(within(join_all(pending)).await.iter().all(Result::is_ok), "it waits for receipts");
-    assert!(within(inbox.next()).await.is_none());
-    assert_eq!(stream.send(&bob, "x").await.unwrap_err(), Error::Closed);
-    assert_eq!(client.who().await.unwrap_err(), Error::Closed);
-    let office = cluster.office.lock();
-    assert_eq!((office.inboxes["bob"].floor, office.inboxes["bob"].detached_at), (4, Some(5)));
+    assert!(within(join_all(pending)).await.iter().all(Result::is_ok), "close waits for publish acks");
+    assert!(within(consumer.next()).await.is_none());
+    assert_eq!(producer.send(&bob, "x").await.unwrap_err(), Error::Closed);
+    assert_eq!(client.clients().await.unwrap_err(), Error::Closed);
+    let state = cluster.office.lock();
+    assert_eq!((state.inboxes["bob"].floor, state.inboxes["bob"].detached_at), (4, Some(5)));
 }
 
 #[tokio::test]
-async fn the_last_handle_closes_the_client_and_receipts_still_come() {
+async fn dropping_last_handle_closes_client_after_pending_acks() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
-    let stream = client.open_stream(&alice).await.unwrap();
-    let receipt = stream.send(&bob, "x").await.unwrap();
+    let producer = client.open_producer(&alice).await.unwrap();
+    let receipt = producer.send(&bob, "x").await.unwrap();
     let mut server = client.server();
-    drop((client, stream));
+    drop((client, producer));
     within(receipt).await.unwrap();
     within(async { while server.changed().await.is_ok() {} }).await;
 }
 
 #[test]
-fn a_client_ends_with_the_runtime_that_it_was_started_in() {
+fn client_ends_with_its_runtime() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let first = runtime();
     let (client, receipt) = first.block_on(async {
         let cluster = Cluster::new(1).await;
         let client = start(settings(&cluster)).await;
         let (alice, bob) = pair(&client).await;
-        let stream = client.open_stream(&alice).await.unwrap();
-        let receipt = stream.send(&bob, "x").await.unwrap();
+        let producer = client.open_producer(&alice).await.unwrap();
+        let receipt = producer.send(&bob, "x").await.unwrap();
         (client, receipt)
     });
     drop(first);
     runtime().block_on(async {
-        assert_eq!(within(receipt).await, Err(SendError::NotSent(Doubt::Closed)));
-        assert_eq!(within(client.who()).await.unwrap_err(), Error::Closed);
+        assert_eq!(within(receipt).await, Err(SendError::NotSent(AbortReason::Closed)));
+        assert_eq!(within(client.clients()).await.unwrap_err(), Error::Closed);
     });
 }
 
-/// Whoever asks has no other way to the stream that was lost.
+/// The requester's producer is private, so the requester must replace it itself.
 #[tokio::test]
-async fn a_requester_goes_on_after_its_stream_was_closed_in_doubt() {
+async fn requester_replaces_a_lost_producer() {
     let cluster = Cluster::new(2).await;
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
@@ -381,30 +381,30 @@ async fn a_requester_goes_on_after_its_stream_was_closed_in_doubt() {
     let deadline = Duration::from_millis(100);
     cluster.servers[0].orders.lock().mute = true;
     let unknown = requester.request(&bob, "1", deadline).await.unwrap_err();
-    assert!(matches!(unknown, RequestError::NotAsked(SendError::Unknown(_))), "{unknown}");
-    cluster.expire_streams();
+    assert!(matches!(unknown, RequestError::Send(SendError::Unknown(_))), "{unknown}");
+    cluster.expire_producers();
     cluster.kill(0);
     attached(&client, "b").await;
     let error = within(async {
         loop {
             match requester.request(&bob, "2", deadline).await.unwrap_err() {
-                // It went behind the one that was in doubt.
-                RequestError::NotAsked(_) => {}
+                // This request was queued behind the one with the unknown outcome.
+                RequestError::Send(_) => {}
                 error => break error,
             }
         }
     });
-    assert_eq!(error.await, RequestError::NoReply { after: deadline }, "it was accepted");
+    assert_eq!(error.await, RequestError::NoReply { timeout: deadline }, "the request was stored");
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_with_the_addresses_and_the_cause() {
+async fn unreachable_error_lists_addresses_and_cause() {
     let cluster = Cluster::new(2).await;
-    let mut impatient = settings(&cluster);
-    impatient.timeout = Duration::from_secs(1);
+    let mut short_timeout = settings(&cluster);
+    short_timeout.timeout = Duration::from_secs(1);
     cluster.kill(0);
     cluster.kill(1);
-    let error = within(Client::start(impatient, host())).await.unwrap_err().to_string();
+    let error = within(Client::start(short_timeout, host())).await.unwrap_err().to_string();
     assert!(cluster.addresses().iter().all(|address| error.contains(address)), "{error}");
     assert!(error.contains("is the cluster running?") && error.contains("refused"), "{error}");
     let none: [String; 0] = [];
@@ -412,7 +412,7 @@ async fn nobody_there_is_said_with_the_addresses_and_the_cause() {
 }
 
 #[tokio::test]
-async fn a_server_of_another_cluster_ends_the_client() {
+async fn server_of_another_cluster_ends_the_client() {
     let cluster = Cluster::new(2).await;
     let client = start(settings(&cluster)).await;
     cluster.servers[1].orders.lock().cluster = Some(ClusterId(8));
@@ -421,21 +421,21 @@ async fn a_server_of_another_cluster_ends_the_client() {
     cluster.kill(0);
     let mut server = client.server();
     within(async { while server.changed().await.is_ok() {} }).await;
-    let error = client.who().await.unwrap_err();
+    let error = client.clients().await.unwrap_err();
     assert!(matches!(error, Error::WrongCluster { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn it_prefers_its_home_and_does_not_flap() {
+async fn preferred_server_is_used_once_without_flapping() {
     let cluster = Cluster::new(3).await;
-    let mut homely = ClientSettings::new([cluster.addresses()[0].clone()]);
-    homely.home = Some(name("c"));
-    let client = start(homely.clone()).await;
-    assert_eq!(client.register(&name("x")).await.unwrap().home, name("c"));
+    let mut preferring = ClientSettings::new([cluster.addresses()[0].clone()]);
+    preferring.preferred_server = Some(name("c"));
+    let client = start(preferring.clone()).await;
+    assert_eq!(client.register(&name("x")).await.unwrap().server, name("c"));
     cluster.servers[2].orders.lock().moves = true;
     cluster.stir();
     attached(&client, "a").await;
-    homely.home = Some(name("zz"));
-    let error = within(Client::start(homely, host())).await.unwrap_err();
-    assert!(matches!(error, Error::NoSuchHome { .. }), "{error}");
+    preferring.preferred_server = Some(name("zz"));
+    let error = within(Client::start(preferring, host())).await.unwrap_err();
+    assert!(matches!(error, Error::NoSuchServer { .. }), "{error}");
 }

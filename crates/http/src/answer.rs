@@ -1,78 +1,78 @@
-//! Answers: a status, a JSON object, and the headers that belong to them.
+//! Responses of the unversioned routes: a status, a JSON object and a few headers.
 
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::body::Body;
-use super::fields::BadFields;
-use super::guard::BadHead;
-use super::intake::{BadBody, Room};
+use super::fields::FieldError;
+use super::guard::HeaderError;
+use super::intake::{BodyError, BufferPermit};
 use super::route::BadRoute;
-use restante_broker::Failure;
+use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
-use restante_proto::{Position, Refusal, SendRefusal};
+use restante_proto::{ErrorCode, Offset, SendRejection};
 
-/// What old clients look for when something is wrong with what they sent.
+/// The frozen `message` for a malformed request.
 const INVALID_DATA: &str = "Invalid data";
-/// The same, of a client's name.
+/// The frozen `message` for an invalid or unknown client name.
 const INVALID_CLIENT: &str = "Invalid client_id";
 
-/// Longest `detail`, in characters.
-const DETAIL_MAX: usize = 1000;
+/// Maximum length of `detail`.
+const DETAIL_CHARS_MAX: usize = 1000;
 
-/// What is wrong, cut where it is long: some errors repeat what they do not understand, and that may be as large as a body.
-pub(super) fn shortened(detail: impl ToString) -> String {
-    detail.to_string().chars().take(DETAIL_MAX).collect()
+/// Truncates an error's text. Some errors quote their input, which can be as large as a request body.
+pub(super) fn truncate_detail(detail: impl ToString) -> String {
+    detail.to_string().chars().take(DETAIL_CHARS_MAX).collect()
 }
 
-/// One answer.
+/// A response of an unversioned route.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct LegacyResponse {
     status: StatusCode,
     body: Map<String, Value>,
     allow: Option<&'static str>,
-    again: bool,
+    retry_after: bool,
     closing: bool,
-    position: Option<Position>,
-    room: Room,
+    offset: Option<Offset>,
+    permit: BufferPermit,
 }
 
-impl Answer {
+impl LegacyResponse {
     fn new(status: StatusCode, message: impl Into<String>) -> Self {
         let body = Map::from_iter([("message".to_owned(), Value::String(message.into()))]);
-        Self { status, body, allow: None, again: false, closing: false, position: None, room: None }
+        Self { status, body, allow: None, retry_after: false, closing: false, offset: None, permit: None }
     }
 
-    /// It was carried out.
-    pub fn done(message: impl Into<String>) -> Self {
+    /// 200 with a `message`.
+    pub fn ok(message: impl Into<String>) -> Self {
         Self::new(StatusCode::OK, message)
     }
 
-    /// It was carried out, and this came of it.
+    /// 200 with these fields and no `message`.
     pub fn with(fields: Value) -> Self {
-        let mut answer = Self::done("");
-        answer.body.clear();
-        answer.and(fields)
+        let mut response = Self::ok("");
+        response.body.clear();
+        response.with_fields(fields)
     }
 
-    /// What is wrong with a request that asks for something that cannot be.
+    /// 400 `Invalid data`.
     pub fn invalid(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, INVALID_DATA).detail(detail)
     }
 
-    /// The same, with the words that old clients know for a client that is not there.
+    /// 400 `Invalid client_id`.
     pub fn invalid_client(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, INVALID_CLIENT).detail(detail)
     }
 
-    /// Not now, and nothing was done.
+    /// 503: nothing was done, and the client may retry.
     pub fn unavailable(detail: impl ToString) -> Self {
-        let answer = Self::new(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable");
-        answer.detail(detail).outcome("nothing was done").again()
+        let response = Self::new(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable");
+        response.detail(detail).outcome("nothing was done").retry_after()
     }
 
-    /// There is nothing of that name.
+    /// 404 with this `message`.
     pub fn not_found(message: &str, detail: impl ToString) -> Self {
         Self::new(StatusCode::NOT_FOUND, message).detail(detail)
     }
@@ -81,8 +81,8 @@ impl Answer {
         Self::new(StatusCode::CONFLICT, "Conflict").detail(detail)
     }
 
-    /// More fields.
-    pub fn and(mut self, fields: Value) -> Self {
+    /// Adds the fields of a JSON object to the body.
+    pub fn with_fields(mut self, fields: Value) -> Self {
         if let Value::Object(fields) = fields {
             self.body.extend(fields);
         }
@@ -90,42 +90,41 @@ impl Answer {
     }
 
     fn detail(self, detail: impl ToString) -> Self {
-        self.and(json!({ "detail": shortened(detail) }))
+        self.with_fields(json!({ "detail": truncate_detail(detail) }))
     }
 
     fn outcome(self, outcome: &str) -> Self {
-        self.and(json!({ "outcome": outcome }))
+        self.with_fields(json!({ "outcome": outcome }))
     }
 
-    /// Says in a header where the message is: in the body old clients know every word.
-    pub fn at(mut self, position: Position) -> Self {
-        self.position = Some(position);
+    /// Reports the message's offset in a header, because the body of `/share` is frozen.
+    pub fn with_offset(mut self, offset: Offset) -> Self {
+        self.offset = Some(offset);
         self
     }
 
-    /// It takes that room until it is taken.
-    pub fn holding(mut self, room: Room) -> Self {
-        self.room = room;
+    /// Holds `permit` until the body has been written.
+    pub fn with_permit(mut self, permit: BufferPermit) -> Self {
+        self.permit = permit;
         self
     }
 
-    /// The connection ends with it.
+    /// Closes the connection after this response.
     pub fn closing(mut self) -> Self {
         self.closing = true;
         self
     }
 
-    fn again(mut self) -> Self {
-        self.again = true;
+    fn retry_after(mut self) -> Self {
+        self.retry_after = true;
         self
     }
 
-    /// As hyper sends it.
     pub fn into_response(self) -> Response<Body> {
         let mut text = Value::Object(self.body).to_string();
         text.push('\n');
         let mut body = Body::whole(text.into());
-        body.hold(self.room);
+        body.hold(self.permit);
         let mut response = Response::new(body);
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
@@ -134,11 +133,11 @@ impl Answer {
         if let Some(allow) = self.allow {
             headers.insert(ALLOW, HeaderValue::from_static(allow));
         }
-        if self.again {
+        if self.retry_after {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        if let Some(position) = self.position {
-            headers.insert("restante-position", HeaderValue::from(position.0));
+        if let Some(offset) = self.offset {
+            headers.insert("restante-position", HeaderValue::from(offset.0));
         }
         if self.closing {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
@@ -147,123 +146,134 @@ impl Answer {
     }
 }
 
-impl From<BadRoute> for Answer {
-    fn from(bad: BadRoute) -> Self {
-        match &bad {
-            BadRoute::NoSuchPath => Self::not_found("Not found", bad),
-            BadRoute::Name(why) => Self::not_found(INVALID_CLIENT, why),
+impl From<BadRoute> for LegacyResponse {
+    fn from(error: BadRoute) -> Self {
+        match &error {
+            BadRoute::NoSuchPath => Self::not_found("Not found", error),
+            BadRoute::Name(reason) => Self::not_found(INVALID_CLIENT, reason),
             BadRoute::Method { allow } => {
                 let allow = Some(*allow);
-                Self { allow, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed").detail(bad) }
+                Self { allow, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed").detail(error) }
             }
-            BadRoute::Number { .. } | BadRoute::Query { .. } => Self::invalid(bad),
+            BadRoute::Number { .. } | BadRoute::Query { .. } => Self::invalid(error),
         }
     }
 }
 
-impl From<BadHead> for Answer {
-    fn from(bad: BadHead) -> Self {
-        match bad {
-            BadHead::Origin(_) | BadHead::Host(_) => Self::new(StatusCode::FORBIDDEN, "Forbidden").detail(bad),
-            BadHead::ContentType(_) => {
-                Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported media type").detail(bad)
+impl From<HeaderError> for LegacyResponse {
+    fn from(error: HeaderError) -> Self {
+        match error {
+            HeaderError::Origin(_) | HeaderError::Host(_) => {
+                Self::new(StatusCode::FORBIDDEN, "Forbidden").detail(error)
+            }
+            HeaderError::ContentType(_) => {
+                Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported media type").detail(error)
             }
         }
     }
 }
 
-impl From<BadBody> for Answer {
-    fn from(bad: BadBody) -> Self {
-        let (status, message) = match bad {
-            BadBody::NoRoom => return Self::unavailable(bad).closing(),
-            BadBody::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Payload too large"),
-            BadBody::Slow => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
-            BadBody::Broken(_) => (StatusCode::BAD_REQUEST, INVALID_DATA),
+impl From<BodyError> for LegacyResponse {
+    fn from(error: BodyError) -> Self {
+        let (status, message) = match error {
+            BodyError::NoCapacity => return Self::unavailable(error).closing(),
+            BodyError::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Payload too large"),
+            BodyError::Slow => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
+            BodyError::Broken(_) => (StatusCode::BAD_REQUEST, INVALID_DATA),
         };
-        Self::new(status, message).detail(bad).closing()
+        Self::new(status, message).detail(error).closing()
     }
 }
 
-impl From<BadFields> for Answer {
-    fn from(bad: BadFields) -> Self {
-        match bad {
-            BadFields::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload too large").detail(bad),
+impl From<FieldError> for LegacyResponse {
+    fn from(error: FieldError) -> Self {
+        match error {
+            FieldError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload too large").detail(error),
             other => Self::invalid(other),
         }
     }
 }
 
-impl From<Failure> for Answer {
-    fn from(failure: Failure) -> Self {
+impl From<RequestError> for LegacyResponse {
+    fn from(failure: RequestError) -> Self {
         match failure {
-            Failure::Refused(refusal) => refused(refusal),
-            Failure::Send(refusal) => {
-                let reason = match refusal {
-                    SendRefusal::NoSuchClient => "no_such_client",
-                    SendRefusal::InboxFull => "inbox_full",
-                    SendRefusal::Recipients(_) => "recipients",
-                    SendRefusal::NoSuchChannel => "no_such_channel",
-                    SendRefusal::TooManyInboxes { .. } => "too_many_inboxes",
-                    SendRefusal::NoRoomForReceipt => "no_room_for_receipt",
-                    SendRefusal::TooManyScheduled { .. } => "too_many_scheduled",
+            RequestError::Rejected(error_code) => from_error_code(error_code),
+            RequestError::Send(error_code) => {
+                let reason = match error_code {
+                    SendRejection::NoSuchClient => "no_such_client",
+                    SendRejection::InboxFull => "inbox_full",
+                    SendRejection::Recipients(_) => "recipients",
+                    SendRejection::NoSuchTopic => "no_such_channel",
+                    SendRejection::TooManyInboxes { .. } => "too_many_inboxes",
+                    SendRejection::NoCapacityForReceipt => "no_room_for_receipt",
+                    SendRejection::TooManyScheduled { .. } => "too_many_scheduled",
                 };
                 let fields = json!({ "outcome": "refused", "reason": reason });
-                Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Refused").detail(refusal).and(fields)
+                Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Refused").detail(error_code).with_fields(fields)
             }
-            Failure::Stream(failure) => stream_failed(failure),
-            Failure::Unavailable(refusal) => Self::unavailable(refusal),
-            Failure::TooManyKeys => {
-                let detail = "too many idempotency keys of this sender hold: number your sends on a stream of your own";
-                Self::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(detail).again()
+            RequestError::Producer(failure) => from_send_failure(failure),
+            RequestError::Unavailable(error_code) => Self::unavailable(error_code),
+            RequestError::TooManyKeys => {
+                let detail = "this sender has too many live idempotency keys; use a producer with sequence numbers \
+                     instead";
+                Self::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(detail).retry_after()
             }
-            Failure::Busy => Self::unavailable("the server is busy: too much is on its way"),
-            Failure::Down(server) => {
-                Self::unavailable(format!("server {server} is down: name another one, or ask again"))
+            RequestError::Busy => Self::unavailable("the server has too many requests in flight; retry shortly"),
+            RequestError::TargetDown(server) => {
+                Self::unavailable(format!("server {server} is down; choose another server or retry"))
             }
-            Failure::Beyond(last) => Self::invalid(format!("the inbox has no message yet behind position {last}")),
-            Failure::Unknown => {
-                let detail = "the cluster did not answer in time: whether it was carried out, or will be, is not known";
+            RequestError::AckBeyondEnd(last) => {
+                Self::invalid(format!("offset is beyond the end of the inbox, whose last offset is {last}"))
+            }
+            RequestError::Unknown => {
+                let detail = "timed out waiting for the cluster; the request may or may not take effect";
                 Self::new(StatusCode::GATEWAY_TIMEOUT, "Outcome unknown").detail(detail).outcome("unknown")
             }
         }
     }
 }
 
-fn refused(refusal: Refusal) -> Answer {
-    match &refusal {
-        Refusal::NotRegistered => Answer::not_found(INVALID_CLIENT, "no client of that name is registered"),
-        Refusal::RegistrationEnded => Answer::conflict(&refusal).and(json!({ "reason": "registration_ended" })),
-        Refusal::EpochMoved { current } => {
-            Answer::conflict(&refusal).and(json!({ "reason": "fenced", "epoch": current.0 }))
+fn from_error_code(error_code: ErrorCode) -> LegacyResponse {
+    match &error_code {
+        ErrorCode::NotRegistered => LegacyResponse::not_found(INVALID_CLIENT, "no client of that name is registered"),
+        ErrorCode::RegistrationEnded => {
+            LegacyResponse::conflict(&error_code).with_fields(json!({ "reason": "registration_ended" }))
         }
-        Refusal::ReadBySession => Answer::conflict(&refusal).and(json!({ "reason": "read_by_session" })),
-        Refusal::NoSuchServer => Answer::invalid("the cluster has no such server"),
-        Refusal::Malformed(_) => Answer::conflict(&refusal),
-        Refusal::TooManyClients { .. } | Refusal::TooManyStreams { .. } => {
-            Answer::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&refusal).again()
+        ErrorCode::EpochMismatch { current } => {
+            LegacyResponse::conflict(&error_code).with_fields(json!({ "reason": "fenced", "epoch": current.0 }))
         }
-        _ => Answer::unavailable(&refusal),
+        ErrorCode::AttachedBySession => {
+            LegacyResponse::conflict(&error_code).with_fields(json!({ "reason": "attached_by_session" }))
+        }
+        ErrorCode::NoSuchServer => LegacyResponse::invalid("the cluster has no such server"),
+        ErrorCode::Malformed(_) => LegacyResponse::conflict(&error_code),
+        ErrorCode::TooManyClients { .. } | ErrorCode::TooManyProducers { .. } => {
+            LegacyResponse::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&error_code).retry_after()
+        }
+        _ => LegacyResponse::unavailable(&error_code),
     }
 }
 
-fn stream_failed(failure: SendFailure) -> Answer {
+fn from_send_failure(failure: SendFailure) -> LegacyResponse {
     let reason = |reason: &str| json!({ "outcome": "not taken", "reason": reason });
     match &failure {
         SendFailure::Gap { expected } => {
-            Answer::conflict(&failure).and(reason("gap")).and(json!({ "expected": expected.0 }))
+            LegacyResponse::conflict(&failure).with_fields(reason("gap")).with_fields(json!({ "expected": expected.0 }))
         }
-        SendFailure::OtherContent => Answer::conflict(&failure).and(reason("other_content")),
-        SendFailure::AlreadyAnswered => {
-            // It was carried out or refused, and the client said that it knows.
-            Answer::conflict(&failure).and(json!({ "outcome": "answered before", "reason": "already_answered" }))
+        SendFailure::ContentMismatch => LegacyResponse::conflict(&failure).with_fields(reason("other_content")),
+        SendFailure::AlreadyConfirmed => {
+            // The send was stored or rejected earlier, and the client confirmed that outcome.
+            LegacyResponse::conflict(&failure)
+                .with_fields(json!({ "outcome": "answered before", "reason": "already_confirmed" }))
         }
-        SendFailure::StreamClosed => {
-            Answer::new(StatusCode::GONE, "Gone").detail(&failure).and(reason("stream_closed"))
+        SendFailure::ProducerClosed => {
+            LegacyResponse::new(StatusCode::GONE, "Gone").detail(&failure).with_fields(reason("stream_closed"))
         }
-        SendFailure::WindowFull { .. } => {
-            let answer = Answer::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&failure).again();
-            answer.and(reason("window_full"))
+        SendFailure::TooManyInFlight { .. } => {
+            let response =
+                LegacyResponse::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&failure).retry_after();
+            response.with_fields(reason("window_full"))
         }
-        SendFailure::Unavailable(refusal) => Answer::unavailable(refusal),
+        SendFailure::Unavailable(error_code) => LegacyResponse::unavailable(error_code),
     }
 }

@@ -1,5 +1,7 @@
-//! The body of an answer. hyper copies what it is handed, and keeps the room that it needed for that as long as the connection
-//! lasts: so it is handed little at a time, and the answer exists once.
+//! Response bodies.
+//!
+//! hyper copies the data it is given and keeps that buffer for the life of the connection. Handing it small chunks
+//! keeps the buffer small, so a large response exists in memory only once.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -10,36 +12,36 @@ use futures::StreamExt as _;
 use futures::stream::{BoxStream, Stream};
 use hyper::body::{Frame, SizeHint};
 
-use super::intake::Room;
-use restante_proto::limits::HTTP_PIECE_BYTES;
+use super::intake::BufferPermit;
+use restante_proto::limits::HTTP_CHUNK_BYTES;
 
-/// How answers begin.
-const BEGINNING: &[u8] = b"HTTP/1.";
+/// The first bytes of every HTTP/1 response.
+const STATUS_LINE_PREFIX: &[u8] = b"HTTP/1.";
 
-/// What comes behind the head of an answer: all at once, or as it happens.
+/// A response body, either complete or streamed.
 pub(super) struct Body {
-    /// What is there and was not handed over yet.
+    /// Data not yet handed to hyper.
     rest: Bytes,
-    /// What comes behind that.
+    /// The source of further data, if the body is streamed.
     feed: Option<BoxStream<'static, Bytes>>,
-    /// Until it is handed over it takes that room.
-    _room: Room,
+    /// Counts the body against the server's buffer budget until it is dropped.
+    _permit: BufferPermit,
 }
 
 impl Body {
-    /// These bytes.
+    /// A complete body.
     pub fn whole(rest: Bytes) -> Self {
-        Self { rest, feed: None, _room: None }
+        Self { rest, feed: None, _permit: None }
     }
 
-    /// What comes, as it does.
+    /// A streamed body.
     pub fn feed(feed: impl Stream<Item = Bytes> + Send + 'static) -> Self {
-        Self { rest: Bytes::new(), feed: Some(feed.boxed()), _room: None }
+        Self { rest: Bytes::new(), feed: Some(feed.boxed()), _permit: None }
     }
 
-    /// It takes that room.
-    pub fn hold(&mut self, room: Room) {
-        self._room = room;
+    /// Holds `permit` until the body has been written.
+    pub fn hold(&mut self, permit: BufferPermit) {
+        self._permit = permit;
     }
 }
 
@@ -47,16 +49,16 @@ impl hyper::body::Body for Body {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
         while this.rest.is_empty() {
             let Some(feed) = &mut this.feed else { return Poll::Ready(None) };
-            match ready!(feed.poll_next_unpin(task)) {
+            match ready!(feed.poll_next_unpin(cx)) {
                 Some(bytes) => this.rest = bytes,
                 None => this.feed = None,
             }
         }
-        Poll::Ready(Some(Ok(Frame::data(piece(&mut this.rest)))))
+        Poll::Ready(Some(Ok(Frame::data(next_chunk(&mut this.rest)))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -71,12 +73,12 @@ impl hyper::body::Body for Body {
     }
 }
 
-/// The next bytes to be handed over. What is left does not begin as an answer does: `io` tells one by that, and this may be somebody's
-/// message.
-fn piece(rest: &mut Bytes) -> Bytes {
-    let length = rest.len().min(HTTP_PIECE_BYTES);
-    let is_answer = rest[length..].starts_with(BEGINNING);
-    rest.split_to(length - usize::from(is_answer))
+/// Splits off the next chunk. The remainder never starts with a status line: `io` recognises hyper's own errors by that
+/// prefix, and must not mistake a payload for one.
+fn next_chunk(rest: &mut Bytes) -> Bytes {
+    let length = rest.len().min(HTTP_CHUNK_BYTES);
+    let is_response = rest[length..].starts_with(STATUS_LINE_PREFIX);
+    rest.split_to(length - usize::from(is_response))
 }
 
 #[cfg(test)]
@@ -87,32 +89,32 @@ mod tests {
 
     use super::*;
 
-    /// What is there, as it is handed over.
-    fn pieces(body: &mut Body) -> Vec<Bytes> {
+    /// Collects the chunks that are ready.
+    fn chunks(body: &mut Body) -> Vec<Bytes> {
         let next = || body.frame().now_or_never().flatten().map(|frame| frame.unwrap().into_data().unwrap());
         std::iter::from_fn(next).collect()
     }
 
     #[test]
-    fn it_comes_in_pieces_and_none_looks_like_another_answer() {
-        let mut text = vec![b'x'; 3 * HTTP_PIECE_BYTES];
-        text[HTTP_PIECE_BYTES..][..BEGINNING.len()].copy_from_slice(BEGINNING);
+    fn body_is_chunked_and_no_chunk_starts_with_a_status_line() {
+        let mut text = vec![b'x'; 3 * HTTP_CHUNK_BYTES];
+        text[HTTP_CHUNK_BYTES..][..STATUS_LINE_PREFIX.len()].copy_from_slice(STATUS_LINE_PREFIX);
         let mut body = Body::whole(text.clone().into());
         assert_eq!(body.size_hint().exact(), Some(text.len() as u64));
-        let found = pieces(&mut body);
+        let found = chunks(&mut body);
         assert!(body.is_end_stream());
         let lengths: Vec<usize> = found.iter().map(Bytes::len).collect();
-        assert_eq!(lengths, [HTTP_PIECE_BYTES - 1, HTTP_PIECE_BYTES, HTTP_PIECE_BYTES, 1]);
+        assert_eq!(lengths, [HTTP_CHUNK_BYTES - 1, HTTP_CHUNK_BYTES, HTTP_CHUNK_BYTES, 1]);
         assert_eq!(found.iter().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>(), text);
         assert!(Body::whole(Bytes::new()).is_end_stream());
     }
 
     #[test]
-    fn a_feed_ends_when_nothing_more_comes() {
+    fn streamed_body_ends_with_its_source() {
         let texts = ["one", "", "two"].map(|text| Bytes::from_static(text.as_bytes()));
         let mut body = Body::feed(futures::stream::iter(texts));
         assert_eq!((body.is_end_stream(), body.size_hint().exact()), (false, None));
-        assert_eq!(pieces(&mut body), ["one", "two"]);
+        assert_eq!(chunks(&mut body), ["one", "two"]);
         assert!(body.is_end_stream());
     }
 }

@@ -1,48 +1,49 @@
-//! Reading an inbox: looking into it, becoming its reader, acknowledging.
+//! The unversioned routes that read and ack an inbox.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::answer::Answer;
+use super::answer::LegacyResponse;
 use super::fields::Fields;
-use restante_broker::{Look, Seen, Visit};
+use restante_broker::{InboxPage, PeekOptions, Session};
 use restante_proto::client::Delivery;
 use restante_proto::command::decode_content;
 use restante_proto::limits;
-use restante_proto::sharing::Fate;
-use restante_proto::{Epoch, Id, Name, Position};
-use restante_state::Reading;
+use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::{Epoch, Id, Name, Offset};
+use restante_state::ConsumerKind;
 
 /// `GET /inbox/NAME`
-pub(super) async fn look(visit: &Visit, name: &Name, look: &Look) -> Result<Answer, Answer> {
-    let seen = visit.look(name, *look).await?;
+pub(super) async fn peek(visit: &Session, name: &Name, look: &PeekOptions) -> Result<LegacyResponse, LegacyResponse> {
+    let seen = visit.peek(name, *look).await?;
     let messages: Vec<Value> = seen.messages.iter().map(|(delivery, content)| message(delivery, content)).collect();
-    let last = seen.messages.last().map(|(delivery, _)| delivery.position);
-    // Whoever is not the reader can acknowledge only what nobody reads.
-    let may = seen.reading == Reading::Nobody || (look.reader.is_some() && seen.reading == Reading::Apart);
-    let acknowledge = last.filter(|_| may).map(|last| acknowledgement(&seen, look.after, last));
-    let answer = Answer::with(json!({
+    let last = seen.messages.last().map(|(delivery, _)| delivery.offset);
+    // Only the attached consumer may ack. Without a consumer, any caller may.
+    let can_ack =
+        seen.reading == ConsumerKind::None || (look.consumer.is_some() && seen.reading == ConsumerKind::Sessionless);
+    let ack = last.filter(|_| can_ack).map(|last| ack_token(&seen, look.after, last));
+    let response = LegacyResponse::with(json!({
         "client_id": name.as_str(),
         "registration": seen.registration.0,
         "epoch": seen.epoch.0,
-        "reader": match seen.reading {
-            Reading::Nobody => Value::Null,
-            Reading::Session => "session".into(),
-            Reading::Apart => "http".into(),
+        "consumer": match seen.reading {
+            ConsumerKind::None => Value::Null,
+            ConsumerKind::Session => "session".into(),
+            ConsumerKind::Sessionless => "http".into(),
         },
-        "acknowledged": seen.acknowledged.0,
-        "waiting": seen.waiting,
+        "acked": seen.acked.0,
+        "backlog": seen.backlog,
         "messages": messages,
-        "acknowledge": acknowledge,
+        "ack": ack,
     }));
-    Ok(answer.holding(seen.room))
+    Ok(response.with_permit(seen.permit))
 }
 
-/// What is to be posted to acknowledge all that was seen, and nothing else: what waits before it was not asked for.
-fn acknowledgement(seen: &Seen, after: Position, last: Position) -> Value {
-    let up_to = if seen.skipped { seen.acknowledged } else { last };
+/// Builds the body that acks exactly the returned messages, and not the earlier ones that `after` skipped.
+fn ack_token(seen: &InboxPage, after: Offset, last: Offset) -> Value {
+    let up_to = if seen.skipped { seen.acked } else { last };
     let mut token = json!({ "registration": seen.registration.0, "epoch": seen.epoch.0, "up_to": up_to.0 });
     if seen.skipped {
         token["ranges"] = json!([[after.0 + 1, last.0]]);
@@ -51,14 +52,14 @@ fn acknowledgement(seen: &Seen, after: Position, last: Position) -> Value {
 }
 
 fn message(delivery: &Delivery, content: &Bytes) -> Value {
-    // Servers take no content that does not decode.
+    // Content is validated on admission, so decoding does not fail in practice.
     let (headers, body) = decode_content(content).unwrap_or_else(|_| (Vec::new(), content.clone()));
     let mut message = json!({
-        "position": delivery.position.0,
+        "offset": delivery.offset.0,
         "message_id": delivery.message.0,
         "sender_id": delivery.from.as_str(),
-        "stream": delivery.stream.0,
-        "number": delivery.number.0,
+        "producer": delivery.producer.0,
+        "sequence": delivery.sequence.0,
         "time": delivery.time.0,
         "redelivered": delivery.redelivered,
     });
@@ -66,13 +67,12 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
         Ok(text) => message["message"] = text.into(),
         Err(_) => message["message_base64"] = STANDARD.encode(&body).into(),
     }
-    if let Some(channel) = &delivery.channel {
-        message["channel"] = channel.as_str().into();
+    if let Some(topic) = &delivery.topic {
+        message["topic"] = topic.as_str().into();
     }
-    if let Some(notice) = &delivery.notice {
-        let Fate { acknowledged, ended, expired, dropped } = notice.fate;
-        message["receipt"] =
-            json!({ "acknowledged": acknowledged, "ended": ended, "expired": expired, "dropped": dropped });
+    if let Some(notice) = &delivery.receipt {
+        let DeliveryOutcome { acked, ended, expired, dropped } = notice.outcome;
+        message["receipt"] = json!({ "acked": acked, "ended": ended, "expired": expired, "dropped": dropped });
     }
     if !headers.is_empty() {
         message["headers"] = headers.into_iter().map(|(name, value)| json!([name, value])).collect();
@@ -81,46 +81,46 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
 }
 
 /// `POST /inbox/NAME/attach`
-pub(super) async fn attach(visit: &Visit, name: &Name, fields: &Fields) -> Result<Answer, Answer> {
-    let registration = fields.whole("registration")?.map(Id);
-    let epoch = fields.whole("epoch")?.map(Epoch);
-    let window = fields.whole("window")?.unwrap_or(u64::from(limits::READER_WINDOW_DEFAULT));
-    let window = u32::try_from(window).unwrap_or(limits::READER_WINDOW_MAX).clamp(1, limits::READER_WINDOW_MAX);
-    let nonce = super::streams::nonce("attach", name, fields.nonce()?);
-    let attachment = visit.attach(name, nonce, registration, epoch, window).await?;
-    Ok(Answer::with(json!({
+pub(super) async fn attach(visit: &Session, name: &Name, fields: &Fields) -> Result<LegacyResponse, LegacyResponse> {
+    let registration = fields.integer("registration")?.map(Id);
+    let epoch = fields.integer("epoch")?.map(Epoch);
+    let prefetch = fields.integer("window")?.unwrap_or(u64::from(limits::PREFETCH_DEFAULT));
+    let prefetch = u32::try_from(prefetch).unwrap_or(limits::PREFETCH_MAX).clamp(1, limits::PREFETCH_MAX);
+    let request_id = super::streams::request_id("attach", name, fields.request_id()?);
+    let attachment = visit.attach(name, request_id, registration, epoch, prefetch).await?;
+    Ok(LegacyResponse::with(json!({
         "client_id": name.as_str(),
         "registration": attachment.registration.0,
         "epoch": attachment.epoch.0,
-        "acknowledged": attachment.acknowledged.0,
-        "window": window,
+        "acked": attachment.acked.0,
+        "window": prefetch,
     })))
 }
 
-/// `POST /inbox/NAME/acknowledge`
-pub(super) async fn acknowledge(visit: &Visit, name: &Name, fields: &Fields) -> Result<Answer, Answer> {
-    let registration = Id(fields.needed("registration")?);
-    let epoch = Epoch(fields.needed("epoch")?);
-    let up_to = fields.whole("up_to")?.map(Position);
+/// `POST /inbox/NAME/ack`
+pub(super) async fn ack(visit: &Session, name: &Name, fields: &Fields) -> Result<LegacyResponse, LegacyResponse> {
+    let registration = Id(fields.required_integer("registration")?);
+    let epoch = Epoch(fields.required_integer("epoch")?);
+    let up_to = fields.integer("up_to")?.map(Offset);
     let ranges = fields.ranges(up_to.unwrap_or_default())?;
     if up_to.is_none() && ranges.is_empty() {
-        return Err(Answer::invalid("`up_to` is missing, and there are no `ranges`"));
+        return Err(LegacyResponse::invalid("either `up_to` or `ranges` is required"));
     }
-    let reader = (registration, epoch);
-    let acknowledged = visit.acknowledge(name, reader, up_to.unwrap_or_default(), ranges).await?;
-    Ok(Answer::with(json!({
+    let consumer = (registration, epoch);
+    let acked = visit.ack(name, consumer, up_to.unwrap_or_default(), ranges).await?;
+    Ok(LegacyResponse::with(json!({
         "client_id": name.as_str(),
         "registration": registration.0,
         "epoch": epoch.0,
-        "acknowledged": acknowledged.0,
+        "acked": acked.0,
     })))
 }
 
 /// `POST /inbox/NAME/detach`
-pub(super) async fn detach(visit: &Visit, name: &Name, fields: &Fields) -> Result<Answer, Answer> {
-    let registration = Id(fields.needed("registration")?);
-    let epoch = Epoch(fields.needed("epoch")?);
-    let delivered = fields.whole("delivered")?.map(Position);
+pub(super) async fn detach(visit: &Session, name: &Name, fields: &Fields) -> Result<LegacyResponse, LegacyResponse> {
+    let registration = Id(fields.required_integer("registration")?);
+    let epoch = Epoch(fields.required_integer("epoch")?);
+    let delivered = fields.integer("delivered")?.map(Offset);
     visit.detach(name, registration, epoch, delivered).await?;
-    Ok(Answer::done(format!("Nobody reads the inbox of {name}")))
+    Ok(LegacyResponse::ok(format!("The inbox of {name} has no consumer")))
 }

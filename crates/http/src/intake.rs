@@ -1,4 +1,4 @@
-//! A request's body, and a WebSocket's messages, within their limits of bytes and of time.
+//! Reads request bodies and WebSocket messages within their size, memory and time limits.
 
 use std::io;
 use std::pin::Pin;
@@ -12,189 +12,200 @@ use hyper::http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::answer::Answer;
+use super::answer::LegacyResponse;
 use super::fields::Fields;
-use restante_broker::Desk;
+use restante_broker::Broker;
 use restante_broker::metrics::limits::Limit;
 use restante_proto::limits;
 use restante_runtime as runtime;
 
-/// So much more of a body that is not taken is read, so that its sender comes to read the answer.
-const DRAINED: usize = 2 * limits::HTTP_BODY_BYTES_MAX;
+/// How much of an oversized body is read and discarded, so that its sender gets far enough to read the error.
+const DRAIN_BYTES_MAX: usize = 2 * limits::HTTP_BODY_BYTES_MAX;
 
-/// Why a body was not read.
+/// Why a request body could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadBody {
-    /// It is larger than bodies may be.
-    #[error("the body is larger than {} bytes", limits::HTTP_BODY_BYTES_MAX)]
+pub(super) enum BodyError {
+    /// The body exceeds the size limit.
+    #[error("the request body exceeds the limit of {} bytes", limits::HTTP_BODY_BYTES_MAX)]
     TooLarge,
-    /// It did not arrive in time.
-    #[error("the body did not arrive within {:?}", limits::HTTP_BODY_TIMEOUT)]
+    /// The body did not arrive in time.
+    #[error("the request body did not arrive within {:?}", limits::HTTP_BODY_TIMEOUT)]
     Slow,
-    /// Those of others take all the room there is.
-    #[error("the bodies on their way have {} bytes now, which is all that is allowed", limits::HTTP_BODIES_BYTES_MAX)]
-    NoRoom,
-    /// The connection failed, or the body is not encoded as its headers say.
-    #[error("the body cannot be read: {0}")]
+    /// Other requests hold the whole buffer budget.
+    #[error(
+        "request bodies in flight have reached the limit of {} bytes; retry shortly",
+        limits::HTTP_BODIES_BYTES_MAX
+    )]
+    NoCapacity,
+    /// The connection failed, or the body's encoding does not match its headers.
+    #[error("cannot read the request body: {0}")]
     Broken(String),
 }
 
-/// The room that a body takes: a request's until it is answered, an answer's until it is handed over.
-pub(super) type Room = Option<OwnedSemaphorePermit>;
+/// A share of the server's buffer budget. A request holds it until it is answered, a response until it is written.
+pub(super) type BufferPermit = Option<OwnedSemaphorePermit>;
 
-/// Reads the fields of a body.
-pub(super) async fn read(desk: &Desk, head: &Parts, body: Incoming) -> Result<(Fields, Room), Answer> {
-    let (bytes, room) = read_raw(desk, body).await?;
+/// Reads and parses the body of an unversioned route.
+pub(super) async fn read(
+    desk: &Broker,
+    head: &Parts,
+    body: Incoming,
+) -> Result<(Fields, BufferPermit), LegacyResponse> {
+    let (bytes, permit) = read_raw(desk, body).await?;
     let fields = match head.uri.path() {
-        // Whoever wants no more than the usual may leave the body out.
-        path if path.ends_with("/attach") => Fields::read_or_none(&bytes),
-        _ => Fields::read(&bytes),
+        // All fields of an attach request are optional, so the body is too.
+        path if path.ends_with("/attach") => Fields::parse_optional(&bytes),
+        _ => Fields::parse(&bytes),
     };
-    Ok((fields?, room))
+    Ok((fields?, permit))
 }
 
-/// Reads a body as it is.
-pub(super) async fn read_raw(desk: &Desk, body: Incoming) -> Result<(Vec<u8>, Room), BadBody> {
+/// Reads a whole request body, charging it to the buffer budget.
+pub(super) async fn read_raw(desk: &Broker, body: Incoming) -> Result<(Vec<u8>, BufferPermit), BodyError> {
     let reading = read_bytes(desk, body);
-    let Ok(read) = runtime::timeout(limits::HTTP_BODY_TIMEOUT, reading).await else { return Err(BadBody::Slow) };
+    let Ok(read) = runtime::timeout(limits::HTTP_BODY_TIMEOUT, reading).await else { return Err(BodyError::Slow) };
     match &read {
-        Err(BadBody::NoRoom) => desk.metrics().hit(Limit::HttpBodies),
-        Err(BadBody::TooLarge) => desk.metrics().hit(Limit::HttpBody),
+        Err(BodyError::NoCapacity) => desk.metrics().hit(Limit::HttpBodies),
+        Err(BodyError::TooLarge) => desk.metrics().hit(Limit::HttpBody),
         _ => {}
     }
     read
 }
 
-async fn read_bytes(desk: &Desk, mut body: Incoming) -> Result<(Vec<u8>, Room), BadBody> {
-    let most = limits::HTTP_BODY_BYTES_MAX;
-    if body.size_hint().lower() > (most + DRAINED) as u64 {
-        return Err(BadBody::TooLarge);
+async fn read_bytes(desk: &Broker, mut body: Incoming) -> Result<(Vec<u8>, BufferPermit), BodyError> {
+    let max = limits::HTTP_BODY_BYTES_MAX;
+    if body.size_hint().lower() > (max + DRAIN_BYTES_MAX) as u64 {
+        return Err(BodyError::TooLarge);
     }
     let mut bytes = Vec::new();
-    let mut room: Room = None;
-    let (mut total, mut refused) = (0, false);
+    let mut permit: BufferPermit = None;
+    let (mut total, mut rejected) = (0, false);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| BadBody::Broken(error.to_string()))?;
+        let frame = frame.map_err(|error| BodyError::Broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
         total += data.len();
-        refused |= total > most;
-        if total > most + DRAINED {
+        rejected |= total > max;
+        if total > max + DRAIN_BYTES_MAX {
             break;
         }
-        if refused {
-            (bytes, room) = (Vec::new(), None);
+        if rejected {
+            (bytes, permit) = (Vec::new(), None);
             continue;
         }
-        // Only what has arrived takes room: whoever sends slowly keeps none that he does not use.
+        // Charge only the bytes that have arrived, so that a slow sender cannot reserve budget it does not use.
         let taken = total.saturating_sub(limits::HTTP_SMALL_BYTES).min(data.len());
-        let permits =
-            runtime::timeout(limits::HTTP_ROOM_TIMEOUT, desk.bodies().clone().acquire_many_owned(taken as u32)).await;
+        let permits = runtime::timeout(
+            limits::HTTP_PERMIT_TIMEOUT,
+            desk.request_body_budget().clone().acquire_many_owned(taken as u32),
+        )
+        .await;
         let Ok(permits) = permits else {
-            refused = true;
-            (bytes, room) = (Vec::new(), None);
+            rejected = true;
+            (bytes, permit) = (Vec::new(), None);
             continue;
         };
-        let permits = permits.map_err(|error| BadBody::Broken(error.to_string()))?;
-        match &mut room {
-            Some(room) => room.merge(permits),
-            None => room = Some(permits),
+        let permits = permits.map_err(|error| BodyError::Broken(error.to_string()))?;
+        match &mut permit {
+            Some(permit) => permit.merge(permits),
+            None => permit = Some(permits),
         }
         bytes.extend_from_slice(&data);
     }
-    match refused {
-        false => Ok((bytes, room)),
-        true if total > most => Err(BadBody::TooLarge),
-        true => Err(BadBody::NoRoom),
+    match rejected {
+        false => Ok((bytes, permit)),
+        true if total > max => Err(BodyError::TooLarge),
+        true => Err(BodyError::NoCapacity),
     }
 }
 
-/// What a WebSocket reads from. Nobody is told how much of a message is there before all of it is, so that it is counted here:
-/// it takes room as a body does, until it is answered.
-pub(super) struct Arriving<S> {
-    desk: Desk,
+/// The transport of a WebSocket, which charges incoming bytes to the buffer budget until their message is answered.
+///
+/// tungstenite does not report partial messages, so the bytes have to be counted below it.
+pub(super) struct MeteredStream<S> {
+    desk: Broker,
     stream: S,
-    /// Bytes that came and were not answered yet.
+    /// Bytes received and not yet answered.
     bytes: usize,
-    room: Room,
-    /// More of it: nothing else is read before it is there.
-    awaited: Option<BoxFuture<'static, Room>>,
-    /// When a message that takes room has to be there.
-    late: Option<Pin<Box<tokio::time::Sleep>>>,
+    permit: BufferPermit,
+    /// A pending request for more budget. Reads are paused until it completes.
+    pending_permit: Option<BoxFuture<'static, BufferPermit>>,
+    /// When a message that holds budget must be complete.
+    deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-impl<S> Arriving<S> {
-    pub fn new(desk: Desk, stream: S) -> Self {
-        Self { desk, stream, bytes: 0, room: None, awaited: None, late: None }
+impl<S> MeteredStream<S> {
+    pub fn new(desk: Broker, stream: S) -> Self {
+        Self { desk, stream, bytes: 0, permit: None, pending_permit: None, deadline: None }
     }
 
-    /// So much of what came is dealt with.
-    pub fn dealt_with(&mut self, bytes: usize) {
+    /// Marks `bytes` received bytes as handled.
+    pub fn release(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
         if self.bytes <= limits::HTTP_SMALL_BYTES {
-            (self.room, self.awaited, self.late) = (None, None, None);
+            (self.permit, self.pending_permit, self.deadline) = (None, None, None);
         }
     }
 
-    /// More came: it takes room before anything else does.
-    fn count(&mut self, bytes: usize) {
+    /// Requests budget for `bytes` newly received bytes.
+    fn charge(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let has = self.room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let has = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let more = self.bytes.saturating_sub(limits::HTTP_SMALL_BYTES + has);
         if more > 0 {
-            let acquired = self.desk.bodies().clone().acquire_many_owned(more as u32);
-            let within = runtime::timeout(limits::HTTP_ROOM_TIMEOUT, acquired);
-            self.awaited = Some(async move { within.await.ok()?.ok() }.boxed());
+            let acquired = self.desk.request_body_budget().clone().acquire_many_owned(more as u32);
+            let within = runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired);
+            self.pending_permit = Some(async move { within.await.ok()?.ok() }.boxed());
         }
     }
 
-    /// Waits for the room that is missing.
-    fn poll_room(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(awaited) = &mut self.awaited else { return Poll::Ready(Ok(())) };
-        let found = ready!(awaited.as_mut().poll(task));
-        self.awaited = None;
+    /// Waits for the requested budget.
+    fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(awaited) = &mut self.pending_permit else { return Poll::Ready(Ok(())) };
+        let found = ready!(awaited.as_mut().poll(cx));
+        self.pending_permit = None;
         let Some(permits) = found else {
             self.desk.metrics().hit(Limit::HttpBodies);
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, BadBody::NoRoom)));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, BodyError::NoCapacity)));
         };
-        match &mut self.room {
-            Some(room) => room.merge(permits),
+        match &mut self.permit {
+            Some(permit) => permit.merge(permits),
             None => {
-                self.room = Some(permits);
-                self.late = Some(Box::pin(runtime::sleep(limits::HTTP_BODY_TIMEOUT)));
+                self.permit = Some(permits);
+                self.deadline = Some(Box::pin(runtime::sleep(limits::HTTP_BODY_TIMEOUT)));
             }
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Arriving<S> {
-    fn poll_read(self: Pin<&mut Self>, task: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        ready!(this.poll_room(task))?;
+        ready!(this.poll_permit(cx))?;
         let before = buffer.filled().len();
-        match Pin::new(&mut this.stream).poll_read(task, buffer) {
+        match Pin::new(&mut this.stream).poll_read(cx, buffer) {
             Poll::Ready(Ok(())) => {
-                this.count(buffer.filled().len() - before);
+                this.charge(buffer.filled().len() - before);
                 Poll::Ready(Ok(()))
             }
-            Poll::Pending if this.late.as_mut().is_some_and(|late| late.as_mut().poll(task).is_ready()) => {
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, BadBody::Slow)))
+            Poll::Pending if this.deadline.as_mut().is_some_and(|late| late.as_mut().poll(cx).is_ready()) => {
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, BodyError::Slow)))
             }
             other => other,
         }
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Arriving<S> {
-    fn poll_write(self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write(task, bytes)
+impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().stream).poll_write(cx, bytes)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(task)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(task)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
     }
 }

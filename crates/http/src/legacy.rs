@@ -1,43 +1,47 @@
-//! `/register`, `/share` and `/check_and_move`: the words of their answers are what old clients know.
+//! `POST /register`, `/share` and `/check_and_move`. Their requests and response messages are frozen.
 
-use super::answer::Answer;
+use super::answer::LegacyResponse;
 use super::fields::Fields;
-use restante_broker::{Failure, Moved, Outgoing, Placed, Visit};
+use restante_broker::{MoveOutcome, OutgoingMessage, Placement, RequestError, Session};
 use restante_proto::command::encode_content;
-use restante_proto::{Refusal, SendRefusal, ServerAddress};
+use restante_proto::{ErrorCode, SendRejection, ServerAddress};
 
-/// `POST /register`: registers a client, or gives it another home if it is registered.
-pub(super) async fn register(visit: &Visit, fields: &Fields) -> Result<Answer, Answer> {
-    let (name, home) = (fields.client()?, fields.home()?);
+/// `POST /register`: registers a client, or reassigns it to the given server if it exists.
+pub(super) async fn register(visit: &Session, fields: &Fields) -> Result<LegacyResponse, LegacyResponse> {
+    let (name, home) = (fields.client()?, fields.target_server()?);
     let server = visit.register(&name, &home).await?;
-    Ok(Answer::done(format!("Client {name} registered on port {}", port(&server))))
+    Ok(LegacyResponse::ok(format!("Client {name} registered on port {}", port(&server))))
 }
 
-/// `POST /share`: sends a message on a stream of the server's own.
-pub(super) async fn share(visit: &Visit, fields: &Fields) -> Result<Answer, Answer> {
+/// `POST /share`: sends a message through one of the server's pooled producers.
+pub(super) async fn share(visit: &Session, fields: &Fields) -> Result<LegacyResponse, LegacyResponse> {
     let (sender, receiver, message) = (fields.sender()?, fields.receiver()?, fields.message()?);
     let content = encode_content(&Vec::new(), &message);
-    let shared = visit.share(&sender, &Outgoing::plain(&receiver, &content)).await;
-    match shared.and_then(Placed::position) {
-        Ok(position) => {
+    let shared = visit.send_pooled(&sender, &OutgoingMessage::plain(&receiver, &content)).await;
+    match shared.and_then(Placement::offset) {
+        Ok(offset) => {
             let text = String::from_utf8_lossy(&message);
-            Ok(Answer::done(format!("Message from {sender} to {receiver}: {text}")).at(position))
+            Ok(LegacyResponse::ok(format!("Message from {sender} to {receiver}: {text}")).with_offset(offset))
         }
-        Err(Failure::Refused(Refusal::NotRegistered)) => Err(Answer::invalid(format!("{sender} is not registered"))),
-        Err(Failure::Send(SendRefusal::NoSuchClient)) => Err(Answer::invalid(format!("{receiver} is not registered"))),
+        Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {
+            Err(LegacyResponse::invalid(format!("{sender} is not registered")))
+        }
+        Err(RequestError::Send(SendRejection::NoSuchClient)) => {
+            Err(LegacyResponse::invalid(format!("{receiver} is not registered")))
+        }
         Err(other) => Err(other.into()),
     }
 }
 
-/// `POST /check_and_move`: moves a client whose home is down.
-pub(super) async fn check_and_move(visit: &Visit, fields: &Fields) -> Result<Answer, Answer> {
-    let name = fields.client().map_err(Answer::invalid_client)?;
-    let to = fields.new_home()?;
+/// `POST /check_and_move`: reassigns a client if its server is down.
+pub(super) async fn check_and_move(visit: &Session, fields: &Fields) -> Result<LegacyResponse, LegacyResponse> {
+    let name = fields.client().map_err(LegacyResponse::invalid_client)?;
+    let to = fields.new_target_server()?;
     match visit.check_and_move(&name, &to).await {
-        Ok(Moved::To(server)) => Ok(Answer::done(format!("Client {name} moved to port {}", port(&server)))),
-        Ok(Moved::Working) => Ok(Answer::done("Port is working")),
-        Err(Failure::Refused(Refusal::NotRegistered)) => {
-            Err(Answer::invalid_client(format!("{name} is not registered")))
+        Ok(MoveOutcome::To(server)) => Ok(LegacyResponse::ok(format!("Client {name} moved to port {}", port(&server)))),
+        Ok(MoveOutcome::ServerUp) => Ok(LegacyResponse::ok("Port is working")),
+        Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {
+            Err(LegacyResponse::invalid_client(format!("{name} is not registered")))
         }
         Err(other) => Err(other.into()),
     }

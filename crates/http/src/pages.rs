@@ -1,22 +1,22 @@
-//! What is not JSON: the console, whose files are part of the program, the page about the API, and what watches a server.
+//! The embedded console, the API reference page, metrics and health checks.
 
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, REFERRER_POLICY};
 use hyper::{Method, StatusCode};
 
 use super::v1::problem::Problem;
 use super::v1::reply::Reply;
-use restante_broker::Desk;
+use restante_broker::Broker;
 use restante_broker::metrics::page;
 
-/// What a page may load: its own files, and answers of any server, since the servers of the cluster have addresses of their
-/// own. Nothing of it is made of what somebody sent, and this is in case it were.
+/// The console's content security policy. It may connect to any address because it fails over between servers. The
+/// console never renders user data as HTML; the policy is defence in depth.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src http: https: ws: wss:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The files of the console: paths, types and contents.
+/// The console's files: path, content type and contents.
 const FILES: [(&str, &str, &str); 12] = [
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
-    // What it may serve is what stands beside it or below.
+    // A service worker's scope is limited to its own directory, so it is served from the root.
     ("/worker.js", "text/javascript; charset=utf-8", include_str!("console/worker.js")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("console/style.css")),
     ("/console/main.js", "text/javascript; charset=utf-8", include_str!("console/main.js")),
@@ -30,19 +30,21 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/console/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
 ];
 
-/// Whether there is something of this module at a path.
+/// Returns whether this module serves `path`.
 pub(super) fn is_page(path: &str) -> bool {
     path.starts_with("/health/") || path == "/metrics" || FILES.iter().any(|(known, ..)| *known == path)
 }
 
-/// Whether a path is answered although the server has too many connections. Whoever restarts dead servers is not to restart
-/// a busy one, and then of all times it has to be seen what it does. Metrics are for a few only: they cost more than a refusal.
-pub(super) fn is_spared(desk: &Desk, path: &str) -> bool {
-    path.starts_with("/health/") || (path == "/metrics" && desk.may_be_watched())
+/// Returns whether `path` is served even when the server has too many connections.
+///
+/// A supervisor must not restart a server that is merely busy, and overload is when metrics matter most. Metrics cost
+/// more than a rejection, so only a few such requests are allowed.
+pub(super) fn is_exempt_from_connection_limit(desk: &Broker, path: &str) -> bool {
+    path.starts_with("/health/") || (path == "/metrics" && desk.accepts_monitoring())
 }
 
-/// Answers a request for one of these paths.
-pub(super) async fn answer(desk: &Desk, method: &Method, path: &str) -> Reply {
+/// Serves a path for which [`is_page`] is true.
+pub(super) async fn respond(desk: &Broker, method: &Method, path: &str) -> Reply {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return Reply::method_not_allowed("GET, HEAD");
     }
@@ -50,13 +52,13 @@ pub(super) async fn answer(desk: &Desk, method: &Method, path: &str) -> Reply {
         return file(kind, text);
     }
     match path {
-        "/metrics" => Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, desk.exposition().await),
-        // Whoever can answer this lives.
+        "/metrics" => Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, desk.render_metrics().await),
+        // Responding at all proves liveness.
         "/health/live" => Reply::bytes(StatusCode::OK, "text/plain; charset=utf-8", "alive\n"),
         "/health/ready" => match desk.readiness() {
             Ok(()) => Reply::bytes(StatusCode::OK, "text/plain; charset=utf-8", "ready\n"),
-            Err(why) => {
-                let text = format!("not ready: {why}\n");
+            Err(reason) => {
+                let text = format!("not ready: {reason}\n");
                 Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", text)
             }
         },
@@ -64,7 +66,7 @@ pub(super) async fn answer(desk: &Desk, method: &Method, path: &str) -> Reply {
     }
 }
 
-/// The page about the API.
+/// The API reference page.
 pub(super) fn docs() -> Reply {
     file("text/html; charset=utf-8", include_str!("console/docs.html"))
 }

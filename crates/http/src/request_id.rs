@@ -1,21 +1,20 @@
-//! The id of a request, by which its lines in the logs are found: `X-Request-Id`, or the trace of a `traceparent`, or else
-//! one of the server's own. The answer has it, too. Pure.
+//! The id that ties a request to its log lines: `X-Request-Id`, else the trace id of `traceparent`, else one generated
+//! by the server. The response echoes it.
 
 use hyper::header::{HeaderMap, HeaderValue};
 
-/// The header.
 pub(super) const HEADER: &str = "x-request-id";
-/// Longest id that is taken over, in bytes.
+/// Maximum length of an id supplied by the client.
 const BYTES_MAX: usize = 128;
 
-/// The id that a request came with.
-pub(super) fn given(headers: &HeaderMap) -> Option<String> {
+/// Returns the id supplied by the client, if it is valid.
+pub(super) fn from_headers(headers: &HeaderMap) -> Option<String> {
     let own = headers.get(HEADER).and_then(|value| value.to_str().ok());
     let own = own.filter(|text| (1..=BYTES_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic()));
     own.map(str::to_owned).or_else(|| trace_of(headers.get("traceparent")?))
 }
 
-/// `VERSION-TRACE-PARENT-FLAGS`, as W3C's Trace Context has it.
+/// Extracts the trace id from a W3C Trace Context header: `VERSION-TRACE-PARENT-FLAGS`.
 fn trace_of(value: &HeaderValue) -> Option<String> {
     let mut parts = value.to_str().ok()?.split('-');
     let (version, trace) = (parts.next()?, parts.next()?);
@@ -32,19 +31,19 @@ mod tests {
     fn of(name: &'static str, value: &str) -> Option<String> {
         let mut headers = HeaderMap::new();
         headers.insert(name, value.parse().unwrap());
-        given(&headers)
+        from_headers(&headers)
     }
 
     #[test]
-    fn an_id_is_taken_over_if_it_is_one() {
+    fn valid_request_id_is_reused() {
         assert_eq!(of(HEADER, "order-17"), Some("order-17".to_owned()));
-        for bad in ["", "two words", &"x".repeat(BYTES_MAX + 1)] {
-            assert_eq!(of(HEADER, bad), None, "{bad}");
+        for error in ["", "two words", &"x".repeat(BYTES_MAX + 1)] {
+            assert_eq!(of(HEADER, error), None, "{error}");
         }
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         assert_eq!(of("traceparent", &format!("00-{trace}-00f067aa0ba902b7-01")), Some(trace.to_owned()));
-        for bad in ["00-00000000000000000000000000000000-00f067aa0ba902b7-01", "00-short-00f067aa0ba902b7-01", "x"] {
-            assert_eq!(of("traceparent", bad), None, "{bad}");
+        for error in ["00-00000000000000000000000000000000-00f067aa0ba902b7-01", "00-short-00f067aa0ba902b7-01", "x"] {
+            assert_eq!(of("traceparent", error), None, "{error}");
         }
     }
 }

@@ -1,12 +1,12 @@
-//! What a request asks for: its method, path and query. Pure.
+//! Parses the method, path and query of an unversioned route.
 
 use std::time::Duration;
 
-use restante_broker::Look;
+use restante_broker::PeekOptions;
 use restante_proto::limits;
-use restante_proto::{Epoch, Id, Name, Number, Position, StreamId};
+use restante_proto::{Epoch, Id, Name, Offset, ProducerId, Sequence};
 
-/// What a request asks for.
+/// An unversioned route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
     /// `POST /register`
@@ -16,84 +16,39 @@ pub enum Route {
     /// `POST /check_and_move`
     CheckAndMove,
     /// `GET /inbox/NAME`
-    Inbox {
-        /// Whose.
-        name: Name,
-        /// What of it.
-        look: Look,
-    },
+    Inbox { name: Name, look: PeekOptions },
     /// `POST /inbox/NAME/attach`
-    Attach {
-        /// Whose.
-        name: Name,
-    },
+    Attach { name: Name },
     /// `POST /inbox/NAME/acknowledge`
-    Acknowledge {
-        /// Whose.
-        name: Name,
-    },
+    Ack { name: Name },
     /// `POST /inbox/NAME/detach`
-    Detach {
-        /// Whose.
-        name: Name,
-    },
+    Detach { name: Name },
     /// `POST /streams`
-    OpenStream,
+    OpenProducer,
     /// `PUT /streams/STREAM/NUMBER`
-    Send {
-        /// On which stream.
-        stream: StreamId,
-        /// Under which number.
-        number: Number,
-    },
+    Send { producer: ProducerId, number: Sequence },
     /// `DELETE /streams/STREAM`
-    CloseStream {
-        /// Which.
-        stream: StreamId,
-    },
+    CloseProducer { producer: ProducerId },
 }
 
-/// A request that asks for nothing there is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadRoute {
-    /// There is no such path.
-    #[error("there is nothing at this path")]
+    #[error("no such path")]
     NoSuchPath,
-    /// The path takes other methods.
-    #[error("this path takes {allow}")]
-    Method {
-        /// Those that it takes, as in an `Allow` header.
-        allow: &'static str,
-    },
-    /// The path names an inbox that cannot be.
+    #[error("method not allowed; this path accepts {allow}")]
+    Method { allow: &'static str },
     #[error("{0}")]
     Name(#[from] restante_proto::BadName),
-    /// A number in the path is none.
     #[error("{text:?} in the path is no {what}")]
-    Number {
-        /// What it should be.
-        what: &'static str,
-        /// What it is, cut at 80 characters.
-        text: String,
-    },
-    /// A part of the query is not understood.
-    #[error("the query's `{name}` {why}")]
-    Query {
-        /// Which.
-        name: String,
-        /// What is wrong.
-        why: &'static str,
-    },
+    Number { what: &'static str, text: String },
+    #[error("query parameter `{name}` {why}")]
+    Query { name: String, why: &'static str },
 }
 
 const GET: &str = "GET, HEAD";
 const POST: &str = "POST";
 
 impl Route {
-    /// Reads a method, a path and a query.
-    ///
-    /// # Errors
-    /// [`BadRoute`] says what is wrong.
     pub fn parse(method: &str, path: &str, query: Option<&str>) -> Result<Self, BadRoute> {
         let path = path.strip_prefix('/').ok_or(BadRoute::NoSuchPath)?;
         let parts: Vec<&str> = path.splitn(5, '/').collect();
@@ -111,65 +66,64 @@ impl Route {
                 Ok(Self::Inbox { name: name_of(name)?, look: look(query.unwrap_or_default())? })
             }
             ["inbox", name, "attach"] => post().and_then(|()| Ok(Self::Attach { name: name_of(name)? })),
-            ["inbox", name, "acknowledge"] => post().and_then(|()| Ok(Self::Acknowledge { name: name_of(name)? })),
+            ["inbox", name, "acknowledge"] => post().and_then(|()| Ok(Self::Ack { name: name_of(name)? })),
             ["inbox", name, "detach"] => post().and_then(|()| Ok(Self::Detach { name: name_of(name)? })),
-            ["streams"] => post().map(|()| Self::OpenStream),
-            ["streams", stream] => {
+            ["streams"] => post().map(|()| Self::OpenProducer),
+            ["streams", producer] => {
                 is("DELETE", "DELETE")?;
-                Ok(Self::CloseStream { stream: Id(number(stream, "stream")?) })
+                Ok(Self::CloseProducer { producer: Id(number(producer, "stream")?) })
             }
-            ["streams", stream, place] => {
+            ["streams", producer, place] => {
                 is("PUT", "PUT")?;
-                let number_of_send = Number(number(place, "number of a send")?);
-                if number_of_send == Number(0) {
+                let sequence_of_send = Sequence(number(place, "number of a send")?);
+                if sequence_of_send == Sequence(0) {
                     return Err(BadRoute::Number { what: "number of a send: they count from 1", text: "0".to_owned() });
                 }
-                Ok(Self::Send { stream: Id(number(stream, "stream")?), number: number_of_send })
+                Ok(Self::Send { producer: Id(number(producer, "stream")?), number: sequence_of_send })
             }
             _ => Err(BadRoute::NoSuchPath),
         }
     }
 
-    /// Whether its body is read.
     pub fn has_body(&self) -> bool {
-        !matches!(self, Self::Inbox { .. } | Self::CloseStream { .. })
+        !matches!(self, Self::Inbox { .. } | Self::CloseProducer { .. })
     }
 }
 
-/// Reads what of an inbox a query asks for.
-fn look(query: &str) -> Result<Look, BadRoute> {
-    let mut look = Look::default();
+/// Parses the query of `GET /inbox/NAME`.
+fn look(query: &str) -> Result<PeekOptions, BadRoute> {
+    let mut look = PeekOptions::default();
     let (mut registration, mut epoch) = (None, None);
     for part in query.split('&').filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        let bad = |why| BadRoute::Query { name: name.chars().take(80).collect(), why };
-        let whole = || value.parse::<u64>().map_err(|_| bad("is no whole number"));
+        let error = |reason| BadRoute::Query { name: name.chars().take(80).collect(), why: reason };
+        let whole = || value.parse::<u64>().map_err(|_| error("must be a non-negative integer"));
         match name {
-            "after" => look.after = Position(whole()?),
+            "after" => look.after = Offset(whole()?),
             "limit" => match usize::try_from(whole()?).unwrap_or(usize::MAX) {
-                0 => return Err(bad("counts from 1")),
+                0 => return Err(error("must be at least 1")),
                 limit => look.limit = limit,
             },
             "wait" => {
                 let seconds = value.parse::<f64>().ok().filter(|s| s.is_finite() && *s >= 0.0);
-                let seconds = seconds.ok_or_else(|| bad("is no number of seconds"))?;
-                let most = limits::HTTP_WAIT_MAX;
-                look.wait = Duration::from_secs_f64(seconds.min(most.as_secs_f64()));
+                let seconds = seconds.ok_or_else(|| error("must be a number of seconds"))?;
+                let max = limits::HTTP_WAIT_MAX;
+                look.wait = Duration::from_secs_f64(seconds.min(max.as_secs_f64()));
             }
             "registration" => registration = Some(Id(whole()?)),
             "epoch" => epoch = Some(Epoch(whole()?)),
-            // Something to keep caches away, perhaps.
+            // Ignore unknown parameters, such as cache busters.
             _ => {}
         }
     }
-    look.reader = match (registration, epoch) {
+    look.consumer = match (registration, epoch) {
         (Some(registration), Some(epoch)) => Some((registration, epoch)),
         (None, None) => None,
         (None, Some(_)) => {
-            return Err(BadRoute::Query { name: "epoch".to_owned(), why: "counts only with a registration" });
+            return Err(BadRoute::Query { name: "epoch".to_owned(), why: "requires `registration`" });
         }
         (Some(_), None) => {
-            return Err(BadRoute::Query { name: "registration".to_owned(), why: "goes with an epoch" });
+            return Err(BadRoute::Query { name: "registration".to_owned(), why: "requires `epoch`" });
         }
     };
     Ok(look)
@@ -179,7 +133,7 @@ fn name_of(part: &str) -> Result<Name, BadRoute> {
     Ok(Name::new(&percent_decoded(part))?)
 }
 
-/// Decodes a part of a path: some clients encode more than they have to. What does not decode is left as it is, and then is no name.
+/// Percent-decodes a path segment. Invalid escapes are kept, and later fail name validation.
 pub(super) fn percent_decoded(part: &str) -> String {
     let mut decoded = Vec::with_capacity(part.len());
     let mut bytes = part.as_bytes();
@@ -210,15 +164,15 @@ mod tests {
         assert_eq!(parse("POST", "/register"), Ok(Route::Register));
         assert_eq!(parse("POST", "/share"), Ok(Route::Share));
         assert_eq!(parse("POST", "/check_and_move"), Ok(Route::CheckAndMove));
-        let bob = Route::Inbox { name: name("bob"), look: Look::default() };
+        let bob = Route::Inbox { name: name("bob"), look: PeekOptions::default() };
         assert_eq!(parse("GET", "/inbox/bob"), Ok(bob.clone()));
         assert_eq!(parse("HEAD", "/inbox/b%6fb"), Ok(bob));
         assert_eq!(parse("POST", "/inbox/bob/attach"), Ok(Route::Attach { name: name("bob") }));
-        assert_eq!(parse("POST", "/inbox/bob/acknowledge"), Ok(Route::Acknowledge { name: name("bob") }));
+        assert_eq!(parse("POST", "/inbox/bob/acknowledge"), Ok(Route::Ack { name: name("bob") }));
         assert_eq!(parse("POST", "/inbox/bob/detach"), Ok(Route::Detach { name: name("bob") }));
-        assert_eq!(parse("POST", "/streams"), Ok(Route::OpenStream));
-        assert_eq!(parse("PUT", "/streams/7/1"), Ok(Route::Send { stream: Id(7), number: Number(1) }));
-        assert_eq!(parse("DELETE", "/streams/7"), Ok(Route::CloseStream { stream: Id(7) }));
+        assert_eq!(parse("POST", "/streams"), Ok(Route::OpenProducer));
+        assert_eq!(parse("PUT", "/streams/7/1"), Ok(Route::Send { producer: Id(7), number: Sequence(1) }));
+        assert_eq!(parse("DELETE", "/streams/7"), Ok(Route::CloseProducer { producer: Id(7) }));
         for (path, allow) in [
             ("/register", "POST"),
             ("/inbox/bob", "GET, HEAD"),
@@ -242,17 +196,17 @@ mod tests {
         let look = |query: &str| match Route::parse("GET", "/inbox/bob", Some(query)) {
             Ok(Route::Inbox { look, .. }) => Ok(look),
             Ok(other) => panic!("{other:?}"),
-            Err(bad) => Err(bad),
+            Err(error) => Err(error),
         };
-        let (wait, reader) = (Duration::from_millis(1500), Some((Id(5), Epoch(1))));
-        let all = Look { after: Position(3), limit: 2, wait, reader, registration: None };
+        let (wait, consumer) = (Duration::from_millis(1500), Some((Id(5), Epoch(1))));
+        let all = PeekOptions { after: Offset(3), limit: 2, wait, consumer, registration: None };
         assert_eq!(look("after=3&limit=2&wait=1.5&registration=5&epoch=1&_=9"), Ok(all));
         assert_eq!(look("wait=1e300").map(|look| look.wait), Ok(limits::HTTP_WAIT_MAX));
-        assert_eq!(look("&&"), Ok(Look::default()));
-        for bad in
+        assert_eq!(look("&&"), Ok(PeekOptions::default()));
+        for error in
             ["after=x", "after=-1", "wait=-1", "wait=NaN", "limit=", "limit=0", "epoch=1", "registration=1", "after"]
         {
-            assert!(matches!(look(bad), Err(BadRoute::Query { .. })), "{bad}");
+            assert!(matches!(look(error), Err(BadRoute::Query { .. })), "{error}");
         }
     }
 }

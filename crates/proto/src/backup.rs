@@ -1,15 +1,15 @@
-//! The backup's file.
+//! The backup file format.
 //!
 //! ```text
-//! "RSTBKUP\n" · format u32 · length of header u32 · crc u32 · header (postcard)
+//! "RSTBKUP\n" · format u32 · header length u32 · crc u32 · header (postcard)
 //! then blocks: kind u8 · length u32 · crc u32 · payload
-//!   kind 1, records: a chunk of the state, as one server sends it to another (storage/checkpoint/snapshot.rs)
-//!   kind 2, the end: blocks, records and bytes so far, and the XXH3-128 of everything before it (postcard)
+//!   kind 1, records: one snapshot chunk, as sent between servers
+//!   kind 2, trailer: block, record and byte counts, and the XXH3-128 of all preceding bytes (postcard)
 //! ```
 //!
-//! Numbers are little-endian. A checksum is the CRC32C of everything in its part but itself and, of the first part, the
-//! magic number. Records come in ascending order of their keys, each chunk names the key that it follows, and behind the
-//! end there is nothing: so a byte that is changed, missing or too many is always told.
+//! Integers are little-endian. Each `crc` is the CRC32C of its part, excluding itself and the magic number. Keys ascend
+//! across the file, each chunk names the key that precedes it, and nothing may follow the trailer. Any changed, missing
+//! or extra byte is therefore detected.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32c::{crc32c, crc32c_append};
@@ -21,51 +21,51 @@ use crate::limits;
 use crate::records::{Chunk, ChunkRecords};
 use crate::{ClusterId, Name, Time};
 
-/// How a backup begins.
+/// The magic number at the start of every backup.
 pub const MAGIC: [u8; 8] = *b"RSTBKUP\n";
-/// The newest format that this version knows, and the one it writes.
+/// The format version written, and the newest one supported.
 pub const FORMAT: u32 = 1;
-/// Magic number, format, length and checksum.
-const FRONT_BYTES: usize = 20;
-/// Kind, length and checksum.
-const HEAD_BYTES: usize = 9;
-/// No header is larger, in bytes.
+/// Size of the magic number, format, header length and checksum.
+const FILE_PREFIX_BYTES: usize = 20;
+/// Size of a block's kind, length and checksum.
+const BLOCK_PREFIX_BYTES: usize = 9;
+/// Maximum size of the encoded header.
 const HEADER_BYTES_MAX: usize = 4 << 10;
-/// No block is larger, in bytes: a chunk has one record at least, and what a stream has not confirmed or collected is one. What one
-/// server can send to another can be in a backup.
+/// Maximum size of a block. A single record, such as a producer's unconfirmed outcomes, can be large, so a backup
+/// accepts any chunk that a snapshot transfer does.
 const BLOCK_BYTES_MAX: usize = limits::SNAPSHOT_FRAME_BYTES_MAX;
-const RECORDS: u8 = 1;
-const END: u8 = 2;
+const KIND_RECORDS: u8 = 1;
+const KIND_END: u8 = 2;
 
-/// What a backup says of itself first.
+/// The header of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The cluster whose state it is.
+    /// The cluster that was backed up.
     pub cluster: ClusterId,
-    /// The server that made it.
+    /// The server that wrote the backup.
     pub server: Name,
-    /// Everything up to this log index is in it, and nothing later.
+    /// The backup contains the effects of exactly the entries up to this log index.
     pub applied: u64,
-    /// The cluster's clock as of then.
+    /// Cluster time at that index.
     pub time: Time,
-    /// When it was made, by the server's clock, in milliseconds since the Unix epoch: for people.
-    pub made_unix_ms: u64,
-    /// The version of the records.
+    /// Creation time by the server's clock, in Unix milliseconds. Informational.
+    pub created_unix_ms: u64,
+    /// The version of the record encoding.
     pub records_version: u32,
-    /// The version of the software, for people.
+    /// The Restante version that wrote the backup. Informational.
     pub software: String,
 }
 
-/// What a whole backup has come to.
+/// The header and totals of a complete backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
-    /// What it said first.
+    /// The file's header.
     pub header: Header,
-    /// Its records.
+    /// The number of records.
     pub records: u64,
-    /// Bytes of the file.
+    /// The file's length in bytes.
     pub file_bytes: u64,
-    /// XXH3-128 of everything before its end: what tells it from any other backup.
+    /// XXH3-128 of all bytes before the trailer. Identifies the backup.
     pub digest: u128,
 }
 
@@ -77,16 +77,16 @@ struct Trailer {
     digest: u128,
 }
 
-/// Counts and digests what a backup consists of so far.
+/// Running counts and digest, which the trailer must match.
 #[derive(Clone)]
-struct Count {
+struct RunningTotals {
     digest: Box<Xxh3>,
     blocks: u64,
     records: u64,
     bytes: u64,
 }
 
-impl Count {
+impl RunningTotals {
     fn new() -> Self {
         Self { digest: Box::new(Xxh3::new()), blocks: 0, records: 0, bytes: 0 }
     }
@@ -101,42 +101,42 @@ impl Count {
     }
 }
 
-/// Writes a backup, part by part.
-pub struct Encoder(Count);
+/// Encodes a backup one part at a time.
+pub struct Encoder(RunningTotals);
 
 impl Encoder {
-    /// The first part.
+    /// Returns an encoder and the encoded header.
     pub fn begin(header: &Header) -> (Self, Bytes) {
         let header = encode(header);
-        let mut out = BytesMut::with_capacity(FRONT_BYTES + header.len());
+        let mut out = BytesMut::with_capacity(FILE_PREFIX_BYTES + header.len());
         out.put_slice(&MAGIC);
         out.put_u32_le(FORMAT);
         out.put_u32_le(header.len() as u32);
         let crc = crc32c_append(crc32c(&out[MAGIC.len()..]), &header);
         out.put_u32_le(crc);
         out.put_slice(&header);
-        let mut count = Count::new();
-        count.add(&out);
-        (Self(count), out.freeze())
+        let mut totals = RunningTotals::new();
+        totals.add(&out);
+        (Self(totals), out.freeze())
     }
 
-    /// The next records.
+    /// Encodes the next block of records.
     pub fn chunk(&mut self, chunk: &Chunk) -> Bytes {
-        let out = block(RECORDS, &chunk.bytes);
+        let out = block(KIND_RECORDS, &chunk.bytes);
         self.0.blocks += 1;
         self.0.records += u64::from(chunk.records);
         self.0.add(&out);
         out
     }
 
-    /// The last part.
+    /// Encodes the trailer.
     pub fn end(self) -> Bytes {
-        block(END, &encode(&self.0.trailer()))
+        block(KIND_END, &encode(&self.0.trailer()))
     }
 }
 
 fn block(kind: u8, payload: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(HEAD_BYTES + payload.len());
+    let mut out = BytesMut::with_capacity(BLOCK_PREFIX_BYTES + payload.len());
     out.put_u8(kind);
     out.put_u32_le(payload.len() as u32);
     let crc = crc32c_append(crc32c(&out), payload);
@@ -145,31 +145,31 @@ fn block(kind: u8, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// A part of a backup that was found right.
+/// A verified part of a backup.
 #[derive(Debug)]
 pub enum Part {
-    /// What it says of itself.
+    /// The header.
     Header(Header),
-    /// Some records, keys ascending over all parts.
+    /// Key-value records. Keys ascend across all parts.
     Records(Vec<(Bytes, Bytes)>),
-    /// Everything was there.
+    /// The trailer, which confirms that the backup is complete.
     End(Summary),
 }
 
-/// Reads a backup from bytes as they come.
+/// An incremental backup parser.
 pub struct Parser {
     buffer: BytesMut,
-    count: Count,
+    totals: RunningTotals,
     header: Option<Header>,
     last_key: Bytes,
-    /// The last chunk said that it is the last one.
+    /// A chunk with the end flag was seen.
     complete: bool,
     ended: bool,
 }
 
 impl std::fmt::Debug for Parser {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Parser").field("at", &self.count.bytes).field("ended", &self.ended).finish_non_exhaustive()
+        f.debug_struct("Parser").field("at", &self.totals.bytes).field("ended", &self.ended).finish_non_exhaustive()
     }
 }
 
@@ -177,7 +177,7 @@ impl Default for Parser {
     fn default() -> Self {
         Self {
             buffer: BytesMut::new(),
-            count: Count::new(),
+            totals: RunningTotals::new(),
             header: None,
             last_key: Bytes::new(),
             complete: false,
@@ -187,171 +187,174 @@ impl Default for Parser {
 }
 
 impl Parser {
-    /// Takes the next bytes.
+    /// Appends input bytes.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next part that is whole; `None` if it takes more bytes.
+    /// Returns the next complete part, or `None` if more input is needed.
     ///
     /// # Errors
-    /// [`BadBackup`]: nothing of the rest can be read.
-    pub fn next_part(&mut self) -> Result<Option<Part>, BadBackup> {
+    /// [`InvalidBackup`] if verification fails. The rest of the input cannot be parsed.
+    pub fn next_part(&mut self) -> Result<Option<Part>, InvalidBackup> {
         if self.ended {
-            return if self.buffer.is_empty() { Ok(None) } else { Err(self.damaged("something follows its end")) };
+            return if self.buffer.is_empty() { Ok(None) } else { Err(self.damaged("data follows the trailer")) };
         }
-        if self.header.is_none() { self.front() } else { self.block() }
+        if self.header.is_none() { self.parse_header() } else { self.parse_block() }
     }
 
-    /// Nothing more comes.
+    /// Checks that the backup was complete once the input has ended.
     ///
     /// # Errors
-    /// [`BadBackup::CutOff`] if the end was not there.
-    pub fn finish(&self) -> Result<(), BadBackup> {
+    /// [`InvalidBackup::Truncated`] if the trailer is missing; [`InvalidBackup::NotABackup`] if the magic number is.
+    pub fn finish(&self) -> Result<(), InvalidBackup> {
         if self.ended {
             return Ok(());
         }
-        let beginning = self.buffer.len().min(MAGIC.len());
-        if self.header.is_none() && (self.buffer.is_empty() || self.buffer[..beginning] != MAGIC[..beginning]) {
-            return Err(BadBackup::NotOne);
+        let prefix_len = self.buffer.len().min(MAGIC.len());
+        if self.header.is_none() && (self.buffer.is_empty() || self.buffer[..prefix_len] != MAGIC[..prefix_len]) {
+            return Err(InvalidBackup::NotABackup);
         }
-        Err(BadBackup::CutOff { bytes: self.count.bytes + self.buffer.len() as u64 })
+        Err(InvalidBackup::Truncated { bytes: self.totals.bytes + self.buffer.len() as u64 })
     }
 
-    fn damaged(&self, why: &str) -> BadBackup {
-        BadBackup::Damaged { at: self.count.bytes, why: why.to_owned() }
+    fn damaged(&self, why: &str) -> InvalidBackup {
+        InvalidBackup::Damaged { at: self.totals.bytes, why: why.to_owned() }
     }
 
     fn u32_at(&self, at: usize) -> u32 {
         u32::from_le_bytes(std::array::from_fn(|i| self.buffer[at + i]))
     }
 
-    fn front(&mut self) -> Result<Option<Part>, BadBackup> {
-        let beginning = self.buffer.len().min(MAGIC.len());
-        if self.buffer[..beginning] != MAGIC[..beginning] {
-            return Err(BadBackup::NotOne);
+    fn parse_header(&mut self) -> Result<Option<Part>, InvalidBackup> {
+        let prefix_len = self.buffer.len().min(MAGIC.len());
+        if self.buffer[..prefix_len] != MAGIC[..prefix_len] {
+            return Err(InvalidBackup::NotABackup);
         }
-        if self.buffer.len() < FRONT_BYTES {
+        if self.buffer.len() < FILE_PREFIX_BYTES {
             return Ok(None);
         }
         let (format, length, crc) = (self.u32_at(8), self.u32_at(12) as usize, self.u32_at(16));
         if length > HEADER_BYTES_MAX {
-            return Err(self.damaged("its header is too long"));
+            return Err(self.damaged("the header is too long"));
         }
-        if self.buffer.len() < FRONT_BYTES + length {
+        if self.buffer.len() < FILE_PREFIX_BYTES + length {
             return Ok(None);
         }
-        let header = &self.buffer[FRONT_BYTES..FRONT_BYTES + length];
+        let header = &self.buffer[FILE_PREFIX_BYTES..FILE_PREFIX_BYTES + length];
         if crc != crc32c_append(crc32c(&self.buffer[MAGIC.len()..16]), header) {
-            return Err(self.damaged("its header does not match its checksum"));
+            return Err(self.damaged("header checksum mismatch"));
         }
         if format != FORMAT {
-            return Err(BadBackup::Newer { found: format, known: FORMAT });
+            return Err(InvalidBackup::NewerFormat { found: format, known: FORMAT });
         }
         let Ok((header, [])) = postcard::take_from_bytes::<Header>(header) else {
-            return Err(self.damaged("its header does not decode"));
+            return Err(self.damaged("the header cannot be decoded"));
         };
-        self.count.add(&self.buffer[..FRONT_BYTES + length]);
-        self.buffer.advance(FRONT_BYTES + length);
+        self.totals.add(&self.buffer[..FILE_PREFIX_BYTES + length]);
+        self.buffer.advance(FILE_PREFIX_BYTES + length);
         self.header = Some(header.clone());
         Ok(Some(Part::Header(header)))
     }
 
-    fn block(&mut self) -> Result<Option<Part>, BadBackup> {
-        if self.buffer.len() < HEAD_BYTES {
+    fn parse_block(&mut self) -> Result<Option<Part>, InvalidBackup> {
+        if self.buffer.len() < BLOCK_PREFIX_BYTES {
             return Ok(None);
         }
         let (kind, length, crc) = (self.buffer[0], self.u32_at(1) as usize, self.u32_at(5));
-        if length > BLOCK_BYTES_MAX || !matches!(kind, RECORDS | END) {
-            return Err(self.damaged("a block begins otherwise than blocks do"));
+        if length > BLOCK_BYTES_MAX || !matches!(kind, KIND_RECORDS | KIND_END) {
+            return Err(self.damaged("invalid block kind or length"));
         }
-        if self.buffer.len() < HEAD_BYTES + length {
+        if self.buffer.len() < BLOCK_PREFIX_BYTES + length {
             return Ok(None);
         }
-        let payload = &self.buffer[HEAD_BYTES..HEAD_BYTES + length];
+        let payload = &self.buffer[BLOCK_PREFIX_BYTES..BLOCK_PREFIX_BYTES + length];
         if crc != crc32c_append(crc32c(&self.buffer[..5]), payload) {
-            return Err(self.damaged("a block does not match its checksum"));
+            return Err(self.damaged("block checksum mismatch"));
         }
         match kind {
-            RECORDS => self.records(HEAD_BYTES + length).map(Some),
-            _ => self.end(HEAD_BYTES + length).map(Some),
+            KIND_RECORDS => self.parse_records(BLOCK_PREFIX_BYTES + length).map(Some),
+            _ => self.parse_trailer(BLOCK_PREFIX_BYTES + length).map(Some),
         }
     }
 
-    fn records(&mut self, bytes: usize) -> Result<Part, BadBackup> {
+    fn parse_records(&mut self, bytes: usize) -> Result<Part, InvalidBackup> {
         if self.complete {
-            return Err(self.damaged("records follow the last ones"));
+            return Err(self.damaged("records follow the last chunk"));
         }
         let block = self.buffer.split_to(bytes).freeze();
-        let chunk = ChunkRecords::read(&block.slice(HEAD_BYTES..)).map_err(|e| self.damaged(&e.to_string()))?;
+        let chunk = ChunkRecords::read(&block.slice(BLOCK_PREFIX_BYTES..)).map_err(|e| self.damaged(&e.to_string()))?;
         if chunk.after != self.last_key {
-            return Err(self.damaged("records are missing, or are there twice"));
+            return Err(self.damaged("records are missing or duplicated"));
         }
         let mut last = self.last_key.clone();
         for (key, _) in &chunk.records {
             if *key <= last {
-                return Err(self.damaged("the keys of its records do not ascend"));
+                return Err(self.damaged("record keys are out of order"));
             }
             last = key.clone();
         }
-        // The block need not be kept for a key.
+        // Copy the key so that it does not keep the whole block in memory.
         self.last_key = Bytes::copy_from_slice(&last);
         self.complete = chunk.end;
-        self.count.add(&block);
-        self.count.blocks += 1;
-        self.count.records += chunk.records.len() as u64;
+        self.totals.add(&block);
+        self.totals.blocks += 1;
+        self.totals.records += chunk.records.len() as u64;
         Ok(Part::Records(chunk.records))
     }
 
-    fn end(&mut self, bytes: usize) -> Result<Part, BadBackup> {
-        let Ok((trailer, [])) = postcard::take_from_bytes::<Trailer>(&self.buffer[HEAD_BYTES..bytes]) else {
-            return Err(self.damaged("its end does not decode"));
+    fn parse_trailer(&mut self, bytes: usize) -> Result<Part, InvalidBackup> {
+        let Ok((trailer, [])) = postcard::take_from_bytes::<Trailer>(&self.buffer[BLOCK_PREFIX_BYTES..bytes]) else {
+            return Err(self.damaged("the trailer cannot be decoded"));
         };
-        if !self.complete || trailer != self.count.trailer() {
-            return Err(self.damaged("what is there is not what its end counts up"));
+        if !self.complete || trailer != self.totals.trailer() {
+            return Err(self.damaged("the contents do not match the trailer"));
         }
-        let Some(header) = self.header.clone() else { return Err(self.damaged("it has no header")) };
+        let Some(header) = self.header.clone() else { return Err(self.damaged("the header is missing")) };
         self.buffer.advance(bytes);
         let Trailer { records, digest, .. } = trailer;
-        let file_bytes = self.count.bytes + bytes as u64;
-        self.count.bytes = file_bytes;
+        let file_bytes = self.totals.bytes + bytes as u64;
+        self.totals.bytes = file_bytes;
         self.ended = true;
         Ok(Part::End(Summary { header, records, file_bytes, digest }))
     }
 }
 
-/// A file that is not, or not any more, a backup that this version can read. None of it is used.
+/// The file is not a backup that this version can read. No part of it is used.
 #[derive(Debug, thiserror::Error)]
-pub enum BadBackup {
-    /// It begins otherwise.
-    #[error("it is no backup: it does not begin as one; check the name of the file")]
-    NotOne,
-    /// It was written by a newer version.
-    #[error("a newer version made it (format {found}; this one knows {known}): restore it with that version")]
-    Newer {
-        /// Its format.
+pub enum InvalidBackup {
+    /// The file does not start with the backup magic number.
+    #[error("not a Restante backup (wrong magic number); check the file name")]
+    NotABackup,
+    /// The file was written by a newer version.
+    #[error(
+        "written by a newer version (format {found}, this version supports {known}); restore it with that \
+         version"
+    )]
+    NewerFormat {
+        /// The file's format version.
         found: u32,
-        /// The newest format this version knows.
+        /// The newest format version supported.
         known: u32,
     },
-    /// It ends before its end.
-    #[error("it is cut off: it ends after {bytes} bytes, before its end; take another copy of it")]
-    CutOff {
-        /// The bytes there are.
+    /// The file ends before its trailer.
+    #[error("truncated after {bytes} bytes; use another copy")]
+    Truncated {
+        /// The file's length.
         bytes: u64,
     },
-    /// It is not as it was written.
-    #[error("it is damaged at byte {at}: {why}; take another copy of it")]
+    /// The file changed after it was written.
+    #[error("damaged at byte {at}: {why}; use another copy")]
     Damaged {
-        /// Where the part begins that is not right.
+        /// Byte offset of the damaged part.
         at: u64,
-        /// What is not right about it.
+        /// The check that failed.
         why: String,
     },
-    /// Its records contradict each other: it was so when it was written.
-    #[error("its records make no state: {0}; take another backup")]
+    /// The checksums match, but the records are inconsistent.
+    #[error("inconsistent records: {0}; take a new backup")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The file cannot be read.
-    #[error("it cannot be read: {0}")]
+    /// Reading the file failed.
+    #[error("read failed: {0}")]
     Io(#[from] std::io::Error),
 }

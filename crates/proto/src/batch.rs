@@ -1,11 +1,11 @@
 //! Batches and log entries.
 //!
-//! A **batch** is what one home server forwards at once: command frames, back to back, under an origin and a sequence
-//! number. Batches of one origin are applied in the order of their numbers, each once, whatever was forwarded twice
-//! or got lost when a leader died; so a stream's sends stay in order without anybody's waiting.
+//! A **batch** is a run of command frames that one server forwards to the leader, identified by an origin and a
+//! sequence number. The batches of an origin are applied exactly once and in order, even if some are lost or duplicated
+//! during a failover. That keeps a producer's sends in order while they are pipelined.
 //!
-//! A **log entry** is `EntryHeader | (BatchHeader | command frames)*`: the batches that waited while the entry before
-//! was on its way.
+//! A **log entry** is `EntryHeader | (BatchHeader | command frames)*`. It holds the batches that accumulated while the
+//! previous entry was being replicated.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -13,29 +13,29 @@ use serde::{Deserialize, Serialize};
 use super::frame;
 use super::types::{Origin, Time};
 
-/// In front of a log entry's batches.
+/// The header of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryHeader {
-    /// The cluster's time of this entry.
+    /// Cluster time at which the leader proposed the entry.
     pub time: Time,
-    /// How many batches follow.
+    /// Number of batches that follow.
     pub batches: u32,
 }
 
-/// In front of a batch's command frames.
+/// The header of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchHeader {
-    /// Which run of which server formed it.
+    /// The server process that formed the batch.
     pub origin: Origin,
-    /// Counted from 1 within the origin.
+    /// Sequence number within the origin, starting at 1.
     pub sequence: u64,
-    /// Bytes of command frames that follow.
+    /// Total size of the command frames that follow, in bytes.
     pub bytes: u32,
-    /// How many commands they are.
+    /// Number of command frames that follow.
     pub commands: u32,
 }
 
-/// The shortest [`BatchHeader`]: a byte for each of its numbers.
+/// Smallest encoded [`BatchHeader`]: one byte per varint.
 const BATCH_HEADER_BYTES_MIN: usize = 5;
 
 /// A batch: its header and its command frames.
@@ -47,23 +47,23 @@ pub struct Batch {
     pub frames: Bytes,
 }
 
-/// An entry or batch that does not decode. Our own servers write none such: it is damage or another version's.
+/// An entry or batch that cannot be decoded, because it is corrupt or was written by another version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
-    /// A header does not decode.
-    #[error("a header does not decode: {0}")]
+    /// A header cannot be decoded.
+    #[error("cannot decode header: {0}")]
     Header(#[from] postcard::Error),
-    /// A batch is cut off.
-    #[error("a batch of {bytes} bytes is cut off: {have} are left")]
+    /// A batch is shorter than its header declares.
+    #[error("truncated batch: expected {bytes} bytes, found {have}")]
     Truncated {
-        /// The bytes its header names.
+        /// Declared size, in bytes.
         bytes: usize,
-        /// The bytes there are.
+        /// Available bytes.
         have: usize,
     },
 }
 
-/// Encodes an entry.
+/// Encodes a log entry.
 pub fn encode_entry(time: Time, batches: &[Batch]) -> Bytes {
     let mut buffer = BytesMut::with_capacity(16 + batches.iter().map(|b| b.frames.len() + 40).sum::<usize>());
     frame::put_postcard(&mut buffer, &EntryHeader { time, batches: batches.len() as u32 });
@@ -75,14 +75,14 @@ pub fn encode_entry(time: Time, batches: &[Batch]) -> Bytes {
     buffer.freeze()
 }
 
-/// Decodes an entry; the batches share its buffer.
+/// Decodes a log entry. The batches share its buffer.
 ///
 /// # Errors
-/// [`BadEntry`].
+/// [`BadEntry`] if a header is malformed or a batch is truncated.
 pub fn decode_entry(entry: &Bytes) -> Result<(EntryHeader, Vec<Batch>), BadEntry> {
     let (header, rest) = frame::take::<EntryHeader>(entry)?;
     let mut rest = entry.slice(entry.len() - rest.len()..);
-    // How many there are is what the header says; how many there can be, the bytes do.
+    // The header's count is untrusted, so cap the allocation by what the remaining bytes could hold.
     let mut batches = Vec::with_capacity((header.batches as usize).min(rest.len() / BATCH_HEADER_BYTES_MIN));
     for _ in 0..header.batches {
         batches.push(take_batch(&mut rest)?);
@@ -90,10 +90,10 @@ pub fn decode_entry(entry: &Bytes) -> Result<(EntryHeader, Vec<Batch>), BadEntry
     Ok((header, batches))
 }
 
-/// Takes one batch off the front of `bytes`.
+/// Removes one batch from the front of `bytes`.
 ///
 /// # Errors
-/// [`BadEntry`].
+/// [`BadEntry`] if the header is malformed or the batch is truncated.
 pub fn take_batch(bytes: &mut Bytes) -> Result<Batch, BadEntry> {
     let (header, rest) = frame::take::<BatchHeader>(bytes)?;
     let mut frames = bytes.slice(bytes.len() - rest.len()..);

@@ -1,500 +1,500 @@
-//! Frames between a client and a server, commands aside.
+//! Requests and replies between a client and a server. Commands are in [`super::command`].
 //!
-//! A connection starts with [`super::CLIENT_MAGIC`], then frames. The client's first is [`Request::Hello`], answered by
-//! [`Reply::Welcome`] or [`Reply::Refused`]. The order of the variants is part of the format: add at the end only.
+//! A connection starts with [`super::CLIENT_MAGIC`] and a [`Request::Hello`], which the server answers with
+//! [`Reply::Welcome`] or [`Reply::Rejected`]. The order of enum variants is part of the format: only append.
 
 use serde::{Deserialize, Serialize};
 
-use super::sharing::{Fate, InboxSettings, Notice};
-pub use super::status::{DiskCondition, DiskStatus, ServerRow, SetAside, Status, StatusDetail};
+use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
+pub use super::status::{DiskCondition, DiskStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::types::{
-    ClusterId, Epoch, MessageId, Name, Nonce, Number, Position, Refusal, RegistrationId, SendOutcome, ServerAddress,
-    StreamId, Time,
+    ClusterId, Epoch, ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence,
+    ServerAddress, Time,
 };
 
-/// The kind of a [`Request`]'s frame; a command's is [`super::command::KIND`].
+/// Frame kind of a [`Request`]. Commands use [`super::command::KIND`].
 pub const REQUEST_KIND: u8 = 2;
-/// The kind of a [`Reply`]'s frame.
+/// Frame kind of a [`Reply`].
 pub const REPLY_KIND: u8 = 3;
 
-/// What a client asks of the server it talks to, and of no log.
+/// A request that the connected server handles itself instead of forwarding it to the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The first frame.
+    /// The handshake. Must be the first frame.
     Hello {
-        /// The protocol the client speaks.
+        /// The client's protocol version.
         version: u16,
-        /// The cluster it expects, once it knows one.
+        /// The cluster that the client expects, if it knows one.
         cluster: Option<ClusterId>,
         /// Name and version of the client software, for the server's log.
         agent: String,
     },
-    /// Answered at once with [`Reply::Pong`]; both ends send one when they have been silent for a while.
+    /// Keepalive, answered immediately with [`Reply::Pong`].
     Ping(u64),
-    /// The clients, names ascending; linearizable. Answered with [`Reply::Who`].
-    Who {
-        /// Names the request.
-        nonce: Nonce,
-        /// Only names after this one.
+    /// Lists clients in name order. Linearizable. Answered with [`Reply::Clients`].
+    ListClients {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// Start after this name.
         after: Option<Name>,
-        /// At most so many.
+        /// Maximum number of results.
         limit: u32,
     },
-    /// How the server sees the cluster.
+    /// Asks for the server's view of the cluster. Answered with [`Reply::Status`].
     Status {
-        /// Names the request.
-        nonce: Nonce,
-        /// With what takes time to find out.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// Which expensive details to include.
         detail: StatusDetail,
     },
-    /// The client closes in good order.
+    /// Closes the session gracefully.
     Goodbye,
-    /// Let a server belong to the cluster from now on. Answered once that is durable, with [`Reply::Done`]: the server,
-    /// started with an empty disk, is then taken in.
+    /// Adds a server to the cluster. Answered with [`Reply::Done`] once the change is durable. The server can then join
+    /// with an empty data directory.
     AddServer {
-        /// Names the request.
-        nonce: Nonce,
-        /// Its name and where others reach it.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The new server's name and address.
         server: ServerAddress,
     },
-    /// Let a server belong to the cluster no more. Answered once it has no part in it any more, with [`Reply::Done`].
+    /// Removes a server. Answered with [`Reply::Done`] once it has left the Raft membership.
     RemoveServer {
-        /// Names the request.
-        nonce: Nonce,
-        /// Its name.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The server to remove.
         server: Name,
-        /// Even if too few of the others are up.
+        /// Remove it even if the remaining servers might lack a quorum.
         force: bool,
     },
-    /// Let that server lead. Answered once it does, with [`Reply::Done`].
+    /// Transfers leadership. Answered with [`Reply::Done`] once the target leads.
     TransferLeadership {
-        /// Names the request.
-        nonce: Nonce,
-        /// Its name.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The server that should lead.
         server: Name,
     },
-    /// Make a backup of everything that was accepted before now. Answered with [`Reply::BackupBegun`]; it is read with
-    /// [`Request::ReadBackup`], over this connection only, and ends with it or with the next one that is begun.
+    /// Starts a backup of everything accepted so far. Answered with [`Reply::BackupStarted`]. The backup is read with
+    /// [`Request::ReadBackup`] on the same connection, and ends when the connection closes or starts another backup.
     Backup {
-        /// Names the request, and the backup.
-        nonce: Nonce,
+        /// Identifies both the request and the backup.
+        request_id: RequestId,
     },
-    /// The next part of the backup, answered with [`Reply::BackupPart`]. Asked for one at a time.
+    /// Reads the next part of a backup. Answered with [`Reply::BackupPart`]. Only one read may be outstanding.
     ReadBackup {
-        /// Names the request.
-        nonce: Nonce,
-        /// The nonce by which it was begun.
-        backup: Nonce,
-        /// Where the part before has ended, in bytes.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The id of the request that started the backup.
+        backup: RequestId,
+        /// Byte offset at which the previous part ended.
         offset: u64,
     },
-    /// Let a server serve no clients and not lead, or do so again. It stays a member with a vote. Answered with
-    /// [`Reply::Done`] once that is durable and the server does not lead any more.
+    /// Drains or undrains a server. A drained server still votes, but serves no clients and does not lead. Answered
+    /// with [`Reply::Done`] once the change is durable and a drained server has given up leadership.
     SetDrained {
-        /// Names the request.
-        nonce: Nonce,
-        /// Its name.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The server to change.
         server: Name,
-        /// Whether it is drained from now on.
+        /// `true` to drain, `false` to undrain.
         drained: bool,
     },
-    /// The client waits for the acknowledgements that it sent: they are not to wait for company. Has no answer of its own.
-    Hurry,
-    /// The channels, names ascending; linearizable. Answered with [`Reply::Channels`].
-    Channels {
-        /// Names the request.
-        nonce: Nonce,
-        /// Only names after this one.
+    /// Forwards lingering acks immediately, because the client is waiting for them. Has no reply.
+    Flush,
+    /// Lists topics in name order. Linearizable. Answered with [`Reply::Topics`].
+    ListTopics {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// Start after this name.
         after: Option<Name>,
-        /// At most so many.
+        /// Maximum number of results.
         limit: u32,
     },
-    /// Who is a member of a channel, registrations ascending; linearizable. Answered with [`Reply::Members`].
-    Members {
-        /// Names the request.
-        nonce: Nonce,
-        /// The channel.
-        channel: Name,
-        /// Only registrations after this one.
+    /// Lists a topic's subscribers in registration order. Linearizable. Answered with [`Reply::Subscribers`].
+    ListSubscribers {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The topic's name.
+        topic: Name,
+        /// Start after this registration.
         after: Option<RegistrationId>,
-        /// At most so many.
+        /// Maximum number of results.
         limit: u32,
     },
-    /// What an inbox has kept of what was acknowledged, positions ascending; linearizable. Answered with [`Reply::History`].
-    History {
-        /// Names the request.
-        nonce: Nonce,
-        /// Whose inbox.
+    /// Lists an inbox's retained messages in offset order. Linearizable. Answered with [`Reply::Retained`].
+    ListRetained {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The inbox's owner.
         client: Name,
-        /// Only positions from this one on.
-        from: Position,
-        /// At most so many.
+        /// First offset to return.
+        from: Offset,
+        /// Maximum number of results.
         limit: u32,
     },
-    /// What is set for an inbox; linearizable. Answered with [`Reply::Inbox`].
+    /// Reads an inbox's settings. Linearizable. Answered with [`Reply::Inbox`].
     Inbox {
-        /// Names the request.
-        nonce: Nonce,
-        /// Whose inbox.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The inbox's owner.
         client: Name,
     },
-    /// What changed of who is there. Answered with [`Reply::Presence`] as soon as something did.
+    /// Long-polls for presence changes. Answered with [`Reply::Presence`].
     Presence {
-        /// Names the request.
-        nonce: Nonce,
-        /// Only what came behind this log index. `None`: it is answered at once, with where to go on from.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// Return changes after this log index. With `None`, the reply is immediate and carries the current index.
         since: Option<u64>,
-        /// The longest time to wait for something, in milliseconds; at most [`crate::limits::PRESENCE_WAIT_MAX`].
+        /// Maximum wait in milliseconds, capped at [`crate::limits::PRESENCE_WAIT_MAX`].
         wait_ms: u32,
     },
 }
 
-/// What a server says.
+/// A frame from a server to a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The answer to [`Request::Hello`].
+    /// Reply to [`Request::Hello`].
     Welcome {
-        /// The cluster, whose id the client expects from now on; `None` before it is founded, and from a server that is out of
-        /// touch, which cannot tell whether a majority knows of it.
+        /// The cluster id, which the client expects on later connections. `None` before bootstrap, and from a server
+        /// without leader contact, which cannot know whether a majority shares its id.
         cluster: Option<ClusterId>,
         /// The server's name.
         server: Name,
-        /// All servers, names ascending.
+        /// All servers, in name order.
         servers: Vec<ServerAddress>,
     },
-    /// The answer to [`Request::Ping`].
+    /// Reply to [`Request::Ping`].
     Pong(u64),
-    /// A name was registered (or was so by the same nonce).
+    /// The name is registered, by this request or an earlier copy of it.
     Registered {
-        /// The request's.
-        nonce: Nonce,
-        /// The registration.
+        /// The request being answered.
+        request_id: RequestId,
+        /// The registration's id.
         registration: RegistrationId,
     },
-    /// A registration has ended.
+    /// The registration has ended.
     Deregistered {
-        /// The request's.
-        nonce: Nonce,
+        /// The request being answered.
+        request_id: RequestId,
     },
-    /// A stream is open.
-    StreamOpened {
-        /// The request's.
-        nonce: Nonce,
-        /// The stream.
-        stream: StreamId,
+    /// The producer is open.
+    ProducerOpened {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The producer's id.
+        producer: ProducerId,
         /// The sender's registration.
         registration: RegistrationId,
     },
-    /// A stream is closed.
-    StreamClosed {
-        /// The request's.
-        nonce: Nonce,
+    /// The producer is closed.
+    ProducerClosed {
+        /// The request being answered.
+        request_id: RequestId,
     },
-    /// Receipts of sends with numbers `first`, `first + 1`, …
-    Receipts {
-        /// The stream.
-        stream: StreamId,
-        /// The number of the first outcome.
-        first: Number,
-        /// The outcomes.
+    /// Publish acks for the consecutive sequences `first`, `first + 1`, and so on.
+    PublishAcks {
+        /// The producer that sent the messages.
+        producer: ProducerId,
+        /// Sequence of the first outcome.
+        first: Sequence,
+        /// One outcome per sequence.
         outcomes: Vec<SendOutcome>,
     },
-    /// A send was not carried out and used no number up.
+    /// A send was not applied and did not consume its sequence.
     SendFailed {
-        /// The stream.
-        stream: StreamId,
-        /// The send's number.
-        number: Number,
-        /// Why.
+        /// The producer that sent the message.
+        producer: ProducerId,
+        /// The send's sequence.
+        sequence: Sequence,
+        /// Why the send failed.
         reason: SendFailure,
     },
-    /// The client reads the inbox now.
+    /// The client is now the inbox's consumer.
     Attached {
-        /// The request's.
-        nonce: Nonce,
-        /// Whose inbox.
+        /// The request being answered.
+        request_id: RequestId,
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// Everything up to here is acknowledged.
-        acknowledged: Position,
+        /// The ack floor: all offsets up to this one are acked.
+        acked: Offset,
     },
-    /// The client no longer reads the inbox.
+    /// The client is no longer the inbox's consumer.
     Detached {
-        /// The request's.
-        nonce: Nonce,
+        /// The request being answered.
+        request_id: RequestId,
     },
-    /// Messages; their contents follow this header, back to back.
+    /// Delivers messages. Their contents follow this header, concatenated.
     Deliver {
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// What is delivered, positions ascending.
+        /// The messages, in offset order.
         deliveries: Vec<Delivery>,
     },
-    /// Acknowledgements are durable up to here.
-    Acknowledged {
-        /// Whose inbox.
+    /// Acks have become durable.
+    Acked {
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// Everything up to here is acknowledged.
-        up_to: Position,
+        /// The ack floor: all offsets up to this one are acked.
+        up_to: Offset,
     },
-    /// A newer reader has attached, or the registration ended: this one counts for nothing any more.
+    /// The consumer is fenced, because a newer one attached or the registration ended.
     Fenced {
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
-        /// The epoch that ended.
+        /// The fenced epoch.
         epoch: Epoch,
-        /// The epoch in force; `None` if the registration ended.
+        /// The current epoch, or `None` if the registration ended.
         by: Option<Epoch>,
     },
-    /// A request was refused; `nonce` is `None` when it concerns the connection, which ends.
-    Refused {
-        /// The request's.
-        nonce: Option<Nonce>,
-        /// Why.
-        refusal: Refusal,
+    /// A request or the connection was rejected.
+    Rejected {
+        /// The rejected request. `None` means the connection itself, which the server then closes.
+        request_id: Option<RequestId>,
+        /// The reason for the rejection.
+        error_code: ErrorCode,
     },
-    /// The client is to go on at another server; this one will answer nothing more.
-    Move {
-        /// Why.
-        reason: Refusal,
+    /// The client must reconnect to another server. This one sends no further replies.
+    Redirect {
+        /// Why this server cannot continue.
+        reason: ErrorCode,
     },
-    /// The answer to [`Request::Who`].
-    Who {
-        /// The request's.
-        nonce: Nonce,
-        /// The clients, names ascending.
-        clients: Vec<ClientRow>,
-        /// Whether there are more after the last one.
+    /// Reply to [`Request::ListClients`].
+    Clients {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The clients, in name order.
+        clients: Vec<ClientInfo>,
+        /// Whether more results follow.
         more: bool,
     },
-    /// The answer to [`Request::Status`].
+    /// Reply to [`Request::Status`].
     Status {
-        /// The request's.
-        nonce: Nonce,
+        /// The request being answered.
+        request_id: RequestId,
         /// The cluster as the server sees it.
         status: Box<Status>,
     },
-    /// What an operator's request asked for is so.
+    /// An administrative request succeeded.
     Done {
-        /// The request's.
-        nonce: Nonce,
+        /// The request being answered.
+        request_id: RequestId,
     },
-    /// The cluster's servers are others by now.
+    /// The list of servers has changed.
     Servers {
-        /// All servers, names ascending.
+        /// All servers, in name order.
         servers: Vec<ServerAddress>,
     },
-    /// The answer to [`Request::Backup`]: it can be read.
-    BackupBegun {
-        /// The request's.
-        nonce: Nonce,
+    /// Reply to [`Request::Backup`]: the backup can now be read.
+    BackupStarted {
+        /// The request being answered.
+        request_id: RequestId,
     },
-    /// The answer to [`Request::ReadBackup`]; the bytes follow this header. No bytes: it is not ready yet, ask again.
+    /// Reply to [`Request::ReadBackup`]. The data follows this header. If there is none, the part is not ready and the
+    /// client should retry.
     BackupPart {
-        /// The request's.
-        nonce: Nonce,
-        /// Where in the backup they belong.
+        /// The request being answered.
+        request_id: RequestId,
+        /// Byte offset of this part within the backup.
         offset: u64,
-        /// The backup ends behind them.
+        /// Whether this is the final part.
         last: bool,
     },
-    /// Delivered receipts of a stream, in the order in which they came, each of them until the client collects those behind
-    /// it.
-    Delivered {
-        /// The stream.
-        stream: StreamId,
-        /// Which of the stream's this is, counted from 1.
-        sequence: u64,
-        /// The number of the send.
-        number: Number,
-        /// What became of it.
-        fate: Fate,
+    /// A delivery receipt. The cluster stores a producer's receipts in order until the client collects them.
+    DeliveryReceipt {
+        /// The producer that sent the message.
+        producer: ProducerId,
+        /// Index among the producer's receipts, starting at 1.
+        receipt_index: u64,
+        /// The send's sequence.
+        sequence: Sequence,
+        /// What happened to the message's copies.
+        outcome: DeliveryOutcome,
     },
-    /// A message that was delivered, and is not acknowledged, waits no more: it has expired, or made room for a later one. It
-    /// takes no place in the reader's window any more, and is not to be taken if it was not yet.
+    /// An unacked delivery expired or was dropped on overflow. It no longer counts against the prefetch, and the client
+    /// should discard it unless the application already has it.
     Withdrawn {
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// Where it was.
-        position: Position,
+        /// The withdrawn message's offset.
+        offset: Offset,
     },
-    /// The answer to [`Request::Channels`].
-    Channels {
-        /// The request's.
-        nonce: Nonce,
-        /// The channels, names ascending.
-        channels: Vec<ChannelRow>,
-        /// Whether there are more after the last one.
+    /// Reply to [`Request::ListTopics`].
+    Topics {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The topics, in name order.
+        topics: Vec<TopicInfo>,
+        /// Whether more results follow.
         more: bool,
     },
-    /// The answer to [`Request::Members`].
-    Members {
-        /// The request's.
-        nonce: Nonce,
-        /// The members, registrations ascending.
-        members: Vec<Member>,
-        /// Whether there are more after the last one.
+    /// Reply to [`Request::ListSubscribers`].
+    Subscribers {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The subscribers, in registration order.
+        subscribers: Vec<Subscriber>,
+        /// Whether more results follow.
         more: bool,
     },
-    /// The answer to [`Request::History`]; contents follow this header, back to back.
-    History {
-        /// The request's.
-        nonce: Nonce,
-        /// Whose inbox.
+    /// Reply to [`Request::ListRetained`]. The contents follow this header, concatenated.
+    Retained {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The inbox.
         registration: RegistrationId,
-        /// What is kept, positions ascending.
+        /// The retained messages, in offset order.
         messages: Vec<Delivery>,
-        /// Whether there are more after the last one.
+        /// Whether more results follow.
         more: bool,
     },
-    /// The answer to [`Request::Inbox`].
+    /// Reply to [`Request::Inbox`].
     Inbox {
-        /// The request's.
-        nonce: Nonce,
-        /// Whose inbox.
+        /// The request being answered.
+        request_id: RequestId,
+        /// The inbox.
         registration: RegistrationId,
-        /// What its owner has set.
+        /// The inbox's settings.
         settings: InboxSettings,
-        /// How many acknowledged messages it keeps now.
-        kept: u64,
+        /// Number of acked messages currently retained.
+        retained: u64,
     },
-    /// The answer to [`Request::Presence`].
+    /// Reply to [`Request::Presence`].
     Presence {
-        /// The request's.
-        nonce: Nonce,
-        /// Where to go on from.
+        /// The request being answered.
+        request_id: RequestId,
+        /// Log index to pass as `since` in the next request.
         up_to: u64,
-        /// What changed, in order. `None`: this server does not know, since it is too long ago. Look at all clients, and go on
-        /// from `up_to`.
+        /// The changes, in order. `None` if the server's buffer does not reach back far enough: list all clients, then
+        /// continue from `up_to`.
         events: Option<Vec<PresenceEvent>>,
     },
 }
 
-/// Something that changed of who is there.
+/// A change in a client's presence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresenceEvent {
-    /// The log index at which it did.
+    /// Log index of the change.
     pub index: u64,
-    /// What.
+    /// The kind of change.
     pub change: PresenceChange,
-    /// The client as it was then.
-    pub client: ClientRow,
+    /// The client at the time of the change.
+    pub client: ClientInfo,
 }
 
-/// What changed of a client.
+/// The kind of a [`PresenceEvent`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PresenceChange {
-    /// It was registered.
+    /// The client registered.
     Registered,
-    /// It came online, at its home.
+    /// The client came online.
     Online,
-    /// It went offline.
+    /// The client went offline.
     Offline,
-    /// Its home is another server now.
+    /// The client was assigned to another server.
     Moved {
-        /// Its home before.
+        /// The previously assigned server.
         from: Name,
     },
-    /// Its registration has ended.
+    /// The client deregistered.
     Deregistered,
 }
 
-/// A channel in [`Reply::Channels`].
+/// A topic in [`Reply::Topics`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChannelRow {
-    /// Its name.
+pub struct TopicInfo {
+    /// The topic's name.
     pub name: Name,
-    /// How many have joined it; those who subscribe to a pattern are not counted.
-    pub members: u64,
+    /// Number of direct subscribers. Filter subscriptions are not counted.
+    pub subscribers: u64,
 }
 
-/// A member in [`Reply::Members`].
+/// A subscriber in [`Reply::Subscribers`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    /// Its name.
+pub struct Subscriber {
+    /// The client's name.
     pub name: Name,
-    /// Its registration.
+    /// The client's registration.
     pub registration: RegistrationId,
 }
 
-/// Why a send was not carried out; its number is still free.
+/// Why a send was not applied. The attempt did not consume a sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum SendFailure {
-    /// Numbers are missing before it.
-    #[error("number {expected} is expected next")]
+    /// Earlier sequences are missing.
+    #[error("sequence gap: expected sequence {expected}")]
     Gap {
-        /// The number expected next.
-        expected: Number,
+        /// The next expected sequence.
+        expected: Sequence,
     },
-    /// The stream is closed, has expired or never was.
-    #[error("the stream is closed")]
-    StreamClosed,
-    /// The number was used by another content.
-    #[error("the number was used for another message")]
-    OtherContent,
-    /// The client confirmed the receipt of this number before: its outcome is forgotten.
-    #[error("the number was answered, and the answer confirmed")]
-    AlreadyAnswered,
-    /// Too many receipts are unconfirmed.
-    #[error("{window} sends are unconfirmed, as many as may be")]
-    WindowFull {
-        /// The quota in force.
-        window: u32,
+    /// The producer is closed, has expired or never existed.
+    #[error("the producer is closed")]
+    ProducerClosed,
+    /// The sequence was already used for a different message.
+    #[error("the sequence was already used for a different message")]
+    ContentMismatch,
+    /// The client already confirmed this sequence's publish ack, so its outcome is no longer stored.
+    #[error("the sequence was already used and its publish ack confirmed")]
+    AlreadyConfirmed,
+    /// Too many publish acks are unconfirmed.
+    #[error("the producer has reached its limit of {max_in_flight} unconfirmed sends")]
+    TooManyInFlight {
+        /// The current quota.
+        max_in_flight: u32,
     },
-    /// The server could not take it for now ([`Refusal::DiskFull`], …): send it again later or elsewhere.
+    /// A temporary condition such as [`ErrorCode::DiskFull`]. Retry later or on another server.
     #[error(transparent)]
-    Unavailable(Refusal),
+    Unavailable(ErrorCode),
 }
 
-/// One message on its way to its reader.
+/// The metadata of a delivered message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
-    /// Its place in the inbox.
-    pub position: Position,
-    /// Its id.
+    /// The message's offset in the inbox.
+    pub offset: Offset,
+    /// The message's id.
     pub message: MessageId,
     /// The sender's name.
     pub from: Name,
-    /// The sender's stream.
-    pub stream: StreamId,
-    /// Its number in the stream.
-    pub number: Number,
-    /// When it was accepted, by the cluster's clock.
+    /// The producer that sent the message.
+    pub producer: ProducerId,
+    /// The message's sequence within its producer.
+    pub sequence: Sequence,
+    /// Cluster time at which the message was accepted.
     pub time: Time,
-    /// Another process may have received it before.
+    /// Whether another process may already have received the message.
     pub redelivered: bool,
-    /// Bytes of its content.
+    /// Size of the content (headers and payload), in bytes.
     pub content_bytes: u32,
-    /// The channel that it was sent to, if it was.
-    pub channel: Option<Name>,
-    /// It is no message of anybody's, but tells what became of one: there is no content then.
-    pub notice: Option<Notice>,
+    /// The topic that the message was published to, if any.
+    pub topic: Option<Name>,
+    /// Set if this is a delivery receipt instead of an ordinary message. A receipt has no content.
+    pub receipt: Option<DeliveryReceipt>,
 }
 
-/// A client in [`Reply::Who`].
+/// A client in [`Reply::Clients`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientRow {
-    /// Its name.
+pub struct ClientInfo {
+    /// The client's name.
     pub name: Name,
-    /// Its registration.
+    /// The client's registration.
     pub registration: RegistrationId,
-    /// The server it is, or was last, attached to.
-    pub home: Name,
-    /// Whether a reader is attached at a server that is not known to be down.
+    /// The assigned server: where the client is, or was last, attached.
+    pub server: Name,
+    /// Whether a consumer is attached on a server that is not known to be down.
     pub online: bool,
-    /// When it last attached, detached, sent or acknowledged, by the cluster's clock.
+    /// Cluster time of the client's last attach, detach, send or ack.
     pub last_seen: Time,
-    /// Messages that wait in its inbox.
-    pub waiting: u64,
-    /// Bytes that wait in its inbox.
-    pub waiting_bytes: u64,
-    /// Its open send streams.
-    pub streams: u32,
+    /// Number of pending messages in the inbox.
+    pub backlog: u64,
+    /// Size of the pending messages, in bytes.
+    pub backlog_bytes: u64,
+    /// Number of open producers.
+    pub producers: u32,
 }

@@ -1,358 +1,354 @@
-//! Commands: what changes the replicated state, and nothing else does.
+//! Commands: the only way to change the replicated state.
 //!
-//! On the wire a command is a frame of kind [`KIND`] whose payload is the postcard form of [`Command`], with the
-//! content of a [`Command::Send`] or [`Command::Post`] raw behind it. Those bytes travel unchanged from the client to every server's log.
+//! A command is a frame of kind [`KIND`] that holds the postcard encoding of a [`Command`]. For [`Command::Send`] and
+//! [`Command::SendWithOptions`], the raw message content follows. These bytes travel unchanged from the client to every
+//! server's log.
 //!
-//! The order of the variants is part of the format: add at the end only.
+//! The order of enum variants is part of the format: only append.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::frame;
-use super::sharing::{Enlistment, Target, Terms};
-use super::types::{BadName, Epoch, Name, Nonce, Number, Position, Quotas, RegistrationId, StreamId, Time};
+use super::sharing::{ClientUpdate, SendOptions, Target};
+use super::types::{BadName, Epoch, Name, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
 use crate::limits;
 
-/// The kind of a command's frame.
+/// Frame kind of a command.
 pub const KIND: u8 = 1;
 
-/// One change to the replicated state. Borrows its texts from the frame.
+/// A change to the replicated state. Strings are borrowed from the frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command<'a> {
-    /// Put a message into an inbox. The content (see [`encode_content`]) is raw behind this header.
+    /// Appends a message to an inbox. The content (see [`encode_content`]) follows this header.
     Send {
-        /// The sender's stream.
-        stream: StreamId,
-        /// The last number of the stream plus one, or an older one asked again.
-        number: Number,
-        /// The client has the receipts up to here: their outcomes may be forgotten.
-        confirmed: Number,
+        /// The sending producer.
+        producer: ProducerId,
+        /// The producer's next sequence, or an earlier one for a resend.
+        sequence: Sequence,
+        /// The client has received publish acks up to this sequence, so their outcomes can be discarded.
+        confirmed: Sequence,
         /// The recipient's name.
         to: &'a str,
     },
-    /// Acknowledge deliveries: everything up to a position, and ranges above it (both ends included).
-    Acknowledge {
-        /// Whose inbox.
+    /// Acks all deliveries up to an offset, plus inclusive ranges above it.
+    Ack {
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch: an older one's acknowledgement counts for nothing.
+        /// The consumer's epoch. An ack from any other epoch than the current one is ignored.
         epoch: Epoch,
-        /// Everything up to here.
-        up_to: Position,
-        /// Ranges above `up_to`, ascending and apart, at most [`crate::limits::ACKNOWLEDGE_RANGES_MAX`].
-        ranges: Vec<(Position, Position)>,
+        /// Acks all offsets up to and including this one.
+        up_to: Offset,
+        /// Ascending, disjoint ranges above `up_to`; at most [`crate::limits::ACK_RANGES_MAX`].
+        ranges: Vec<(Offset, Offset)>,
     },
-    /// Confirm receipts without sending (a sender that fell silent).
+    /// Confirms publish acks for a producer that has nothing more to send.
     Confirm {
-        /// The stream.
-        stream: StreamId,
-        /// The client has the receipts up to here.
-        confirmed: Number,
+        /// The producer.
+        producer: ProducerId,
+        /// The client has received publish acks up to this sequence.
+        confirmed: Sequence,
     },
-    /// Register a name.
+    /// Registers a client name.
     Register {
-        /// Names this request: the same one asked again is the same registration.
-        nonce: Nonce,
+        /// Identifies the request. A retry returns the same registration.
+        request_id: RequestId,
         /// The client's name.
         name: &'a str,
-        /// The home server's name.
-        home: &'a str,
+        /// The server to assign the client to.
+        server: &'a str,
     },
-    /// End a registration: its streams close and what waits in its inbox is dropped.
+    /// Ends a registration, closes its producers and drops its inbox.
     Deregister {
-        /// Names this request.
-        nonce: Nonce,
+        /// Identifies the request.
+        request_id: RequestId,
         /// The client's name.
         name: &'a str,
-        /// Which registration of that name; `None` for whichever holds it now.
+        /// The registration to end, or `None` for the current holder of the name.
         registration: Option<RegistrationId>,
     },
-    /// Open a send stream.
-    OpenStream {
-        /// Names this request: the same one asked again is the same stream, as long as it is open.
-        nonce: Nonce,
+    /// Opens a producer.
+    OpenProducer {
+        /// Identifies the request. A retry returns the same producer while it is open.
+        request_id: RequestId,
         /// The sender's name.
         name: &'a str,
     },
-    /// Close a send stream for ever.
-    CloseStream {
-        /// Names this request.
-        nonce: Nonce,
-        /// The stream.
-        stream: StreamId,
+    /// Closes a producer permanently.
+    CloseProducer {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The producer to close.
+        producer: ProducerId,
     },
-    /// Become the reader of an inbox, in place of the one at epoch `expected`.
+    /// Attaches as the inbox's consumer, fencing the consumer at epoch `expected`.
     Attach {
-        /// Names this request: the same one asked again is the same attachment, as long as it holds.
-        nonce: Nonce,
-        /// The reader's name.
+        /// Identifies the request. A retry returns the same attachment while it lasts.
+        request_id: RequestId,
+        /// The inbox's owner.
         name: &'a str,
-        /// The home server's name.
-        home: &'a str,
-        /// The inbox's epoch as the asker knows it (0 at first). Another one is refused with the current one, so that
-        /// a late copy of this command can fence nobody.
+        /// The server that the consumer is connected to.
+        server: &'a str,
+        /// The inbox's epoch as known to the client, initially 0. A mismatch is rejected with the current epoch, so a
+        /// delayed copy of this command cannot fence a newer consumer.
         expected: Epoch,
-        /// The asker is the very process that held epoch `expected` of this registration: nothing that waits has been
-        /// delivered to another, so nothing more is marked as a repeat. If the name has another registration by now it
-        /// is refused, whatever its epoch: that is another inbox.
+        /// Set if the same process held epoch `expected` of this registration. No other process has seen the pending
+        /// messages, so none are newly marked as redelivered. Rejected if the name now has a different registration.
         resumes: Option<RegistrationId>,
-        /// How many unacknowledged deliveries it will hold at most.
-        window: u32,
+        /// Maximum number of unacked deliveries.
+        prefetch: u32,
     },
-    /// Stop reading, in good order.
+    /// Detaches the consumer gracefully.
     Detach {
-        /// Names this request.
-        nonce: Nonce,
-        /// Whose inbox.
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// The last position that was handed to the application; `None` if that is not known (the connection died).
-        delivered: Option<Position>,
+        /// The last offset handed to the application, or `None` if unknown.
+        delivered: Option<Offset>,
     },
-    /// Give a server's disk a Raft id of its own.
-    Enroll {
+    /// Assigns a replica id to a server's disk, or updates the server's address.
+    Join {
         /// The server's name.
         server: &'a str,
-        /// Where others reach it.
+        /// The address at which peers reach the server.
         address: &'a str,
-        /// Drawn when the disk's data directory was made.
-        disk: Nonce,
+        /// Random id generated when the data directory was created.
+        disk: RequestId,
     },
-    /// Set the quotas.
+    /// Replaces the quotas.
     SetQuotas(Quotas),
-    /// Carry out what is due by the entry's time. Proposed only when something is.
+    /// Advances cluster time so that timers fire. Proposed only when a timer is due.
     Tick,
-    /// A home server lost the connection of a reader. Proposed by servers only, and without an answer. It counts only
-    /// while that server is the reader's home: one that is late must not touch a reader that has moved on.
-    Vanished {
-        /// Whose inbox.
+    /// Reports that a server lost a consumer's connection. Proposed by servers; has no reply. Ignored unless the
+    /// consumer is still attached on that server, so a delayed copy cannot affect a consumer that has reconnected
+    /// elsewhere.
+    ConsumerLost {
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// The home server's name.
-        home: &'a str,
+        /// The server that lost the connection.
+        server: &'a str,
     },
-    /// Add a server to the cluster. Repeating it changes nothing. Proposed by servers, for an operator's client.
+    /// Adds a server to the cluster. Idempotent. Proposed by a server on behalf of an operator.
     AddServer {
-        /// Names this request.
-        nonce: Nonce,
+        /// Identifies the request.
+        request_id: RequestId,
         /// The server's name.
         server: &'a str,
-        /// Where others reach it.
+        /// The address at which peers reach the server.
         address: &'a str,
     },
-    /// Remove a server from the cluster, and with it the disk that it has. Repeating it changes nothing. Proposed by
-    /// servers, for an operator's client.
+    /// Removes a server and retires its disk. Idempotent. Proposed by a server on behalf of an operator.
     RemoveServer {
-        /// Names this request.
-        nonce: Nonce,
+        /// Identifies the request.
+        request_id: RequestId,
         /// The server's name.
         server: &'a str,
     },
-    /// Make another server the home of a registration. Its inbox, its streams and its reader stay as they are; one that a session
-    /// reads stays at home where that is. Proposed by servers, for clients that have no session.
-    SetHome {
-        /// Names this request.
-        nonce: Nonce,
+    /// Assigns a client to another server without touching its inbox or producers. A client with a session consumer
+    /// stays assigned to that session's server. Proposed by servers for sessionless clients.
+    AssignServer {
+        /// Identifies the request.
+        request_id: RequestId,
         /// The client's name.
         name: &'a str,
-        /// The home server's name.
-        home: &'a str,
-        /// Only if this server is its home until now; another one is refused with its name.
+        /// The server to assign the client to.
+        server: &'a str,
+        /// If set, the client must currently be assigned to this server. A mismatch is rejected with the current one.
         instead_of: Option<&'a str>,
     },
-    /// A server is down: some of the clients that are at home there have other homes from now on, in turn, and their readers
-    /// there count as gone, as if it had said so itself ([`Self::Vanished`]). Proposed by the leader, without an answer,
-    /// again and again while there are such clients.
-    MoveClients {
-        /// The server that is down.
+    /// Spreads a bounded number of a failed server's clients over the live servers, and treats their consumers as lost
+    /// (see [`Self::ConsumerLost`]). The leader proposes it repeatedly until no such client is left. Has no reply.
+    ReassignClients {
+        /// The failed server.
         from: &'a str,
-        /// Those that are up.
+        /// The live servers.
         to: Vec<&'a str>,
-        /// Counts only until then: a copy that is late may find the server back.
+        /// The command is ignored after this time, because the failed server may be back by then.
         until: Time,
     },
-    /// Become the reader of an inbox without a session: a reader that comes and goes, by any server. Proposed by servers, for
-    /// clients without a session.
-    AttachApart {
-        /// Names this request: the same one asked again is the same attachment, as long as it holds.
-        nonce: Nonce,
-        /// The reader's name.
+    /// Attaches a consumer that has no session and may use any server. Proposed by servers for sessionless clients.
+    AttachSessionless {
+        /// Identifies the request. A retry returns the same attachment while it lasts.
+        request_id: RequestId,
+        /// The inbox's owner.
         name: &'a str,
-        /// Only in this registration; `None` for whichever holds the name.
+        /// The required registration, or `None` for the current holder of the name.
         registration: Option<RegistrationId>,
-        /// The inbox's epoch as the asker knows it: see [`Self::Attach`].
+        /// The inbox's epoch as known to the client. See [`Self::Attach`].
         expected: Epoch,
-        /// How many unacknowledged messages it will be shown at most.
-        window: u32,
+        /// Maximum number of unacked messages that the consumer is shown.
+        prefetch: u32,
     },
-    /// Acknowledge as [`Self::AttachApart`]'s reader, or of an inbox that nobody reads. Other than [`Self::Acknowledge`] it has
-    /// an answer, which says what is acknowledged, or why it did not count. Proposed by servers, for clients without a session.
-    AcknowledgeApart {
-        /// Names this request.
-        nonce: Nonce,
-        /// The reader's name.
+    /// Acks for a sessionless consumer, or on an inbox without a consumer. Unlike [`Self::Ack`], it has a reply: the
+    /// new ack floor or an error. Proposed by servers for sessionless clients.
+    AckSessionless {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The inbox's owner.
         name: &'a str,
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
-        /// The epoch in force.
+        /// The inbox's current epoch.
         epoch: Epoch,
-        /// Everything up to here.
-        up_to: Position,
-        /// Ranges above `up_to`, as in [`Self::Acknowledge`].
-        ranges: Vec<(Position, Position)>,
+        /// Acks all offsets up to and including this one.
+        up_to: Offset,
+        /// Ranges above `up_to`, as in [`Self::Ack`].
+        ranges: Vec<(Offset, Offset)>,
     },
-    /// Let a server serve no clients and not lead, or do so again. Repeating it changes nothing. Proposed by servers, for
-    /// an operator's client.
+    /// Drains or undrains a server. Idempotent. Proposed by a server on behalf of an operator.
     SetDrained {
-        /// Names this request.
-        nonce: Nonce,
+        /// Identifies the request.
+        request_id: RequestId,
         /// The server's name.
         server: &'a str,
-        /// Whether it is drained from now on.
+        /// `true` to drain, `false` to undrain.
         drained: bool,
     },
-    /// A send to more than one client, or on terms of its own. Its number is judged as [`Self::Send`]'s is; what tells it
-    /// from another one is everything behind `confirmed`, the content with it.
-    Post {
-        /// The sender's stream.
-        stream: StreamId,
-        /// The last number of the stream plus one, or an older one asked again.
-        number: Number,
-        /// The client has the receipts up to here: their outcomes may be forgotten.
-        confirmed: Number,
-        /// Who it goes to.
+    /// Sends to several recipients, a topic or all clients, or with options. Deduplicated like [`Self::Send`], by
+    /// comparing everything after `confirmed`, including the content.
+    SendWithOptions {
+        /// The sending producer.
+        producer: ProducerId,
+        /// The producer's next sequence, or an earlier one for a resend.
+        sequence: Sequence,
+        /// The client has received publish acks up to this sequence, so their outcomes can be discarded.
+        confirmed: Sequence,
+        /// The recipients.
         #[serde(borrow)]
         to: Target<'a>,
-        /// On which terms.
-        terms: Terms,
+        /// Delivery receipt, TTL and delay.
+        options: SendOptions,
     },
-    /// Tell the delivered receipts of a stream, apart from those that its client has: these are forgotten. No answer but
-    /// those receipts, or that the stream is closed, as the failure of a send with number 0. Of very many the first are told: ask again
-    /// with those.
+    /// Discards the delivery receipts that the client already has and resends the next ones, up to
+    /// [`crate::limits::RECEIPTS_RESENT_MAX`]. A closed producer is reported as a failed send with sequence 0.
     CollectReceipts {
-        /// The stream.
-        stream: StreamId,
-        /// The client has all of them up to this one, in the order in which they came.
+        /// The producer.
+        producer: ProducerId,
+        /// The client has all receipts up to this receipt index.
         up_to: u64,
     },
-    /// Make a channel.
-    CreateChannel {
-        /// Names this request: the same one asked again is the same channel.
-        nonce: Nonce,
-        /// The channel's name.
-        channel: &'a str,
+    /// Creates a topic.
+    CreateTopic {
+        /// Identifies the request. A retry succeeds without creating another topic.
+        request_id: RequestId,
+        /// The topic's name.
+        topic: &'a str,
     },
-    /// End a channel. What was sent to it is in the inboxes already.
-    DeleteChannel {
-        /// Names this request.
-        nonce: Nonce,
-        /// The channel's name.
-        channel: &'a str,
+    /// Deletes a topic. Messages already published stay in the subscribers' inboxes.
+    DeleteTopic {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The topic's name.
+        topic: &'a str,
     },
-    /// Let a client join or leave a channel, or what stands for one.
-    Enlist {
-        /// Names this request: the same one asked again changes nothing more.
-        nonce: Nonce,
+    /// Changes a client's subscriptions or inbox settings.
+    UpdateClient {
+        /// Identifies the request. A retry changes nothing.
+        request_id: RequestId,
         /// The client's name.
         name: &'a str,
-        /// How many such changes its registration had so far. Another number is refused with the right one, so that a late
-        /// copy of this command undoes nothing.
+        /// The revision of the client's configuration. A mismatch is rejected with the current revision, so a delayed
+        /// copy of this command cannot undo a later change.
         expected: u64,
-        /// The change.
+        /// The change to apply.
         #[serde(borrow)]
-        change: Enlistment<'a>,
+        change: ClientUpdate<'a>,
     },
 }
 
 impl<'a> Command<'a> {
-    /// Appends the command's frame, with `content` behind the header.
+    /// Appends the command's frame, with `content` after the header.
     pub fn put(&self, buffer: &mut BytesMut, content: &[u8]) {
         frame::put(buffer, KIND, self, content);
     }
 
-    /// The command and its content, from a frame's payload. The content shares the payload's buffer.
+    /// Decodes a command and its content from a frame's payload. The content shares the payload's buffer.
     ///
     /// # Errors
-    /// The text says what is malformed.
+    /// The postcard error if the command is malformed.
     pub fn decode(payload: &'a Bytes) -> Result<(Command<'a>, Bytes), postcard::Error> {
         let (command, rest) = frame::take::<Command<'a>>(payload)?;
         Ok((command, payload.slice(payload.len() - rest.len()..)))
     }
 
-    /// The nonce that its answer is found by; sends, acknowledgements and confirmations have none.
-    pub fn nonce(&self) -> Option<Nonce> {
+    /// The request id that matches the command to its reply, if it has one.
+    pub fn request_id(&self) -> Option<RequestId> {
         match self {
-            Command::Register { nonce, .. }
-            | Command::Deregister { nonce, .. }
-            | Command::OpenStream { nonce, .. }
-            | Command::CloseStream { nonce, .. }
-            | Command::Attach { nonce, .. }
-            | Command::Detach { nonce, .. }
-            | Command::AddServer { nonce, .. }
-            | Command::RemoveServer { nonce, .. }
-            | Command::SetHome { nonce, .. }
-            | Command::AttachApart { nonce, .. }
-            | Command::AcknowledgeApart { nonce, .. }
-            | Command::SetDrained { nonce, .. }
-            | Command::CreateChannel { nonce, .. }
-            | Command::DeleteChannel { nonce, .. }
-            | Command::Enlist { nonce, .. } => Some(*nonce),
-            Command::Enroll { disk, .. } => Some(*disk),
+            Command::Register { request_id, .. }
+            | Command::Deregister { request_id, .. }
+            | Command::OpenProducer { request_id, .. }
+            | Command::CloseProducer { request_id, .. }
+            | Command::Attach { request_id, .. }
+            | Command::Detach { request_id, .. }
+            | Command::AddServer { request_id, .. }
+            | Command::RemoveServer { request_id, .. }
+            | Command::AssignServer { request_id, .. }
+            | Command::AttachSessionless { request_id, .. }
+            | Command::AckSessionless { request_id, .. }
+            | Command::SetDrained { request_id, .. }
+            | Command::CreateTopic { request_id, .. }
+            | Command::DeleteTopic { request_id, .. }
+            | Command::UpdateClient { request_id, .. } => Some(*request_id),
+            Command::Join { disk, .. } => Some(*disk),
             Command::Send { .. }
-            | Command::Post { .. }
+            | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
-            | Command::Acknowledge { .. }
+            | Command::Ack { .. }
             | Command::Confirm { .. }
             | Command::SetQuotas(_)
             | Command::Tick
-            | Command::Vanished { .. }
-            | Command::MoveClients { .. } => None,
+            | Command::ConsumerLost { .. }
+            | Command::ReassignClients { .. } => None,
         }
     }
 }
 
-/// Headers of a message: names and values, in the order given.
+/// Message headers as ordered name-value pairs.
 pub type Headers = Vec<(String, String)>;
 
-/// The header that names the client to whom a reply is to be sent.
+/// Header that names the client to reply to.
 pub const REPLY_TO: &str = "reply-to";
-/// The header by which a reply is told from others: the request's, repeated.
+/// Header that a reply copies from its request so that the two can be matched.
 pub const CORRELATION_ID: &str = "correlation-id";
-/// The header that says how many milliseconds the requester waits for a reply.
+/// Header that holds how long the requester waits for a reply, in milliseconds.
 pub const DEADLINE_MS: &str = "deadline-ms";
-/// What stands between the name of whoever asks and a number that was drawn, in the name of the client that replies go to.
-const REPLIES: &str = ".replies-";
+/// Separates the requester's name from the random suffix in the name of a reply client.
+const REPLY_INFIX: &str = ".replies-";
 
-/// A name for the client that the replies to `from` go to.
+/// Builds the name of a temporary client that receives replies for `from`.
 ///
 /// # Errors
-/// None with a name that is one.
-pub fn reply_name(from: &Name, drawn: u64) -> Result<Name, BadName> {
-    let suffix = format!("{REPLIES}{drawn:016x}");
-    let front: String = from.chars().take(limits::NAME_BYTES_MAX - suffix.len()).collect();
-    Name::new(&format!("{front}{suffix}"))
+/// Never fails in practice, because `from` is valid and is truncated to fit.
+pub fn reply_name(from: &Name, random: u64) -> Result<Name, BadName> {
+    let suffix = format!("{REPLY_INFIX}{random:016x}");
+    let prefix: String = from.chars().take(limits::NAME_BYTES_MAX - suffix.len()).collect();
+    Name::new(&format!("{prefix}{suffix}"))
 }
 
-/// Whether a name is one of these.
+/// Whether `name` has the form that [`reply_name`] produces.
 pub fn is_reply_name(name: &str) -> bool {
-    let drawn = name.rsplit_once(REPLIES).map(|(_, drawn)| drawn);
-    drawn.is_some_and(|drawn| drawn.len() == 16 && drawn.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    let random = name.rsplit_once(REPLY_INFIX).map(|(_, random)| random);
+    random.is_some_and(|random| random.len() == 16 && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// Encodes headers and body as a message's content: `headers (postcard) | body`.
-pub fn encode_content(headers: &Headers, body: &[u8]) -> Bytes {
+/// Encodes a message's content: `headers (postcard) | payload`.
+pub fn encode_content(headers: &Headers, payload: &[u8]) -> Bytes {
     let mut buffer =
-        BytesMut::with_capacity(body.len() + 2 + headers.iter().map(|(n, v)| n.len() + v.len() + 4).sum::<usize>());
+        BytesMut::with_capacity(payload.len() + 2 + headers.iter().map(|(n, v)| n.len() + v.len() + 4).sum::<usize>());
     frame::put_postcard(&mut buffer, headers);
-    buffer.extend_from_slice(body);
+    buffer.extend_from_slice(payload);
     buffer.freeze()
 }
 
-/// Headers and body of a content; the body shares its buffer.
+/// Splits a message's content into headers and payload. The payload shares the content's buffer.
 ///
 /// # Errors
-/// The text says what is malformed.
+/// The postcard error if the headers are malformed.
 pub fn decode_content(content: &Bytes) -> Result<(Headers, Bytes), postcard::Error> {
     let (headers, rest) = frame::take::<Headers>(content)?;
     Ok((headers, content.slice(content.len() - rest.len()..)))

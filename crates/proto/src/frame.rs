@@ -1,42 +1,42 @@
-//! Frames: `length: u32 LE | kind: u8 | payload`, where `length` counts kind and payload.
+//! Framing: `length: u32 LE | kind: u8 | payload`, where `length` covers the kind and the payload.
 //!
-//! [`split`] takes whole frames out of a receive buffer without copying; [`put`] writes one.
+//! [`split`] takes complete frames from a receive buffer without copying. [`put`] writes one.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes in front of a payload: the length and the kind.
+/// Size of the length and kind fields, in bytes.
 pub const HEADER_BYTES: usize = 5;
 
-/// One frame, sharing the buffer it came from.
+/// A frame that shares the buffer it was read from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// What the payload is; each protocol has its own kinds.
+    /// The payload's type. Each protocol defines its own kinds.
     pub kind: u8,
-    /// The payload.
+    /// The bytes after the kind.
     pub payload: Bytes,
 }
 
-/// A length field that no peer of ours would send.
+/// An invalid frame length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
-    /// Larger than this connection allows.
-    #[error("a frame of {bytes} bytes is larger than the {max} allowed")]
+    /// The frame exceeds the connection's limit.
+    #[error("frame of {bytes} bytes exceeds the limit of {max} bytes")]
     TooLarge {
-        /// What the length field said.
+        /// Declared size, in bytes.
         bytes: usize,
-        /// The largest allowed.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// Not even a kind.
-    #[error("a frame of no bytes")]
+    /// The length is zero, so the frame has no kind.
+    #[error("empty frame")]
     Empty,
 }
 
-/// Takes the next whole frame off the front of `buffer`, or `None` if more bytes are needed. Reserves what is missing,
-/// but never more than `max`.
+/// Removes the next complete frame from `buffer`, or returns `None` if more bytes are needed. Reserves space for the
+/// rest of the frame, up to `max` bytes.
 ///
 /// # Errors
-/// [`BadFrame`] as soon as the length field is there and out of bounds; the connection is of no use after that.
+/// [`BadFrame`] as soon as an invalid length field has arrived. The connection must then be closed.
 pub fn split(buffer: &mut BytesMut, max: usize) -> Result<Option<Frame>, BadFrame> {
     let Some(length) = buffer.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
@@ -56,10 +56,10 @@ pub fn split(buffer: &mut BytesMut, max: usize) -> Result<Option<Frame>, BadFram
     Ok(Some(Frame { kind, payload }))
 }
 
-/// Like [`split`], for bytes that are already whole (a batch, a log entry): `None` at the end.
+/// Like [`split`], for input that is already complete, such as a batch. Returns `None` at the end.
 ///
 /// # Errors
-/// [`BadFrame::TooLarge`] if the last frame is cut off.
+/// [`BadFrame::TooLarge`] if the last frame is truncated, [`BadFrame::Empty`] if its length is zero.
 pub fn split_bytes(bytes: &mut Bytes) -> Result<Option<Frame>, BadFrame> {
     if bytes.is_empty() {
         return Ok(None);
@@ -81,13 +81,13 @@ pub fn split_bytes(bytes: &mut Bytes) -> Result<Option<Frame>, BadFrame> {
     Ok(Some(Frame { kind, payload }))
 }
 
-/// Appends a frame whose payload is the postcard form of `header` with `body` behind it.
+/// Appends a frame whose payload is the postcard encoding of `header` followed by `body`.
 pub fn put<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, header: &H, body: &[u8]) {
     put_head(buffer, kind, header, body.len());
     buffer.put_slice(body);
 }
 
-/// Appends a frame up to where its body begins, which has `body` bytes. Whoever sends the frame has it follow.
+/// Appends a frame without its body, which is `body` bytes long. The caller must write the body next.
 pub fn put_head<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, header: &H, body: usize) {
     let start = buffer.len();
     buffer.put_u32_le(0);
@@ -97,7 +97,7 @@ pub fn put_head<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, h
     buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Appends the postcard form of `value`.
+/// Appends the postcard encoding of `value`.
 pub fn put_postcard<T: serde::Serialize + ?Sized>(buffer: &mut BytesMut, value: &T) {
     struct Sink<'a>(&'a mut BytesMut);
     impl postcard::ser_flavors::Flavor for Sink<'_> {
@@ -114,22 +114,22 @@ pub fn put_postcard<T: serde::Serialize + ?Sized>(buffer: &mut BytesMut, value: 
             Ok(())
         }
     }
-    // Our own types have known lengths and the sink cannot run out: there is nothing that could fail.
+    // Encoding cannot fail: all protocol types have known lengths and the buffer grows as needed.
     let written = postcard::serialize_with_flavor(value, Sink(buffer));
-    assert!(written.is_ok(), "a type that postcard cannot encode: {written:?}");
+    assert!(written.is_ok(), "postcard encoding failed: {written:?}");
 }
 
-/// The postcard form of `value`.
+/// Returns the postcard encoding of `value`.
 pub fn encode<T: serde::Serialize + ?Sized>(value: &T) -> Bytes {
     let mut bytes = BytesMut::new();
     put_postcard(&mut bytes, value);
     bytes.freeze()
 }
 
-/// Splits a payload into its postcard header and the raw rest.
+/// Decodes the postcard header at the start of `payload` and returns it with the remaining bytes.
 ///
 /// # Errors
-/// The text says what postcard did not like.
+/// The postcard error if the header is malformed.
 pub fn take<'a, H: serde::Deserialize<'a>>(payload: &'a [u8]) -> Result<(H, &'a [u8]), postcard::Error> {
     postcard::take_from_bytes(payload)
 }

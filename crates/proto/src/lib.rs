@@ -1,12 +1,13 @@
-//! What travels and what is kept: pure encoding and decoding, no I/O.
+//! Wire and log formats. Pure encoding and decoding, without I/O.
 //!
-//! * [`types`]: the vocabulary (names, ids, positions, refusals) that every other part speaks.
-//! * [`frame`]: `length | kind | payload`, with sizes checked before anything is allocated.
-//! * [`command`]: what changes the replicated state. A client's command frame is, byte for byte, what is put into a
-//!   batch, a log entry, the peers' wire and the write-ahead log: nobody re-encodes a body.
-//! * [`batch`]: commands of one home server on their way to the leader, and the log entry that several of them form.
-//! * [`client`]: the other frames between a client and a server.
-//! * [`sharing`]: who a message goes to besides one client, channels, and what is told of what was delivered.
+//! * [`types`]: names, ids, offsets and error codes.
+//! * [`frame`]: length-prefixed framing, with sizes checked before allocating.
+//! * [`command`]: changes to the replicated state. A client's command frame is copied unchanged into a batch, a log
+//!   entry and the WAL, so payloads are never re-encoded.
+//! * [`batch`]: batches of commands forwarded to the leader, and the log entries made of them.
+//! * [`client`]: requests and replies between a client and a server.
+//! * [`peer`]: frames between servers.
+//! * [`sharing`]: recipients, send options, topics and delivery receipts.
 
 pub mod backup;
 pub mod batch;
@@ -22,14 +23,14 @@ pub mod types;
 
 pub use types::*;
 
-/// The first bytes of a client's connection, which tell the protocols on one port apart.
+/// The first bytes of a client connection. They distinguish the protocols that share a port.
 pub const CLIENT_MAGIC: [u8; 4] = *b"RSTC";
-/// The first bytes of another server's connection.
+/// The first bytes of a peer connection.
 pub const PEER_MAGIC: [u8; 4] = *b"RSTP";
-/// Version of the client protocol. A server names the versions it speaks in its refusal of another one.
+/// Version of the client protocol. A server rejects other versions with `ErrorCode::Version`.
 pub const CLIENT_VERSION: u16 = 1;
-/// Version of the protocol between servers. Servers of two versions do not talk to each other.
+/// Version of the peer protocol. Servers with different versions reject each other's connections.
 ///
-/// Raise it when an older build would not understand what is sent, and **whenever applying an entry comes to another
-/// state** than before, however seldom: all servers of a cluster have to come to the same one.
+/// Increase it when an older build could not decode what is sent, and **whenever applying an entry can produce a
+/// different state** than before. Otherwise replicas would diverge.
 pub const PEER_VERSION: u16 = 2;

@@ -1,206 +1,210 @@
-//! Every limit in one place, with the relations between them checked at compile time.
+//! Limits and defaults, with the relations between them checked at compile time.
 //!
-//! Two kinds: **wire limits** are constants, since both ends of a connection must agree on them before they have
-//! said a word; **quotas** ([`crate::Quotas`]) are part of the replicated state, since every server must
-//! come to the same answer when it applies a command. What one server alone decides (how many connections, how much
-//! memory) is a setting of that server ([`restante_broker::Settings`]) with its default here.
+//! There are three kinds. Protocol limits are constants, because both ends of a connection must agree on them before
+//! the handshake. Quotas are part of the replicated state, because every server must apply a command in the same way.
+//! Settings, such as connection and memory limits, are local to one server. This module holds the defaults of the last
+//! two.
 
 use std::time::Duration;
 
-/// Longest name of a client or a server, in bytes. Names are `A-Za-z0-9._-`.
+/// Maximum length of a client, server or topic name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Longest `host:port` that is accepted anywhere, in bytes.
+/// Maximum length of a `host:port` address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
-/// Largest body of one message, in bytes.
-pub const BODY_BYTES_MAX: usize = 1 << 20;
-/// Largest headers of one message, encoded, in bytes.
+/// Maximum size of a message payload, in bytes.
+pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// Maximum encoded size of a message's headers, in bytes.
 pub const HEADERS_BYTES_MAX: usize = 16 << 10;
-/// Headers and body together, with room for their lengths.
-pub const CONTENT_BYTES_MAX: usize = BODY_BYTES_MAX + HEADERS_BYTES_MAX + 16;
-/// Largest command apart from its content (names, numbers, ranges), in bytes.
+/// Maximum size of a message's content (headers, payload and length prefixes), in bytes.
+pub const CONTENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + 16;
+/// Maximum encoded size of a command without its content, in bytes.
 pub const COMMAND_HEADER_BYTES_MAX: usize = 8 << 10;
-/// Largest frame on a client's connection, its length field not counted, in bytes. Checked before anything is
-/// allocated.
+/// Maximum size of a client frame without its length field, in bytes. Checked before allocating.
 pub const CLIENT_FRAME_BYTES_MAX: usize = CONTENT_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
-/// What a frame says of one message that is in it, apart from its content, in bytes: no more than this.
+/// Upper bound on the encoded size of one delivery without its content, in bytes.
 pub const DELIVERY_BYTES_MAX: usize = 256;
-/// Commands that one forwarded batch may hold. Ids of things are made of a log index and the command's place in its
-/// entry, so this bounds the ordinal ([`crate::Id`]).
+/// Maximum number of commands in a forwarded batch.
 pub const BATCH_COMMANDS_MAX: usize = 4096;
-/// Bytes of commands that one forwarded batch may hold; a single larger command travels alone.
+/// Maximum size of a forwarded batch, in bytes. A larger command gets a batch of its own.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Commands that one log entry may hold, over all the batches in it.
+/// Maximum number of commands in a log entry. An id holds the command's ordinal in 16 bits.
 pub const ENTRY_COMMANDS_MAX: usize = 16 << 10;
-/// Bytes of one log entry: batches are added while they fit.
+/// Maximum size of a log entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 4 << 20;
-/// Largest frame between servers: the entries of one append plus its header, or a snapshot's chunk.
+/// Maximum size of a frame between servers, in bytes.
 pub const PEER_FRAME_BYTES_MAX: usize = 16 << 20;
-/// Bytes of entries that a follower has taken and its log does not have yet, about: until it does no more of them are read.
+/// A follower stops reading appends while roughly this many bytes of entries are waiting for its WAL.
 pub const APPENDS_BYTES_MAX: usize = 64 << 20;
-/// Bytes of a snapshot sent in one chunk.
+/// Target size of a snapshot chunk, in bytes.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
-/// Largest frame of a snapshot: a chunk holds at least one record, and what a stream has not confirmed is one, however much it is.
+/// Maximum size of a snapshot frame, in bytes. Larger than a chunk because a producer's unconfirmed outcomes form one
+/// record, which cannot be split.
 pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 256 << 20;
-/// Bytes of records in one block of a backup, about: one large record may be more.
+/// Target size of a backup block, in bytes. A single large record may exceed it.
 pub const BACKUP_CHUNK_BYTES: usize = 256 << 10;
-/// Bytes of a backup in one frame.
+/// Maximum number of backup bytes in one frame.
 pub const BACKUP_PART_BYTES: usize = 512 << 10;
-/// Acknowledged ranges that one acknowledgement may name above its cumulative position.
-pub const ACKNOWLEDGE_RANGES_MAX: usize = 128;
-/// Clients that one send may name as its recipients.
+/// Maximum number of ranges in one ack, in addition to its cumulative offset.
+pub const ACK_RANGES_MAX: usize = 128;
+/// Maximum number of clients that one send may name as recipients.
 pub const RECIPIENTS_MAX: usize = 64;
-/// Inboxes that one message may go to: those of a channel, or all of them.
+/// Maximum number of inboxes that one publish or broadcast may reach.
 pub const FANOUT_MAX: usize = 16 << 10;
-/// Inboxes that the messages of one log entry may go to, apart from those to a single client. What is beyond is to be sent
-/// again.
+/// Maximum total fan-out of one log entry. Further sends fail with `ErrorCode::Busy` and must be retried. Plain sends
+/// to one client do not count.
 pub const FANOUT_ENTRY_MAX: usize = 16 * FANOUT_MAX;
-/// Channels that one shard may have.
-pub const CHANNELS_MAX: u64 = 65_536;
-/// Parts that a channel's name may have. With each of them, twice as many patterns may have to be looked for whenever
-/// something is sent to the channel.
-pub const CHANNEL_PARTS_MAX: usize = 12;
-/// Channels that one client may have joined, and patterns that it may have subscribed to.
-pub const ENLISTMENTS_MAX: usize = 1024;
-/// Messages of one sender that may wait for the time at which they are to be delivered.
+/// Maximum number of topics in a shard.
+pub const TOPICS_MAX: u64 = 65_536;
+/// Maximum number of levels in a topic name. Each level can double the filter lookups of a publish.
+pub const TOPIC_LEVELS_MAX: usize = 12;
+/// Maximum number of subscriptions per client, topics and filters combined.
+pub const SUBSCRIPTIONS_MAX: usize = 1024;
+/// Maximum number of delayed messages per sender that are not due yet.
 pub const SCHEDULED_MAX: u32 = 16_384;
-/// Delivered receipts of one stream that are told again at once: whoever has those asks for the others.
-pub const RECEIPTS_TOLD_MAX: usize = 4096;
-/// Acknowledged messages that an inbox may keep.
-pub const KEPT_MESSAGES_MAX: u32 = 100_000;
-/// Servers that may belong to one cluster, and that a client remembers.
+/// Maximum number of delivery receipts resent for one request. The client asks again for the rest.
+pub const RECEIPTS_RESENT_MAX: usize = 4096;
+/// Maximum number of acked messages that an inbox may retain.
+pub const RETAINED_MESSAGES_MAX: u32 = 100_000;
+/// Maximum number of servers in a cluster, and of addresses that a client remembers.
 pub const SERVERS_MAX: usize = 64;
 
-/// Messages that may wait in one inbox, by default.
+/// Default quota of pending messages per inbox.
 pub const INBOX_MESSAGES_DEFAULT: u64 = 1_000_000;
-/// Bytes that may wait in one inbox, by default.
+/// Default quota of pending bytes per inbox.
 pub const INBOX_BYTES_DEFAULT: u64 = 1 << 30;
-/// Open send streams of one client, by default.
-pub const STREAMS_PER_CLIENT_DEFAULT: u32 = 1024;
-/// Outcomes kept for one stream until the client confirms them, by default: the most sends that may be in flight.
-pub const STREAM_WINDOW_DEFAULT: u32 = 4096;
-/// The most that this may be set to.
-pub const STREAM_WINDOW_MAX: u32 = 1 << 20;
-/// Registered clients in one shard, by default.
+/// Default quota of open producers per client.
+pub const PRODUCERS_PER_CLIENT_DEFAULT: u32 = 1024;
+/// Default quota of in-flight sends per producer. The cluster stores each outcome until the client confirms it.
+pub const PRODUCER_IN_FLIGHT_DEFAULT: u32 = 4096;
+/// Largest allowed quota of in-flight sends per producer.
+pub const PRODUCER_IN_FLIGHT_MAX: u32 = 1 << 20;
+/// Default quota of registered clients per shard.
 pub const CLIENTS_DEFAULT: u64 = 10_000_000;
-/// A stream that was silent for this long is closed, in milliseconds of cluster time, by default.
-pub const STREAM_IDLE_MS_DEFAULT: u64 = 60 * 60 * 1000;
-/// Unacknowledged deliveries that a reader may hold, at most.
-pub const READER_WINDOW_MAX: u32 = 65_536;
-/// Unacknowledged deliveries that a reader asks for, by default.
-pub const READER_WINDOW_DEFAULT: u32 = 1024;
+/// Default time after which an idle producer is closed, in milliseconds of cluster time.
+pub const PRODUCER_IDLE_MS_DEFAULT: u64 = 60 * 60 * 1000;
+/// Maximum prefetch: the number of unacked deliveries that a consumer may hold.
+pub const PREFETCH_MAX: u32 = 65_536;
+/// Default prefetch of a consumer.
+pub const PREFETCH_DEFAULT: u32 = 1024;
 
-/// Largest head of an HTTP request (request line and headers), in bytes.
+/// Maximum size of an HTTP request line and headers, in bytes.
 pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
-/// Largest body of an HTTP request, in bytes: a message of the largest size, as text with some of it escaped, or as base64.
+/// Maximum size of an HTTP request body, in bytes. Fits the largest payload as base64 or as partly escaped text.
 pub const HTTP_BODY_BYTES_MAX: usize = 2 << 20;
-/// Bytes of HTTP bodies that one server holds until they are answered, over all connections.
+/// Memory budget for HTTP request bodies across all connections, in bytes.
 pub const HTTP_BODIES_BYTES_MAX: usize = 64 << 20;
-/// Bytes of messages that it shows in answers by HTTP until those are taken, over all connections. They are counted apart: those who
-/// read and those who send do not wait for each other.
-pub const HTTP_ANSWERS_BYTES_MAX: usize = 64 << 20;
-/// So much of every body takes no room: small ones come through while large ones are slow. There are no more of them than
-/// connections.
+/// Memory budget for messages in unsent HTTP responses across all connections, in bytes. Separate from the request
+/// budget so that consumers and producers do not block each other.
+pub const HTTP_RESPONSES_BYTES_MAX: usize = 64 << 20;
+/// Bytes of each HTTP body that are exempt from the memory budget, so that small requests pass while large ones stall.
+/// The connection limit bounds the total.
 pub const HTTP_SMALL_BYTES: usize = 4 << 10;
-/// Values in one body of JSON, about: they take much more memory than their text.
+/// Approximate limit on the number of values in a JSON body. Parsed values take much more memory than their text.
 pub const JSON_VALUES_MAX: usize = 1 << 18;
-/// Values in what a client says over a WebSocket, about: that is one message, with as many headers as it may have.
-pub const SOCKET_VALUES_MAX: usize = 1 << 14;
-/// Largest `id` of what a client sends over a WebSocket, as JSON, in bytes.
-pub const SOCKET_ID_BYTES_MAX: usize = 1 << 10;
-/// How long a body waits for others to leave it room.
-pub const HTTP_ROOM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Messages in one answer about an inbox.
+/// Approximate limit on the number of JSON values in a WebSocket message. Fits one send with the maximum of headers.
+pub const WEBSOCKET_VALUES_MAX: usize = 1 << 14;
+/// Maximum size of the `id` of a WebSocket request, in bytes of JSON.
+pub const WEBSOCKET_ID_BYTES_MAX: usize = 1 << 10;
+/// How long an HTTP body waits for a share of the memory budget.
+pub const HTTP_PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of messages in one HTTP inbox response.
 pub const HTTP_INBOX_MESSAGES_MAX: usize = 1000;
-/// Bytes of bodies in one answer about an inbox; a larger message travels alone.
+/// Maximum payload bytes in one HTTP inbox response. A larger message is returned alone.
 pub const HTTP_INBOX_BYTES_MAX: usize = 1 << 20;
-/// Longest that a request may wait for an inbox to fill.
+/// Maximum duration of a long poll on an inbox.
 pub const HTTP_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Longest time for which a question about presence waits for something to change.
+/// Maximum duration of a long poll for presence changes.
 pub const PRESENCE_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Changes of presence that a server remembers.
+/// Number of recent presence events that a server buffers.
 pub const PRESENCE_EVENTS_MAX: usize = 8192;
-/// How long the head of an HTTP request may take, and how long a connection may be idle before it.
+/// Timeout for receiving an HTTP request head, including idle time before it.
 pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the body of an HTTP request may take.
+/// Timeout for receiving an HTTP request body.
 pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an answer may wait for a client that does not read, and how long each [`HTTP_PIECE_BYTES`] of it may take.
+/// Timeout for writing each [`HTTP_CHUNK_BYTES`] of an HTTP response to a slow client.
 pub const HTTP_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of an answer that are handed to its connection at once.
-pub const HTTP_PIECE_BYTES: usize = 32 << 10;
-/// Streams that one server keeps open for HTTP senders that have none of their own.
-pub const HTTP_STREAMS_MAX: usize = 1024;
-/// Feeds (server-sent events and WebSockets) that one server keeps open at a time.
-pub const HTTP_FEEDS_MAX: usize = 2048;
-/// Messages in one request of `/v1/messages/batch`.
+/// Bytes of an HTTP response that are written at a time.
+pub const HTTP_CHUNK_BYTES: usize = 32 << 10;
+/// Maximum number of producers that a server pools for HTTP senders without their own.
+pub const HTTP_PRODUCERS_MAX: usize = 1024;
+/// Maximum number of server-sent event and WebSocket connections per server.
+pub const HTTP_PUSH_CONNECTIONS_MAX: usize = 2048;
+/// Maximum number of messages in one request to `/v1/messages/batch`.
 pub const HTTP_BATCH_MAX: usize = 1000;
-/// Longest `Idempotency-Key`, in bytes.
+/// Maximum length of an `Idempotency-Key`, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// Idempotency keys that one server remembers the streams of, over all senders.
+/// Maximum number of idempotency keys whose producers a server caches, across all senders.
 pub const IDEMPOTENCY_KEYS_MAX: usize = 65_536;
-/// An idempotency key holds for at least so long, whatever else comes.
+/// Minimum time for which an idempotency key deduplicates, regardless of load.
 pub const IDEMPOTENCY_WINDOW_MIN: Duration = Duration::from_secs(5 * 60);
-/// Sends on one of these that may be on their way.
-pub const HTTP_STREAM_WINDOW: u64 = 256;
+/// Maximum number of in-flight sends on a pooled HTTP producer.
+pub const HTTP_PRODUCER_IN_FLIGHT_MAX: u64 = 256;
 
-/// Connections one server accepts, by default.
+/// Default limit on connections per server.
 pub const CONNECTIONS_DEFAULT: usize = 10_000;
-/// Connections beyond them by which `/metrics` is still answered.
-pub const CONNECTIONS_WATCHING: usize = 64;
-/// Bytes of commands that one server holds for its clients and has not yet seen applied, by default.
+/// Connections accepted above the limit so that `/metrics` stays reachable.
+pub const METRICS_CONNECTIONS_RESERVED: usize = 64;
+/// Default limit on the bytes of client commands that a server has accepted but not yet applied.
 pub const PENDING_BYTES_DEFAULT: usize = 64 << 20;
-/// Bytes of large frames that one server has in hand, over all sessions: from when one begins to come until there is room for the
-/// command in it. Who finds none waits with the next one.
+/// Memory budget for large incoming frames across all sessions, in bytes. A frame counts from its first byte until its
+/// command is admitted. Sessions pause reading while the budget is exhausted.
 pub const FRAMES_BYTES_MAX: usize = 256 << 20;
-/// Frames of up to so many bytes take none of that. There are few in hand of each session.
+/// Frames up to this many bytes are exempt from [`FRAMES_BYTES_MAX`]. Each session buffers only a few of them.
 pub const FRAME_SMALL_BYTES: usize = 16 << 10;
-/// Bytes that may wait for the sockets of all clients together, about: where there are many, each has its share. What
-/// is larger than that has as much again, for all together.
+/// Approximate memory budget for data waiting to be written to client sockets, in bytes, shared equally among clients.
+/// Frames larger than a client's share use a second budget of the same size.
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
-/// Bytes of bodies that one server keeps in memory, by default; beyond it they are read back from the checkpoint.
-pub const BODY_MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
-/// Bytes of log after which the state is checkpointed and the log is cleaned, by default.
-pub const CHECKPOINT_LOG_BYTES_DEFAULT: u64 = 128 << 20;
-/// Log entries that stay when the log is cleaned, though the checkpoint has what came of them, by default.
-pub const LOG_ENTRIES_KEPT_DEFAULT: u64 = 512;
-/// Size of one log segment, in bytes, by default.
+/// Default size of the payload cache, in bytes. Evicted payloads are read back from the checkpoint.
+pub const PAYLOAD_CACHE_BYTES_DEFAULT: u64 = 1 << 30;
+/// Default amount of new log, in bytes, after which a checkpoint is written and the WAL truncated.
+pub const CHECKPOINT_INTERVAL_BYTES_DEFAULT: u64 = 128 << 20;
+/// Default number of checkpointed log entries that survive WAL truncation.
+pub const LOG_ENTRIES_RETAINED_DEFAULT: u64 = 512;
+/// Default size of a WAL segment, in bytes.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 16 << 20;
-/// Bytes of recent log entries that one server keeps in memory for its followers, by default.
+/// Default size of the cache of recent log entries used for replication, in bytes.
 pub const LOG_CACHE_BYTES_DEFAULT: u64 = 64 << 20;
-/// Bytes of the checkpoint's file that are kept in memory, by default.
+/// Default size of the checkpoint file's page cache, in bytes.
 pub const CHECKPOINT_CACHE_BYTES_DEFAULT: usize = 64 << 20;
-/// Free space below which a server refuses new sends, in bytes, by default.
+/// Default amount of free disk space, in bytes, below which a server rejects new sends.
 pub const DISK_RESERVE_BYTES_DEFAULT: u64 = 256 << 20;
-/// How long a disk may do nothing, although something is to be written, before it counts as hanging, by default.
-pub const DISK_PATIENCE_DEFAULT: Duration = Duration::from_secs(1);
-/// Backups that one server makes at a time, by default.
+/// Default time that a pending write may make no progress before the disk counts as stalled.
+pub const DISK_STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
+/// Default limit on concurrent backups per server.
 pub const BACKUPS_DEFAULT: usize = 2;
-/// How long a backup waits for its client to ask for more.
-pub const BACKUP_IDLE: Duration = Duration::from_secs(60);
-/// While a backup is read, the checkpoint keeps what is in it: by so many bytes, or by its own size if that is more, the
-/// checkpoint's file may grow before a backup that is too slow is ended.
+/// How long a backup waits for its client to request the next part.
+pub const BACKUP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A running backup pins checkpoint pages. It is aborted once the checkpoint file has grown by this many bytes, or by
+/// its own size if that is larger.
 pub const BACKUP_GROWTH_BYTES: u64 = 1 << 30;
-/// Time within which everything on the disk is read and verified, by default.
+/// Default period of one full scrub of the data directory.
 pub const SCRUB_PERIOD_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 
 const _: () = {
     assert!(CLIENT_FRAME_BYTES_MAX + 4096 < ENTRY_BYTES_MAX, "the largest send must fit an entry");
-    assert!(CLIENT_FRAME_BYTES_MAX * 8 <= FRAMES_BYTES_MAX, "several large frames may come at once");
-    assert!(CONTENT_BYTES_MAX * 8 <= OUTBOXES_BYTES_MAX, "several large messages may wait for their readers");
+    assert!(CLIENT_FRAME_BYTES_MAX * 8 <= FRAMES_BYTES_MAX, "several large frames must fit the frame budget");
+    assert!(CONTENT_BYTES_MAX * 8 <= OUTBOXES_BYTES_MAX, "several large messages must fit the outbox budget");
     assert!(BATCH_BYTES_MAX < ENTRY_BYTES_MAX, "a full batch must fit an entry");
     assert!(ENTRY_BYTES_MAX * 2 < PEER_FRAME_BYTES_MAX, "an append must carry at least one full entry");
-    assert!(PEER_FRAME_BYTES_MAX * 2 <= APPENDS_BYTES_MAX, "a follower takes the next append while it writes one");
+    assert!(
+        PEER_FRAME_BYTES_MAX * 2 <= APPENDS_BYTES_MAX,
+        "a follower must be able to read one append while it writes another"
+    );
     assert!(SNAPSHOT_CHUNK_BYTES * 2 < PEER_FRAME_BYTES_MAX, "a chunk must fit a frame");
     assert!(BACKUP_PART_BYTES + 64 < CLIENT_FRAME_BYTES_MAX, "a part of a backup must fit a frame");
     assert!(BATCH_COMMANDS_MAX <= ENTRY_COMMANDS_MAX && ENTRY_COMMANDS_MAX < 1 << 16, "ordinals are 16 bits");
-    assert!(READER_WINDOW_DEFAULT <= READER_WINDOW_MAX);
-    assert!(BODY_BYTES_MAX * 4 / 3 + 4096 < HTTP_BODY_BYTES_MAX, "the largest body fits a request as base64");
-    assert!(HTTP_BODY_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several bodies may arrive at once");
-    assert!(BODY_BYTES_MAX * 8 <= HTTP_ANSWERS_BYTES_MAX, "and several answers be taken");
-    assert!(HTTP_HEAD_BYTES_MAX >= 8192, "hyper's buffers are no smaller");
+    assert!(PREFETCH_DEFAULT <= PREFETCH_MAX);
+    assert!(PAYLOAD_BYTES_MAX * 4 / 3 + 4096 < HTTP_BODY_BYTES_MAX, "the largest body fits a request as base64");
+    assert!(HTTP_BODY_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several request bodies must fit the request budget");
+    assert!(PAYLOAD_BYTES_MAX * 8 <= HTTP_RESPONSES_BYTES_MAX, "several responses must fit the response budget");
+    assert!(HTTP_HEAD_BYTES_MAX >= 8192, "hyper requires buffers of at least 8 KiB");
     assert!((ENTRY_BYTES_MAX as u64) * 4 <= SEGMENT_BYTES_DEFAULT, "a segment holds several entries");
-    assert!(SEGMENT_BYTES_DEFAULT * 2 <= CHECKPOINT_LOG_BYTES_DEFAULT, "cleaning frees whole segments");
-    assert!(RECIPIENTS_MAX <= u64::BITS as usize, "a bit each says whom a send did not reach");
-    assert!(RECIPIENTS_MAX * (NAME_BYTES_MAX + 1) + 256 < COMMAND_HEADER_BYTES_MAX, "the longest list of them fits");
-    assert!(FANOUT_MAX < FANOUT_ENTRY_MAX && FANOUT_MAX < 1 << 28, "an outcome has 28 bits for how many it reached");
-    assert!(ACKNOWLEDGE_RANGES_MAX * 20 + 256 < COMMAND_HEADER_BYTES_MAX, "the largest acknowledgement fits");
+    assert!(SEGMENT_BYTES_DEFAULT * 2 <= CHECKPOINT_INTERVAL_BYTES_DEFAULT, "WAL truncation must free whole segments");
+    assert!(RECIPIENTS_MAX <= u64::BITS as usize, "unreached recipients are reported in a 64-bit mask");
+    assert!(
+        RECIPIENTS_MAX * (NAME_BYTES_MAX + 1) + 256 < COMMAND_HEADER_BYTES_MAX,
+        "the longest recipient list must fit a command header"
+    );
+    assert!(FANOUT_MAX < FANOUT_ENTRY_MAX && FANOUT_MAX < 1 << 28, "a packed outcome has 28 bits for the inbox count");
+    assert!(ACK_RANGES_MAX * 20 + 256 < COMMAND_HEADER_BYTES_MAX, "the largest ack must fit a command header");
 };

@@ -1,111 +1,112 @@
-//! Frames between servers, Raft's own messages aside (those are `raft::messages`).
+//! Frames between servers. Raft's own messages are defined by the broker.
 //!
-//! A connection starts with [`super::PEER_MAGIC`], then a [`Hello`] that says what it is for; the answer is a
-//! [`HelloReply`]. One connection serves one purpose, so that a large append never delays a heartbeat and a snapshot
-//! delays neither. The order of the variants is part of the format: add at the end only.
+//! A connection starts with [`super::PEER_MAGIC`] and a [`Hello`], answered by a [`HelloReply`]. Each connection has a
+//! single [`Purpose`], so a snapshot transfer cannot delay other traffic. The order of enum variants is part of the
+//! format: only append.
 
 use serde::{Deserialize, Serialize};
 
-use super::types::{ClusterId, Incarnation, Name, Nonce, Quotas, Refusal, ServerAddress};
+use super::types::{ClusterId, ErrorCode, Name, Quotas, ReplicaId, RequestId, ServerAddress};
 
-/// Kind of the frame that holds a [`Hello`].
+/// Frame kind of a [`Hello`].
 pub const HELLO: u8 = 16;
-/// Kind of the frame that holds a [`HelloReply`].
+/// Frame kind of a [`HelloReply`].
 pub const HELLO_REPLY: u8 = 17;
-/// Kind of the frame that holds a [`Bootstrap`].
+/// Frame kind of a [`Bootstrap`] request.
 pub const BOOTSTRAP: u8 = 18;
-/// Kind of the frame that holds a [`BootstrapReply`].
+/// Frame kind of a [`BootstrapReply`].
 pub const BOOTSTRAP_REPLY: u8 = 19;
-/// Kind of a frame with entries to append, and of a heartbeat: `AppendHead | entry bodies`.
+/// Frame kind of an append or heartbeat: a header followed by the entries.
 pub const APPEND: u8 = 20;
-/// Kind of the answer to [`APPEND`].
+/// Frame kind of the reply to [`APPEND`].
 pub const APPEND_REPLY: u8 = 21;
-/// Kind of a request for a vote.
+/// Frame kind of a vote request.
 pub const VOTE: u8 = 22;
-/// Kind of a question whether a vote would be given.
+/// Frame kind of a pre-vote request.
 pub const PRE_VOTE: u8 = 23;
-/// Kind of the answer to [`VOTE`] and [`PRE_VOTE`].
+/// Frame kind of the reply to [`VOTE`] and [`PRE_VOTE`].
 pub const VOTE_REPLY: u8 = 24;
-/// Kind of a request to take leadership over.
+/// Frame kind of a request to take over leadership.
 pub const TRANSFER: u8 = 25;
-/// Kind of the answer to [`TRANSFER`].
+/// Frame kind of the reply to [`TRANSFER`].
 pub const TRANSFER_REPLY: u8 = 26;
-/// Kind of a snapshot's first frame: vote and meta.
+/// Frame kind of the start of a snapshot: the vote and the snapshot's metadata.
 pub const SNAPSHOT_BEGIN: u8 = 27;
-/// Kind of a snapshot's chunk, as `storage` made it.
+/// Frame kind of a snapshot chunk.
 pub const SNAPSHOT_CHUNK: u8 = 28;
-/// Kind of a snapshot's last frame.
+/// Frame kind of the end of a snapshot.
 pub const SNAPSHOT_END: u8 = 29;
-/// Kind of the answer to a whole snapshot.
+/// Frame kind of the reply to a complete snapshot.
 pub const SNAPSHOT_REPLY: u8 = 30;
-/// Kind of a forwarded batch: `BatchHeader | command frames`.
+/// Frame kind of a forwarded batch: `BatchHeader | command frames`.
 pub const FORWARD: u8 = 31;
-/// Kind of the answer to a forwarded batch that is not taken: a text. The connection ends.
-pub const FORWARD_REFUSED: u8 = 32;
-/// Kind of a reply that says that the request cannot be served now: a text. The connection ends.
+/// Frame kind of the rejection of a forwarded batch. Holds the reason as text; the connection then closes.
+pub const FORWARD_REJECTED: u8 = 32;
+/// Frame kind of the reply to a request that cannot be served now. Holds the reason as text; the connection then
+/// closes.
 pub const UNAVAILABLE: u8 = 33;
-/// Kind of a frame that holds a [`Question`].
-pub const QUESTION: u8 = 34;
-/// Kind of the answer to [`QUESTION`]: a `Result<(), Refusal>`.
-pub const ANSWER: u8 = 35;
-/// Kind of a frame that says that a snapshot is still being taken in: it is not lost, and its answer will come.
-pub const SNAPSHOT_GOES_ON: u8 = 36;
-/// Kind of an [`APPEND`] without entries that says what is committed. It is answered only if it is refused: what an
-/// answer would say, that of the append before it has said.
+/// Frame kind of a [`LeaderRequest`].
+pub const LEADER_REQUEST: u8 = 34;
+/// Frame kind of a [`LeaderReply`].
+pub const LEADER_REPLY: u8 = 35;
+/// Frame kind of the keepalive that a receiver sends while it installs a snapshot.
+pub const SNAPSHOT_KEEPALIVE: u8 = 36;
+/// Frame kind of an empty [`APPEND`] that only advances the commit index. Answered only on rejection, since a success
+/// would repeat the previous append's reply.
 pub const COMMITTED: u8 = 37;
 
-/// The answer to a [`Question`].
-pub type QuestionAnswer = Result<(), Refusal>;
+/// The reply to a [`LeaderRequest`].
+pub type LeaderReply = Result<(), ErrorCode>;
 
-/// What a connection between servers is for.
+/// The purpose of a peer connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Appends, heartbeats, votes and transfers of leadership.
+    /// Appends, heartbeats, votes and leadership transfers.
     Raft,
-    /// One snapshot.
+    /// A single snapshot transfer.
     Snapshot,
-    /// Batches on their way to the leader.
+    /// Batches forwarded to the leader.
     Forward,
-    /// Founding and joining, before there is an incarnation.
+    /// Bootstrap and join, before the sender has a replica id.
     Bootstrap,
-    /// One question that only the leader can answer.
-    Question,
+    /// A single [`LeaderRequest`].
+    LeaderRequest,
 }
 
-/// What another server asks the leader for an operator.
+/// An administrative request or check that only the leader can handle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
-    /// May this server be removed, or would the rest stand still?
-    MayLeave {
-        /// Its name.
+pub enum LeaderRequest {
+    /// Checks that the cluster keeps its quorum without a server.
+    CanRemove {
+        /// The server to remove.
         server: Name,
     },
-    /// Hand leadership over to this server; answered when that is done.
-    HandOver {
-        /// Its name.
+    /// Transfers leadership. Answered when the transfer is complete.
+    TransferLeadership {
+        /// The server that should lead.
         server: Name,
     },
-    /// Is this server down? It is refused if it is up, and if the leader cannot tell yet.
+    /// Checks that a server is down. Fails if it is up or the leader does not know yet.
     IsDown {
-        /// Its name.
+        /// The server to check.
         server: Name,
     },
-    /// May this server be drained, or could nobody serve in its place?
-    MayDrain {
-        /// Its name.
+    /// Checks that another server can take over a server's clients.
+    CanDrain {
+        /// The server to drain.
         server: Name,
     },
-    /// May the data of this server be set aside, or do too few of the others have everything?
-    MaySetAside {
-        /// Its name.
+    /// Checks that enough other servers are up to date for a server to quarantine its data.
+    CanQuarantine {
+        /// The server with the damaged data.
         server: Name,
     },
 }
 
-/// The first frame.
+/// The handshake of a peer connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// [`super::PEER_VERSION`] of the sender.
+    /// The sender's [`super::PEER_VERSION`].
     pub version: u16,
     /// What the connection is for.
     pub purpose: Purpose,
@@ -113,140 +114,142 @@ pub struct Hello {
     pub cluster: Option<ClusterId>,
     /// The sender's name.
     pub name: Name,
-    /// The sender's incarnation; `None` only for [`Purpose::Bootstrap`].
-    pub from: Option<Incarnation>,
-    /// The incarnation that is meant; `None` only for [`Purpose::Bootstrap`].
-    pub to: Option<Incarnation>,
+    /// The sender's replica id; `None` only for [`Purpose::Bootstrap`].
+    pub from: Option<ReplicaId>,
+    /// The replica id that the sender expects to reach; `None` only for [`Purpose::Bootstrap`].
+    pub to: Option<ReplicaId>,
 }
 
-/// The answer to a [`Hello`].
+/// The reply to a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HelloReply {
-    /// Go on.
+    /// The connection is accepted.
     Welcome,
-    /// Not here; the connection ends.
-    Refused(PeerRefusal),
+    /// The connection is rejected and will be closed.
+    Rejected(PeerRejection),
 }
 
-/// Why a server does not talk to another one.
+/// Why a server rejects a peer connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum PeerRefusal {
-    /// The two speak different versions.
-    #[error("it speaks version {speaks} of the servers' protocol; upgrade the older side")]
+pub enum PeerRejection {
+    /// The protocol versions differ.
+    #[error("the peer uses protocol version {supported}; upgrade the older server")]
     Version {
-        /// What the answering server speaks.
-        speaks: u16,
+        /// The receiver's version.
+        supported: u16,
     },
-    /// It belongs to another cluster.
-    #[error("it belongs to cluster {actual}; check the addresses and data directories")]
+    /// The receiver belongs to another cluster.
+    #[error("the peer belongs to cluster {actual}; check the addresses and data directories")]
     WrongCluster {
-        /// The answering server's cluster.
+        /// The receiver's cluster.
         actual: ClusterId,
     },
-    /// Its disk has another incarnation than the one that was meant.
-    #[error("it has another disk by now (incarnation {actual})")]
-    WrongIncarnation {
-        /// The answering server's incarnation.
-        actual: Incarnation,
+    /// The receiver's replica id is not the expected one.
+    #[error("the peer now has a different disk (replica id {actual})")]
+    WrongReplicaId {
+        /// The receiver's replica id.
+        actual: ReplicaId,
     },
-    /// The asking server's disk was replaced by a newer one: it takes part in nothing any more.
-    #[error("incarnation {incarnation} was replaced by {by}: this data directory belongs to no member any more")]
+    /// The sender's disk was replaced by a newer one and is no longer a member.
+    #[error("replica {replica_id} was replaced by {by}: this data directory no longer belongs to a cluster member")]
     Retired {
-        /// The incarnation that ended.
-        incarnation: Incarnation,
-        /// The incarnation in force.
-        by: Incarnation,
+        /// The retired replica id.
+        replica_id: ReplicaId,
+        /// The replica id that replaced it.
+        by: ReplicaId,
     },
-    /// It has not started yet, or is about to leave its data behind.
-    #[error("it is still starting, or about to begin anew")]
+    /// The receiver is still starting or is about to quarantine its data.
+    #[error("the peer is still starting or is about to quarantine its data")]
     NotReady,
-    /// The asking server was removed from the cluster: it takes part in nothing any more.
+    /// The sender was removed from the cluster.
     #[error(
-        "incarnation {incarnation} was removed from the cluster: this data directory belongs to no member any more"
+        "replica {replica_id} was removed from the cluster: this data directory no longer belongs to \
+             a cluster member"
     )]
     Removed {
-        /// The incarnation that ended.
-        incarnation: Incarnation,
+        /// The retired replica id.
+        replica_id: ReplicaId,
     },
 }
 
-/// Questions between servers before they form a cluster.
+/// A request from a server that has no replica id yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Bootstrap {
-    /// What are you? Asked by a server without an incarnation.
+    /// Asks whether the receiver is empty, restored or already a member.
     Probe {
-        /// The asking server's disk.
-        disk: Nonce,
-        /// The servers it was told of, names ascending.
+        /// The sender's disk id.
+        disk: RequestId,
+        /// The sender's configured servers, in name order.
         servers: Vec<ServerAddress>,
     },
-    /// Take me in under a name that is known, with a disk that is not.
+    /// Asks to join under a known server name with a new disk.
     Join {
-        /// The asking server's disk.
-        disk: Nonce,
-        /// Where others reach it.
+        /// The sender's disk id.
+        disk: RequestId,
+        /// The address at which peers reach the sender.
         address: String,
     },
 }
 
-/// One founder, as the founding record lists it.
+/// An initial member in a [`BootstrapRecord`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundingMember {
-    /// Name and address.
+pub struct BootstrapMember {
+    /// The member's name and address.
     pub server: ServerAddress,
-    /// Its incarnation: 1, 2, 3… in the order of the names.
-    pub incarnation: Incarnation,
-    /// Its disk.
-    pub disk: Nonce,
+    /// The member's replica id: 1, 2, 3 and so on, in name order.
+    pub replica_id: ReplicaId,
+    /// The member's disk id.
+    pub disk: RequestId,
 }
 
-/// The founding record: how a cluster begins. Every founder has the same one, so that the loss of any of their disks
-/// changes nothing about it.
+/// The initial configuration of a cluster. Every initial member stores the same record, so it survives the loss of any
+/// one disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
-    /// Who founds it together, names ascending.
-    pub members: Vec<FoundingMember>,
-    /// The quotas that are in force from the first.
+pub struct BootstrapRecord {
+    /// The initial members, in name order.
+    pub members: Vec<BootstrapMember>,
+    /// The initial quotas.
     pub quotas: Quotas,
 }
 
-/// Answers to [`Bootstrap`].
+/// The reply to a [`Bootstrap`] request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapReply {
-    /// This disk never belonged to a cluster.
+    /// The receiver's disk has never belonged to a cluster.
     Empty {
-        /// The answering server's disk.
-        disk: Nonce,
-        /// The servers it was told of, names ascending: they must be the same ones.
+        /// The receiver's disk id.
+        disk: RequestId,
+        /// The receiver's configured servers, in name order. They must match the sender's.
         servers: Vec<ServerAddress>,
     },
-    /// This disk is new, and an older one of this server was set aside: there is, or was, a cluster.
-    SetAside,
-    /// This server belongs to a cluster.
+    /// The receiver's disk is empty because its data was quarantined, so a cluster exists or existed.
+    Quarantined,
+    /// The receiver belongs to a cluster.
     Member {
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
-        /// How it was founded; `None` where that is not known.
-        founding: Option<Founding>,
+        /// The cluster's bootstrap record, if the receiver has it.
+        bootstrap: Option<BootstrapRecord>,
     },
-    /// You are taken in.
+    /// The sender has joined.
     Joined {
-        /// The cluster.
+        /// The cluster's id.
         cluster: ClusterId,
-        /// Your incarnation.
-        incarnation: Incarnation,
+        /// The sender's new replica id.
+        replica_id: ReplicaId,
     },
-    /// Not now, or not at all: a sentence.
-    Refused(String),
-    /// This disk was taken in once and has been replaced, or its server removed. If it is empty, it may ask as a new one.
+    /// The request was rejected, with the reason as text.
+    Rejected(String),
+    /// The sender's disk joined earlier but was replaced, or its server was removed. If the disk is empty, it may retry
+    /// with a new disk id.
     Retired,
-    /// This disk never belonged to a cluster, and has the state of a backup that one is to begin with.
+    /// The receiver's disk has never belonged to a cluster and holds a restored backup to bootstrap from.
     Restored {
-        /// The answering server's disk.
-        disk: Nonce,
-        /// The servers it was told of, names ascending: they must be the same ones.
+        /// The receiver's disk id.
+        disk: RequestId,
+        /// The receiver's configured servers, in name order. They must match the sender's.
         servers: Vec<ServerAddress>,
-        /// Names the state: it must be the same one, too.
+        /// Identifies the restored backup. It must match the sender's.
         backup: u128,
     },
 }

@@ -1,5 +1,4 @@
-//! The vocabulary of sharing: who a message goes to, on which terms, channels and patterns of their names, and what is
-//! told of a message that its recipients have done with.
+//! Recipients, send options, topics and filters, inbox settings and delivery receipts.
 
 use serde::de::{self, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
@@ -7,69 +6,58 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits;
 
-use super::types::{Name, Number, StreamId};
+use super::types::{Name, ProducerId, Sequence};
 
-/// Who a [`super::command::Command::Post`] goes to.
+/// The recipients of a [`super::command::Command::SendWithOptions`], borrowed from its frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target<'a> {
     /// One client.
     Client(&'a str),
-    /// Several clients: all of them or none. At most [`limits::RECIPIENTS_MAX`]; who is named twice gets it once.
+    /// Several clients, atomically: all or none. At most [`limits::RECIPIENTS_MAX`]; duplicates receive one copy.
     #[serde(borrow)]
     Clients(Vec<&'a str>),
-    /// Everybody who is a member of a channel, or has subscribed to a pattern that its name fits.
-    Channel(&'a str),
+    /// A topic's subscribers, including those with a matching filter.
+    Topic(&'a str),
     /// Every registered client.
-    Everybody,
+    Broadcast,
 }
 
-/// Who a message goes to: see [`restante_client::SendStream::post`].
-///
-/// ```
-/// use restante_client::Recipients; use restante_proto::Name;
-/// # fn example() -> Result<(), crate::BadName> {
-/// let one: Recipients = Name::new("bob")?.into();
-/// let both: Recipients = vec![Name::new("bob")?, Name::new("carol")?].into();
-/// let members = Recipients::Channel(Name::new("orders.new.eu")?);
-/// # Ok(())
-/// # }
-/// # example().expect("names");
-/// ```
+/// The recipients of a message. The owned form of [`Target`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Recipients {
     /// One client.
     Client(Name),
-    /// Several clients, all or none of them: at most [`limits::RECIPIENTS_MAX`]. Who is named twice gets it once.
+    /// Several clients, atomically: all or none. At most [`limits::RECIPIENTS_MAX`]; duplicates receive one copy.
     Clients(Vec<Name>),
-    /// Everybody who has joined the channel, or subscribed to a pattern that its name fits. Those whose inbox is full do
-    /// without, and the receipt says how many they are.
-    Channel(Name),
-    /// Every registered client, the sender with them. Those whose inbox is full do without.
-    Everybody,
+    /// A topic's subscribers, including those with a matching filter. Full inboxes are skipped and counted in the
+    /// publish ack.
+    Topic(Name),
+    /// Every registered client, including the sender. Full inboxes are skipped.
+    Broadcast,
 }
 
 impl Recipients {
-    /// Whether so many may be named.
-    pub fn is_allowed(&self) -> bool {
+    /// Whether a client list has between 1 and [`limits::RECIPIENTS_MAX`] names. Other variants are always valid.
+    pub fn is_valid(&self) -> bool {
         !matches!(self, Self::Clients(clients) if clients.is_empty() || clients.len() > limits::RECIPIENTS_MAX)
     }
 
-    /// As a command names them.
+    /// Borrows the recipients for a command.
     pub fn target(&self) -> Target<'_> {
         match self {
             Self::Client(name) => Target::Client(name),
             Self::Clients(names) => Target::Clients(names.iter().map(Name::as_str).collect()),
-            Self::Channel(name) => Target::Channel(name),
-            Self::Everybody => Target::Everybody,
+            Self::Topic(name) => Target::Topic(name),
+            Self::Broadcast => Target::Broadcast,
         }
     }
 
-    /// About how many bytes it takes in a frame.
+    /// Approximate encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Client(name) | Self::Channel(name) => name.len() + 8,
+            Self::Client(name) | Self::Topic(name) => name.len() + 8,
             Self::Clients(names) => names.iter().map(|name| name.len() + 2).sum::<usize>() + 8,
-            Self::Everybody => 8,
+            Self::Broadcast => 8,
         }
     }
 }
@@ -92,31 +80,29 @@ impl From<Vec<Name>> for Recipients {
     }
 }
 
-/// On which terms a message is taken.
+/// Per-message options.
 ///
-/// In a frame: flags (`u8`: 1 for a receipt, 2 for a delay), `expires_ms`, and `delay_ms` if there is one. Those of a message
-/// without a delay are the same bytes as before there were delays.
+/// Encoded as a flags byte (1 = receipt, 2 = delay), `ttl_ms`, and `delay_ms` only if the delay flag is set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Terms {
-    /// The sender is to be told what became of it at its recipients: see [`Fate`].
+pub struct SendOptions {
+    /// Request a delivery receipt. See [`DeliveryOutcome`].
     pub receipt: bool,
-    /// Milliseconds of the cluster's time after which it is delivered to nobody any more, counted from when it is
-    /// accepted, or is to come into the inboxes if that is later; 0 for never.
-    pub expires_ms: u64,
-    /// Milliseconds of the cluster's time after which it comes into the inboxes; 0 for at once.
+    /// Time to live in milliseconds of cluster time, counted from the end of the delay. 0 means no TTL.
+    pub ttl_ms: u64,
+    /// Delay before the message enters the inboxes, in milliseconds of cluster time. 0 means no delay.
     pub delay_ms: u64,
 }
 
-const RECEIPT: u8 = 1;
-const DELAY: u8 = 2;
+const RECEIPT_FLAG: u8 = 1;
+const DELAY_FLAG: u8 = 2;
 
-impl Serialize for Terms {
+impl Serialize for SendOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let is_delayed = self.delay_ms > 0;
-        let flags = (u8::from(self.receipt) * RECEIPT) | (u8::from(is_delayed) * DELAY);
+        let flags = (u8::from(self.receipt) * RECEIPT_FLAG) | (u8::from(is_delayed) * DELAY_FLAG);
         let mut fields = serializer.serialize_tuple(2 + usize::from(is_delayed))?;
         fields.serialize_element(&flags)?;
-        fields.serialize_element(&self.expires_ms)?;
+        fields.serialize_element(&self.ttl_ms)?;
         if is_delayed {
             fields.serialize_element(&self.delay_ms)?;
         }
@@ -124,93 +110,94 @@ impl Serialize for Terms {
     }
 }
 
-impl<'de> Deserialize<'de> for Terms {
+impl<'de> Deserialize<'de> for SendOptions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Fields;
         impl<'de> Visitor<'de> for Fields {
-            type Value = Terms;
+            type Value = SendOptions;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("flags, an expiry, and a delay if the flags say so")
+                f.write_str("flags, a TTL and an optional delay")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Terms, A::Error> {
-                let missing = |place| de::Error::invalid_length(place, &self);
+            fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<SendOptions, A::Error> {
+                let missing = |index| de::Error::invalid_length(index, &self);
                 let flags: u8 = fields.next_element()?.ok_or_else(|| missing(0))?;
-                let expires_ms = fields.next_element()?.ok_or_else(|| missing(1))?;
-                let delay_ms = match flags & DELAY {
+                let ttl_ms = fields.next_element()?.ok_or_else(|| missing(1))?;
+                let delay_ms = match flags & DELAY_FLAG {
                     0 => 0,
                     _ => fields.next_element()?.ok_or_else(|| missing(2))?,
                 };
-                // One form only: what tells a send from another one are its bytes.
-                if flags > RECEIPT | DELAY || (flags & DELAY > 0) != (delay_ms > 0) {
-                    return Err(de::Error::custom("terms of an unknown kind"));
+                // Accept only the canonical encoding, because deduplication compares the encoded bytes.
+                if flags > RECEIPT_FLAG | DELAY_FLAG || (flags & DELAY_FLAG > 0) != (delay_ms > 0) {
+                    return Err(de::Error::custom("invalid send option flags"));
                 }
-                Ok(Terms { receipt: flags & RECEIPT > 0, expires_ms, delay_ms })
+                Ok(SendOptions { receipt: flags & RECEIPT_FLAG > 0, ttl_ms, delay_ms })
             }
         }
         deserializer.deserialize_tuple(3, Fields)
     }
 }
 
-/// A change of what a client gets besides what is sent to itself.
+/// A change to a client's subscriptions or inbox settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Enlistment<'a> {
-    /// Be a member of that channel.
-    Join(&'a str),
-    /// Be no member of that channel any more.
-    Leave(&'a str),
-    /// Get what is sent to any channel whose name fits the pattern.
+pub enum ClientUpdate<'a> {
+    /// Subscribes to a topic.
     Subscribe(&'a str),
-    /// Do so no more.
+    /// Unsubscribes from a topic.
     Unsubscribe(&'a str),
-    /// What its inbox does when it is full, and with what was acknowledged.
+    /// Subscribes to all topics that match a filter.
+    SubscribeFilter(&'a str),
+    /// Removes a filter subscription.
+    UnsubscribeFilter(&'a str),
+    /// Replaces the inbox's settings.
     SetInbox(InboxSettings),
 }
 
-/// What an inbox does when it is full, and with what was acknowledged: the recipient's choice.
+/// An inbox's overflow policy and retention, chosen by its owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxSettings {
-    /// When it is full.
+    /// What happens when the inbox is full.
     pub overflow: Overflow,
-    /// So many acknowledged messages are kept for [`restante_client::Client::history`], the latest positions; 0 for none. At
-    /// most [`limits::KEPT_MESSAGES_MAX`]. They take no room from what waits, and no more bytes than that may.
-    pub keep_messages: u32,
-    /// Milliseconds of the cluster's time for which one is kept at most, counted from its acknowledgement; 0 for no such bound.
-    pub keep_ms: u64,
+    /// Number of acked messages to retain, highest offsets first; at most [`limits::RETAINED_MESSAGES_MAX`]. Retained
+    /// messages do not count against the inbox's quotas, but their total size is separately capped at the same byte
+    /// quota.
+    pub retain_messages: u32,
+    /// How long to retain a message after its ack, in milliseconds of cluster time. 0 means no time limit.
+    pub retain_ms: u64,
 }
 
-/// What becomes of a message for an inbox that is full.
+/// What happens to a message that is sent to a full inbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
-    /// It is refused, and its sender told so: nothing that was accepted is lost.
+    /// The send is rejected, so no accepted message is lost.
     #[default]
-    Refuse,
-    /// The oldest ones that wait make room for it. Their delivered receipts say that they were dropped.
+    Reject,
+    /// The oldest pending messages are dropped. Their delivery receipts report the drop.
     DropOldest,
 }
 
 impl Overflow {
-    /// Its name in options, in JSON and in what is printed.
+    /// The policy's name in the CLI and in JSON.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Refuse => "refuse",
+            Self::Reject => "reject",
             Self::DropOldest => "drop-oldest",
         }
     }
 }
 
-/// Which of several recipients a send did not reach, by their places in the list: bit 0 is the first one's.
+/// The recipients that caused a multi-recipient send to be rejected, as bit masks. Bit 0 is the first recipient.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unreached {
-    /// Those of whom nobody is registered.
+    /// Recipients that are not registered.
     pub unknown: u64,
-    /// Those whose inbox is full.
+    /// Recipients whose inbox is full.
     pub full: u64,
 }
 
 impl Unreached {
-    /// Whether it says anything against anybody.
+    /// Whether no recipient is flagged.
     pub fn is_empty(self) -> bool {
         self.unknown == 0 && self.full == 0
     }
@@ -227,93 +214,91 @@ impl std::fmt::Display for Unreached {
     }
 }
 
-/// What became of a message at its recipients, once it waits nowhere any more: how many of its copies were acknowledged,
-/// and how many were not and why. Together they are as many as it was accepted for.
+/// What happened to each copy of a message, reported once none is pending. The counts add up to the number of copies.
 ///
-/// In a frame `dropped` is the upper half of the number whose lower half is `expired`, so that a fate in which nothing was
-/// dropped is the same bytes as before anything could be.
+/// On the wire, `dropped` and `expired` are the upper and lower halves of one `u64`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "FateFields", into = "FateFields")]
-pub struct Fate {
-    /// The recipient acknowledged it.
-    pub acknowledged: u32,
-    /// The recipient's registration ended before it did.
+#[serde(from = "EncodedOutcome", into = "EncodedOutcome")]
+pub struct DeliveryOutcome {
+    /// Copies that were acked.
+    pub acked: u32,
+    /// Copies whose recipient deregistered before acking.
     pub ended: u32,
-    /// It expired before it did.
+    /// Copies that expired before they were acked.
     pub expired: u32,
-    /// It made room for a later one in an inbox that drops its oldest: see [`Overflow::DropOldest`].
+    /// Copies that were dropped by [`Overflow::DropOldest`].
     pub dropped: u32,
 }
 
-impl Fate {
-    /// Whether every copy was acknowledged.
+impl DeliveryOutcome {
+    /// Whether every copy was acked.
     pub fn is_delivered(self) -> bool {
         self.ended == 0 && self.expired == 0 && self.dropped == 0
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct FateFields {
-    acknowledged: u32,
+struct EncodedOutcome {
+    acked: u32,
     ended: u32,
     expired_and_dropped: u64,
 }
 
-impl From<Fate> for FateFields {
-    fn from(fate: Fate) -> Self {
-        let Fate { acknowledged, ended, expired, dropped } = fate;
-        Self { acknowledged, ended, expired_and_dropped: u64::from(dropped) << 32 | u64::from(expired) }
+impl From<DeliveryOutcome> for EncodedOutcome {
+    fn from(outcome: DeliveryOutcome) -> Self {
+        let DeliveryOutcome { acked, ended, expired, dropped } = outcome;
+        Self { acked, ended, expired_and_dropped: u64::from(dropped) << 32 | u64::from(expired) }
     }
 }
 
-impl From<FateFields> for Fate {
-    fn from(fields: FateFields) -> Self {
-        let FateFields { acknowledged, ended, expired_and_dropped: both } = fields;
-        Self { acknowledged, ended, expired: both as u32, dropped: (both >> 32) as u32 }
+impl From<EncodedOutcome> for DeliveryOutcome {
+    fn from(fields: EncodedOutcome) -> Self {
+        let EncodedOutcome { acked, ended, expired_and_dropped: both } = fields;
+        Self { acked, ended, expired: both as u32, dropped: (both >> 32) as u32 }
     }
 }
 
-/// A delivered receipt that comes as a message, since the stream of its send was closed before.
+/// A delivery receipt that arrives in the sender's inbox because its producer was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
-    /// The stream of the send.
-    pub stream: StreamId,
-    /// Its number.
-    pub number: Number,
-    /// What became of it.
-    pub fate: Fate,
+pub struct DeliveryReceipt {
+    /// The producer that sent the message.
+    pub producer: ProducerId,
+    /// The message's sequence.
+    pub sequence: Sequence,
+    /// What happened to the message's copies.
+    pub outcome: DeliveryOutcome,
 }
 
-/// Whether `text` may be the name of a channel: a [`Name`] of one or more parts with a `.` between them, at most
-/// [`limits::CHANNEL_PARTS_MAX`].
-pub fn is_channel(text: &str) -> bool {
+/// Whether `text` is a valid topic name: a [`Name`] of 1 to [`limits::TOPIC_LEVELS_MAX`] non-empty levels separated by
+/// `.`.
+pub fn is_topic(text: &str) -> bool {
     Name::is_valid(text)
-        && text.split('.').all(|part| !part.is_empty())
-        && text.split('.').count() <= limits::CHANNEL_PARTS_MAX
+        && text.split('.').all(|level| !level.is_empty())
+        && text.split('.').count() <= limits::TOPIC_LEVELS_MAX
 }
 
-/// Whether `text` may be a pattern of channels' names: like such a name, but a part may be `*`, which stands for any one
-/// part, and the last one `>`, which stands for one or more.
-pub fn is_pattern(text: &str) -> bool {
-    let mut parts = text.split('.').peekable();
+/// Whether `text` is a valid topic filter. In a filter, a level may be `*`, which matches exactly one level, and the
+/// last level may be `>`, which matches one or more.
+pub fn is_filter(text: &str) -> bool {
+    let mut levels = text.split('.').peekable();
     let mut good = text.len() <= limits::NAME_BYTES_MAX;
-    while let Some(part) = parts.next() {
-        good &= match part {
+    while let Some(level) = levels.next() {
+        good &= match level {
             "*" => true,
-            ">" => parts.peek().is_none(),
-            part => Name::is_valid(part),
+            ">" => levels.peek().is_none(),
+            level => Name::is_valid(level),
         };
     }
     good
 }
 
-/// Whether a channel's name fits a pattern.
-pub fn fits(channel: &str, pattern: &str) -> bool {
-    let (mut parts, mut wanted) = (channel.split('.'), pattern.split('.'));
+/// Whether `topic` matches `filter`.
+pub fn matches_filter(topic: &str, filter: &str) -> bool {
+    let (mut levels, mut wanted) = (topic.split('.'), filter.split('.'));
     loop {
-        match (parts.next(), wanted.next()) {
+        match (levels.next(), wanted.next()) {
             (Some(_), Some(">")) | (None, None) => return true,
-            (Some(part), Some(want)) if want == "*" || want == part => {}
+            (Some(level), Some(want)) if want == "*" || want == level => {}
             _ => return false,
         }
     }
@@ -324,53 +309,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_new_in_terms_and_fates_leaves_the_old_bytes_as_they_were() {
-        let bytes = |terms: Terms| postcard::to_allocvec(&terms).expect("it encodes");
-        let plain = Terms { receipt: true, expires_ms: 300, delay_ms: 0 };
+    fn options_and_outcomes_encode_compatibly() {
+        let bytes = |options: SendOptions| postcard::to_allocvec(&options).expect("it encodes");
+        let plain = SendOptions { receipt: true, ttl_ms: 300, delay_ms: 0 };
         assert_eq!(bytes(plain), postcard::to_allocvec(&(true, 300u64)).expect("it encodes"));
-        for terms in [
+        for options in [
             plain,
-            Terms::default(),
-            Terms { delay_ms: 7, ..plain },
-            Terms { receipt: false, expires_ms: 0, delay_ms: u64::MAX },
+            SendOptions::default(),
+            SendOptions { delay_ms: 7, ..plain },
+            SendOptions { receipt: false, ttl_ms: 0, delay_ms: u64::MAX },
         ] {
-            assert_eq!(postcard::from_bytes::<Terms>(&bytes(terms)), Ok(terms));
+            assert_eq!(postcard::from_bytes::<SendOptions>(&bytes(options)), Ok(options));
         }
         for bad in [&[4u8, 0][..], &[2, 0, 0], &[2, 0], &[0]] {
-            assert!(postcard::from_bytes::<Terms>(bad).is_err(), "{bad:?}");
+            assert!(postcard::from_bytes::<SendOptions>(bad).is_err(), "{bad:?}");
         }
-        let fate = Fate { acknowledged: 1, ended: 2, expired: 300, dropped: 0 };
-        let bytes = postcard::to_allocvec(&fate).expect("it encodes");
+        let outcome = DeliveryOutcome { acked: 1, ended: 2, expired: 300, dropped: 0 };
+        let bytes = postcard::to_allocvec(&outcome).expect("it encodes");
         assert_eq!(bytes, postcard::to_allocvec(&(1u32, 2u32, 300u32)).expect("it encodes"));
-        let fate = Fate { dropped: u32::MAX, expired: u32::MAX, ..fate };
-        let bytes = postcard::to_allocvec(&fate).expect("it encodes");
-        assert_eq!(postcard::from_bytes::<Fate>(&bytes), Ok(fate));
+        let outcome = DeliveryOutcome { dropped: u32::MAX, expired: u32::MAX, ..outcome };
+        let bytes = postcard::to_allocvec(&outcome).expect("it encodes");
+        assert_eq!(postcard::from_bytes::<DeliveryOutcome>(&bytes), Ok(outcome));
     }
 
     #[test]
-    fn channels_have_parts_and_none_is_empty() {
+    fn topic_levels_must_not_be_empty() {
         for good in ["orders", "orders.new.eu", "a-b.c_d.9"] {
-            assert!(is_channel(good), "{good}");
+            assert!(is_topic(good), "{good}");
         }
         for bad in ["", ".", "orders.", ".orders", "a..b", "a.*", "a.>", "a b", &"x".repeat(65)] {
-            assert!(!is_channel(bad), "{bad}");
+            assert!(!is_topic(bad), "{bad}");
         }
-        assert!(is_channel(&["x"; 12].join(".")) && !is_channel(&["x"; 13].join(".")));
+        assert!(is_topic(&["x"; 12].join(".")) && !is_topic(&["x"; 13].join(".")));
     }
 
     #[test]
-    fn patterns_have_stars_for_parts_and_end_with_the_rest() {
+    fn filter_wildcards_are_validated() {
         for good in ["*", ">", "orders.*.eu", "orders.>", "*.*", "*.>", "orders"] {
-            assert!(is_pattern(good), "{good}");
+            assert!(is_filter(good), "{good}");
         }
         for bad in ["", "orders.>.eu", "or*", "a.>b", "a..b", "a.", ">.", &"x.".repeat(40)] {
-            assert!(!is_pattern(bad), "{bad}");
+            assert!(!is_filter(bad), "{bad}");
         }
     }
 
     #[test]
-    fn a_star_is_one_part_and_the_rest_is_one_or_more() {
-        for (channel, pattern) in [
+    fn wildcards_match_one_or_all_remaining_levels() {
+        for (topic, filter) in [
             ("orders.new.eu", "orders.*.eu"),
             ("orders.new.eu", "orders.>"),
             ("orders.new.eu", "*.*.*"),
@@ -378,9 +363,9 @@ mod tests {
             ("orders", "*"),
             ("orders", "orders"),
         ] {
-            assert!(fits(channel, pattern), "{channel} {pattern}");
+            assert!(matches_filter(topic, filter), "{topic} {filter}");
         }
-        for (channel, pattern) in [
+        for (topic, filter) in [
             ("orders", "orders.>"),
             ("orders.new", "orders.*.eu"),
             ("orders.new.eu.fr", "orders.*.eu"),
@@ -388,7 +373,7 @@ mod tests {
             ("orders.new.eu", "*"),
             ("order", "orders"),
         ] {
-            assert!(!fits(channel, pattern), "{channel} {pattern}");
+            assert!(!matches_filter(topic, filter), "{topic} {filter}");
         }
     }
 }

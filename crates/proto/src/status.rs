@@ -1,32 +1,32 @@
-//! The cluster as one server sees it: the answer to [`super::client::Request::Status`].
+//! One server's view of the cluster: the reply to [`super::client::Request::Status`].
 
 use serde::{Deserialize, Serialize};
 
 use super::types::{ClusterId, Name, ServerAddress, Time};
 
-/// What a [`super::client::Request::Status`] asks for besides what the server has at hand.
+/// Selects the expensive parts of a [`Status`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusDetail {
-    /// [`Status::disk`] is to be looked at: free space, sizes, what was set aside.
+    /// Include [`Status::disk`].
     pub disk: bool,
-    /// [`Status::digest`] is to be computed, which reads the whole state.
+    /// Include [`Status::digest`], which reads the whole state.
     pub digest: bool,
 }
 
-/// The cluster as one server sees it.
+/// One server's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The server that answers.
+    /// The responding server.
     pub server: Name,
-    /// The cluster, once it is founded.
+    /// The cluster's id; `None` before bootstrap.
     pub cluster: Option<ClusterId>,
-    /// Its incarnation, once it has one.
-    pub incarnation: Option<u64>,
-    /// `leader`, `follower`, `candidate`, `learner`, `joining`, `founding`.
+    /// The server's replica id, once it has one.
+    pub replica_id: Option<u64>,
+    /// `leader`, `follower`, `candidate`, `learner`, `joining` or `bootstrapping`.
     pub role: String,
-    /// The leader's name, if one is known and heard of.
+    /// The leader's name, if the server is in contact with one.
     pub leader: Option<Name>,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
     /// Index of the last entry in the log.
     pub last_index: u64,
@@ -34,56 +34,56 @@ pub struct Status {
     pub committed_index: u64,
     /// Index of the last applied entry.
     pub applied_index: u64,
-    /// Digest of the applied state; equal on servers with the same applied index. `None` unless it was asked for, and
-    /// where the state changed too fast to be read.
+    /// Digest of the applied state, equal on all servers at the same applied index. `None` if it was not requested or
+    /// the state changed too fast to compute it.
     pub digest: Option<u64>,
-    /// The cluster's time now.
+    /// The current cluster time.
     pub time: Time,
-    /// Registered clients.
+    /// Number of registered clients.
     pub clients: u64,
-    /// Messages that wait.
-    pub waiting: u64,
+    /// Number of pending messages in all inboxes.
+    pub backlog: u64,
     /// Index covered by the last durable checkpoint.
     pub checkpoint_index: u64,
-    /// Bytes of the log on disk.
+    /// Size of the WAL on disk, in bytes.
     pub log_bytes: u64,
-    /// All servers, names ascending.
-    pub servers: Vec<ServerRow>,
-    /// What is wrong, a sentence each: no leader and why, damage that was set aside, a full disk.
+    /// All servers, in name order.
+    pub servers: Vec<ServerInfo>,
+    /// Current problems, one sentence each, such as a missing leader, quarantined data or a full disk.
     pub problems: Vec<String>,
-    /// Clients that are connected to the answering server and served by it, besides the one that asks.
+    /// Number of client sessions on this server, excluding the requester's.
     pub sessions: u64,
-    /// Whether it serves clients now: not while it is drained, out of touch with a leader, or its disk hangs.
-    pub serves: bool,
-    /// Its disk; `None` unless it was asked for, and where it could not be looked at.
+    /// Whether the server accepts clients. False while it is drained, has no leader contact or has a stalled disk.
+    pub ready: bool,
+    /// The server's disk; `None` if it was not requested or could not be inspected.
     pub disk: Option<DiskStatus>,
 }
 
-/// The disk of the server that answers, in [`Status`].
+/// The responding server's disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskStatus {
-    /// Where the data is, as a person on that machine knows it.
-    pub place: String,
-    /// Bytes that can still be written; `None` if that cannot be told.
+    /// Path of the data directory.
+    pub path: String,
+    /// Free space in bytes, if known.
     pub free_bytes: Option<u64>,
-    /// Bytes of the checkpoint.
+    /// Size of the checkpoint, in bytes.
     pub checkpoint_bytes: u64,
-    /// How it is.
+    /// The disk's health.
     pub condition: DiskCondition,
-    /// What was set aside, the latest last.
-    pub quarantine: Vec<SetAside>,
+    /// Quarantined data, oldest first.
+    pub quarantine: Vec<QuarantineInfo>,
 }
 
-/// How a server's disk is.
+/// The health of a server's disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskCondition {
-    /// It does what it is asked to.
-    Good,
-    /// There is too little room for new messages.
+    /// The disk works normally.
+    Healthy,
+    /// There is not enough free space for new messages.
     Full,
-    /// Something waits to be written, and nothing gets done.
-    Hangs,
-    /// What is on it is not as it was written. It is set aside once the others can do without this server.
+    /// Pending writes are making no progress.
+    Stalled,
+    /// Stored data is corrupt. It is quarantined once the cluster can do without this server.
     Damaged(String),
 }
 
@@ -91,40 +91,41 @@ impl DiskCondition {
     /// The condition as one word.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Good => "good",
+            Self::Healthy => "healthy",
             Self::Full => "full",
-            Self::Hangs => "hangs",
+            Self::Stalled => "stalled",
             Self::Damaged(_) => "damaged",
         }
     }
 }
 
-/// Data that was found damaged and moved to a directory of its own, in [`DiskStatus`].
+/// Damaged data that was moved to quarantine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetAside {
-    /// The directory's name, below `quarantine/`.
+pub struct QuarantineInfo {
+    /// Name of the directory under `quarantine/`.
     pub directory: String,
-    /// When, by that server's clock: milliseconds since 1970; `None` if the name does not say.
+    /// Time of the quarantine by the server's clock, in Unix milliseconds; `None` if the directory name has no
+    /// timestamp.
     pub unix_ms: Option<u64>,
-    /// Why: the first line of its `reason.txt`; empty if that cannot be read.
+    /// The first line of `reason.txt`; empty if the file is unreadable.
     pub reason: String,
 }
 
 /// A server in [`Status`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerRow {
-    /// Name and address.
+pub struct ServerInfo {
+    /// The server's name and address.
     pub server: ServerAddress,
-    /// Its incarnation, if it belongs to the cluster.
-    pub incarnation: Option<u64>,
-    /// Whether it votes.
+    /// The server's replica id, if it has joined.
+    pub replica_id: Option<u64>,
+    /// Whether the server is a Raft voter.
     pub voter: bool,
-    /// Whether the answering server reached it lately.
+    /// Whether the responding server reached it recently.
     pub reachable: bool,
-    /// Entries it lacks, as the leader knows it; `None` elsewhere.
+    /// Number of entries it is behind. Only the leader reports this.
     pub lag: Option<u64>,
-    /// What is known about not reaching it.
+    /// Why it is unreachable, if known.
     pub problem: Option<String>,
-    /// Whether it is drained: it serves no clients and does not lead.
+    /// Whether it is drained, and so serves no clients and does not lead.
     pub drained: bool,
 }

@@ -1,4 +1,4 @@
-//! The vocabulary: names, ids, numbers, positions, receipts and refusals.
+//! Names, ids, offsets, sequences, send outcomes and error codes.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,42 +11,42 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::sharing::Unreached;
 use crate::limits;
 
-/// Name of a client or a server: 1 to 64 of `A-Za-z0-9._-`. Cloning shares it.
+/// The name of a client, server or topic: 1 to 64 characters from `A-Za-z0-9._-`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Name(Arc<str>);
 
-/// Why a text is no [`Name`].
+/// A string that is not a valid [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is not a name: use 1 to 64 of the characters A-Z a-z 0-9 . _ -")]
+#[error("invalid name {given:?}: use 1 to 64 of the characters A-Z a-z 0-9 . _ -")]
 pub struct BadName {
-    /// The text that was given, cut at 80 characters.
+    /// The rejected string, truncated to 80 characters.
     pub given: String,
 }
 
 impl Name {
-    /// Checks `text` and makes it a name.
+    /// Validates `text` and converts it to a name.
     ///
     /// # Errors
-    /// [`BadName`] if it is empty, too long or has another character in it.
+    /// [`BadName`] if `text` is empty, too long or contains an invalid character.
     pub fn new(text: &str) -> Result<Self, BadName> {
         Self::check(text).map(|()| Self(text.into()))
     }
 
-    /// Checks `text` as [`Self::new`] does, without making anything of it.
+    /// Validates `text` without allocating a name.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Self::new`].
     pub fn check(text: &str) -> Result<(), BadName> {
         if Self::is_valid(text) { Ok(()) } else { Err(BadName { given: text.chars().take(80).collect() }) }
     }
 
-    /// Whether `text` may be a name.
+    /// Whether `text` is a valid name.
     pub fn is_valid(text: &str) -> bool {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         !text.is_empty() && text.len() <= limits::NAME_BYTES_MAX && text.bytes().all(allowed)
     }
 
-    /// The name as text.
+    /// The name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -91,7 +91,7 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
-macro_rules! number {
+macro_rules! u64_newtype {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -105,52 +105,54 @@ macro_rules! number {
     };
 }
 
-number! {
-    /// Something that a log entry brought to life: a registration, a stream, a message, an incarnation. Made of the
-    /// log index (48 bits) and the command's place in the entry (16 bits), so it is never used again.
+u64_newtype! {
+    /// The id of a registration, producer, message, topic or replica. It combines the log index (48 bits) and the
+    /// ordinal (16 bits) of the creating command, so it is never reused.
     Id
 }
-number! {
-    /// A place in an inbox, counted from 1 and never used again within a registration. 0 is "before the first".
-    Position
+u64_newtype! {
+    /// A message's offset in an inbox. Starts at 1 and is never reused within a registration; 0 means before the first
+    /// message.
+    Offset
 }
-number! {
-    /// Number of a send within its stream, counted from 1.
-    Number
+u64_newtype! {
+    /// A send's sequence number within its producer. Starts at 1.
+    Sequence
 }
-number! {
-    /// Counts the attachments of readers to one inbox; 0 is "never had one".
+u64_newtype! {
+    /// Counts consumer attachments to an inbox; 0 means that there has been none.
     Epoch
 }
-number! {
-    /// The cluster's clock: milliseconds, stamped by the leader's proposer, never going back.
+u64_newtype! {
+    /// Cluster time in milliseconds. The leader stamps it on each entry, and it never decreases.
     Time
 }
 
 impl Id {
-    /// The id of what the command at place `ordinal` of the entry at `index` brings to life.
+    /// The id for the command at `ordinal` in the log entry at `index`.
     pub fn at(index: u64, ordinal: u16) -> Self {
         debug_assert!(index < 1 << 48);
         Self(index << 16 | u64::from(ordinal))
     }
 
-    /// The log index it was made from.
+    /// The index of the log entry that created this id.
     pub fn index(self) -> u64 {
         self.0 >> 16
     }
 }
 
-/// A registration's id: see [`Id`].
+/// The [`Id`] of a registration.
 pub type RegistrationId = Id;
-/// A send stream's id: see [`Id`].
-pub type StreamId = Id;
-/// A message's id: see [`Id`].
+/// The [`Id`] of a producer.
+pub type ProducerId = Id;
+/// The [`Id`] of a message.
 pub type MessageId = Id;
-/// The Raft id of one server's disk: see [`Id`]. The founders' are 1, 2, 3…, which no log index yields.
-pub type Incarnation = u64;
-/// Drawn at random by whoever asks, so that asking again is recognised.
-pub type Nonce = u128;
-/// Drawn at random when a cluster is founded.
+/// The Raft id of one server's disk. Initial members get 1, 2, 3 and so on; later ones get an [`Id`], which is always
+/// larger.
+pub type ReplicaId = u64;
+/// A random id chosen by the requester, used to deduplicate retries.
+pub type RequestId = u128;
+/// A random id generated when the cluster is bootstrapped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -166,33 +168,33 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// A shard: one Raft group. In every key, frame and file; 0 for now.
+/// Identifies a shard, which is one Raft group. Currently always 0.
 pub type ShardId = u16;
 
-/// A server as others find it.
+/// A server's name and network address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServerAddress {
-    /// Its name.
+    /// The server's name.
     pub name: Name,
     /// `host:port`.
     pub address: String,
 }
 
-/// Limits that belong to the replicated state, since every server must judge alike.
+/// Limits that are part of the replicated state, because every server must enforce them identically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quotas {
-    /// Messages that may wait in one inbox.
+    /// Maximum number of pending messages per inbox.
     pub inbox_messages: u64,
-    /// Bytes of content that may wait in one inbox.
+    /// Maximum pending content bytes per inbox.
     pub inbox_bytes: u64,
-    /// Open streams of one client.
-    pub streams_per_client: u32,
-    /// Sends of one stream whose receipt the client has not yet confirmed.
-    pub stream_window: u32,
-    /// Registered clients.
+    /// Maximum number of open producers per client.
+    pub producers_per_client: u32,
+    /// Maximum number of sends per producer whose publish ack is unconfirmed.
+    pub producer_max_in_flight: u32,
+    /// Maximum number of registered clients.
     pub clients: u64,
-    /// A stream silent for so long is closed. Milliseconds.
-    pub stream_idle_ms: u64,
+    /// Time after which an idle producer is closed, in milliseconds.
+    pub producer_idle_ms: u64,
 }
 
 impl Default for Quotas {
@@ -200,73 +202,75 @@ impl Default for Quotas {
         Self {
             inbox_messages: limits::INBOX_MESSAGES_DEFAULT,
             inbox_bytes: limits::INBOX_BYTES_DEFAULT,
-            streams_per_client: limits::STREAMS_PER_CLIENT_DEFAULT,
-            stream_window: limits::STREAM_WINDOW_DEFAULT,
+            producers_per_client: limits::PRODUCERS_PER_CLIENT_DEFAULT,
+            producer_max_in_flight: limits::PRODUCER_IN_FLIGHT_DEFAULT,
             clients: limits::CLIENTS_DEFAULT,
-            stream_idle_ms: limits::STREAM_IDLE_MS_DEFAULT,
+            producer_idle_ms: limits::PRODUCER_IDLE_MS_DEFAULT,
         }
     }
 }
 
-/// What became of one numbered send. It uses its number up either way, and asking again gives the same answer.
+/// The final outcome of a send. Every outcome consumes the sequence, and a resend returns the same outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendOutcome {
-    /// Durable on a majority, at this position of the recipient's inbox.
-    Accepted(Position),
-    /// Refused for a reason of business; nothing was put anywhere.
-    Refused(SendRefusal),
-    /// Durable on a majority, in so many inboxes. Members of a channel whose inbox is full do without, and so does, in a
-    /// broadcast, everybody whose inbox is full.
+    /// The message is durable on a majority, at this offset of the recipient's inbox.
+    Accepted(Offset),
+    /// The message was rejected and not stored.
+    Rejected(SendRejection),
+    /// The message is durable on a majority and was fanned out. A publish or broadcast skips full inboxes.
     Reached {
-        /// How many inboxes it is in.
+        /// Number of inboxes that received the message.
         inboxes: u32,
-        /// How many were full.
+        /// Number of inboxes skipped because they were full.
         full: u32,
     },
-    /// Durable on a majority. It comes into the inboxes when the cluster's clock shows that time; room for it is kept where
-    /// clients are named.
+    /// The message is durable on a majority and will enter the inboxes at this cluster time. Named recipients have
+    /// capacity reserved for it.
     Scheduled(Time),
 }
 
-/// Why a numbered send was refused for good.
+/// Why a send was permanently rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum SendRefusal {
-    /// No client of that name was registered when the send was applied.
+pub enum SendRejection {
+    /// The recipient was not registered when the send was applied.
     #[error("no client of that name is registered")]
     NoSuchClient,
-    /// The recipient's inbox holds as many messages or bytes as it may.
+    /// The recipient's inbox has reached its message or byte quota.
     #[error("the recipient's inbox is full")]
     InboxFull,
-    /// Of several recipients it must reach all, and did not.
-    #[error("of the recipients {0}, so that it went to none")]
+    /// At least one of several recipients could not receive the message, so none did.
+    #[error("sent to none of the recipients: {0}")]
     Recipients(Unreached),
-    /// There was no channel of that name when the send was applied.
-    #[error("there is no channel of that name; create it first")]
-    NoSuchChannel,
-    /// More inboxes than one message may go to.
-    #[error("it would go to more than the {limit} inboxes that one message may go to")]
+    /// The topic did not exist when the send was applied.
+    #[error("the topic does not exist; create it first")]
+    NoSuchTopic,
+    /// The fan-out exceeds the limit.
+    #[error("the message would exceed the fan-out limit of {limit} inboxes")]
     TooManyInboxes {
-        /// How many they are at least: not all are counted.
+        /// A lower bound on the number of matching inboxes.
         inboxes: u32,
-        /// The limit.
+        /// The fan-out limit.
         limit: u32,
     },
-    /// The sender's own inbox has no room left for the receipt that is asked for.
-    #[error("the sender's own inbox has no room for the receipt: read it, or send without one")]
-    NoRoomForReceipt,
-    /// As many messages of the sender wait for their time as may.
-    #[error("{limit} messages of the sender wait for their time, as many as may")]
+    /// The sender's own inbox has no capacity for the requested delivery receipt.
+    #[error(
+        "the sender's inbox has no capacity for the delivery receipt; consume from it, or send without a \
+         receipt"
+    )]
+    NoCapacityForReceipt,
+    /// The sender has too many delayed messages.
+    #[error("the sender has reached its limit of {limit} delayed messages")]
     TooManyScheduled {
-        /// The limit.
+        /// The limit per sender.
         limit: u32,
     },
 }
 
-/// Why a command that is not a numbered send was not carried out, or a connection not served.
+/// Why a request or a connection was rejected. Sends use [`SendRejection`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
-    /// A name is taken: the registration was made with another nonce.
-    #[error("the name is registered already (registration {registration})")]
+pub enum ErrorCode {
+    /// The name was registered by a different request.
+    #[error("the name is already registered (registration {registration})")]
     AlreadyRegistered {
         /// The registration that holds the name.
         registration: RegistrationId,
@@ -274,51 +278,51 @@ pub enum Refusal {
     /// No client of that name is registered.
     #[error("no client of that name is registered; `register` it first")]
     NotRegistered,
-    /// The registration that was named has ended.
-    #[error("that registration has ended; the name may have been registered anew")]
+    /// The given registration has ended.
+    #[error("the registration has ended; the name may have been registered again")]
     RegistrationEnded,
-    /// The cluster has as many clients as its quota allows.
-    #[error("the cluster holds as many clients as its quota of {quota} allows")]
+    /// The cluster's client quota is reached.
+    #[error("the cluster has reached its quota of {quota} clients")]
     TooManyClients {
-        /// The quota in force.
+        /// The current quota.
         quota: u64,
     },
-    /// The client has as many streams open as its quota allows.
-    #[error("the client has {quota} send streams open, as many as it may; close some")]
-    TooManyStreams {
-        /// The quota in force.
+    /// The client's producer quota is reached.
+    #[error("the client has reached its quota of {quota} open producers; close some")]
+    TooManyProducers {
+        /// The current quota.
         quota: u32,
     },
-    /// Another reader attached since the epoch that was named.
-    #[error("the inbox's reader is at epoch {current} by now")]
-    EpochMoved {
-        /// The epoch in force.
+    /// The given epoch is not the inbox's current epoch.
+    #[error("epoch mismatch: the inbox is now at epoch {current}")]
+    EpochMismatch {
+        /// The current epoch.
         current: Epoch,
     },
-    /// The server is stopping; another one serves.
+    /// The server is shutting down. Use another one.
     #[error("this server is stopping; use another one")]
     Stopping,
-    /// The server cannot tell whether it is up to date.
-    #[error("this server has not heard from a leader lately; use another one")]
+    /// The server has no recent contact with a leader, so its state may be stale.
+    #[error("this server has no recent contact with a leader; use another one")]
     NoLeader,
-    /// The server has no room on its disk for new messages. Reads are served.
-    #[error("the disk is full: sends are refused until there is space; what was accepted is safe")]
+    /// The server has no disk space for new messages. Reads still work.
+    #[error("the disk is full: sends are rejected until space is freed; accepted messages are safe")]
     DiskFull,
-    /// The server has as many connections as it may.
-    #[error("the server has as many connections as its limit of {limit} allows")]
+    /// The server's connection limit is reached.
+    #[error("the server has reached its limit of {limit} connections")]
     TooManyConnections {
-        /// The limit in force.
+        /// The current limit.
         limit: u64,
     },
-    /// The two ends speak different versions.
-    #[error("this server speaks protocol version {speaks}, not {asked}; upgrade the older side")]
+    /// The protocol versions differ.
+    #[error("this server supports protocol version {supported}, not {requested}; upgrade the older side")]
     Version {
-        /// What the server speaks.
-        speaks: u16,
-        /// What it was asked for.
-        asked: u16,
+        /// The server's version.
+        supported: u16,
+        /// The client's version.
+        requested: u16,
     },
-    /// The client was told to expect another cluster.
+    /// The client expects a different cluster.
     #[error("this server belongs to cluster {actual}, not to {expected}; check the addresses")]
     WrongCluster {
         /// The cluster the server belongs to.
@@ -326,138 +330,136 @@ pub enum Refusal {
         /// The cluster that was expected.
         expected: ClusterId,
     },
-    /// A frame was malformed, out of turn or larger than allowed.
+    /// A frame was malformed, unexpected or too large.
     #[error("malformed frame: {0}")]
     Malformed(String),
-    /// The server name is not one of the cluster's.
+    /// The cluster has no server of that name.
     #[error("no server of that name belongs to the cluster")]
     NoSuchServer,
-    /// The server belongs to the cluster with another address.
-    #[error("the server belongs to the cluster already, at {address}; remove it first if it is to be another one")]
-    ServerElsewhere {
-        /// The address in force.
+    /// The server is already a member with a different address.
+    #[error("the server is already a member at {address}; remove it first to change its address")]
+    AddressMismatch {
+        /// The server's current address.
         address: String,
     },
-    /// Another server has that address.
-    #[error("server {server} has that address")]
+    /// Another server uses that address.
+    #[error("the address is already used by server {server}")]
     AddressTaken {
-        /// Whose it is.
+        /// The server that uses the address.
         server: Name,
     },
-    /// The cluster has as many servers as it may.
-    #[error("the cluster has as many servers as its limit of {limit} allows")]
+    /// The cluster's server limit is reached.
+    #[error("the cluster has reached its limit of {limit} servers")]
     TooManyServers {
         /// The limit.
         limit: u64,
     },
     /// The last server cannot be removed.
-    #[error("it is the last server of the cluster: add another one first")]
+    #[error("cannot remove the last server of the cluster; add another one first")]
     LastServer,
-    /// Too few of the servers that would remain are up.
+    /// Too few of the remaining servers are reachable to form a quorum.
     #[error(
-        "of the {voters} servers that would remain only {reachable} can be reached, so the cluster might stand still: bring \
-         the others back first, or remove it by force"
+        "only {reachable} of the {voters} remaining servers are reachable, so the cluster could lose \
+             its quorum; bring the others back first, or force the removal"
     )]
     WouldLoseQuorum {
-        /// How many would have a vote.
+        /// Number of voters that would remain.
         voters: u64,
-        /// How many of them the leader can reach.
+        /// Number of those voters that the leader can reach.
         reachable: u64,
     },
-    /// The server cannot take leadership over now.
-    #[error("that server cannot lead now: it has no vote yet, cannot be reached, or lacks entries")]
+    /// The server cannot take over leadership now.
+    #[error("that server cannot lead now: it is not a voter yet, is unreachable or is lagging")]
     CannotLead,
-    /// The disk was replaced by a newer one of its server, or its server was removed.
-    #[error("this disk was replaced or its server removed: it belongs to no member any more")]
+    /// The disk was replaced by a newer one, or its server was removed.
+    #[error("this disk was replaced or its server was removed: it no longer belongs to a cluster member")]
     DiskRetired,
-    /// A copy of the client's request to attach came through another server, and that one is the reader's home now.
+    /// A copy of the attach request arrived through another server, which now owns the consumer.
     #[error("the inbox was attached through another server; attach again")]
-    ReadElsewhere,
-    /// The server makes as many backups as it may.
-    #[error(
-        "this server makes {limit} backups already, as many as it may at a time; try again later or at another one"
-    )]
+    AttachedElsewhere,
+    /// The server's limit on concurrent backups is reached.
+    #[error("this server has reached its limit of {limit} concurrent backups; retry later or on another server")]
     TooManyBackups {
-        /// The limit in force.
+        /// The current limit.
         limit: u64,
     },
-    /// The backup cannot go on at this server.
-    #[error("the backup cannot go on: {why}; begin another one")]
-    BackupEnded {
-        /// Why.
-        why: String,
+    /// The server aborted the backup.
+    #[error("the backup was aborted: {reason}; start a new one")]
+    BackupAborted {
+        /// Why the backup was aborted.
+        reason: String,
     },
-    /// The client's home is not the server that was named.
-    #[error("the client's home is server {home} by now")]
-    HomeMoved {
-        /// The home in force.
-        home: Name,
+    /// The client is not assigned to the expected server.
+    #[error("the client is now assigned to server {server}")]
+    ServerMismatch {
+        /// The currently assigned server.
+        server: Name,
     },
-    /// A session reads the inbox: who reads without one has to become the reader first.
-    #[error("a session reads the inbox; attach to it first")]
-    ReadBySession,
-    /// The server that was asked about is up.
+    /// A session is consuming the inbox. A sessionless client must attach before it can ack.
+    #[error("a session is consuming the inbox; attach to it first")]
+    AttachedBySession,
+    /// The server in question is up.
     #[error("that server is up")]
     ServerIsUp,
-    /// An operator drained the server: it serves no clients.
+    /// The server is drained and serves no clients.
     #[error("this server is drained; use another one")]
     Drained,
-    /// No other server could serve in the place of the one that is to be drained or removed.
+    /// No other server could take over from the one being drained or removed.
     #[error(
-        "no other server could serve: of the {others} others {drained} are drained, and {ready} of the rest can be reached and \
-         have everything. Bring one up, or undrain one first"
+        "no other server could take over: {drained} of the {others} others are drained, and {ready} \
+             of the rest are reachable and up to date; start or undrain one first"
     )]
-    NobodyElseServes {
-        /// How many other servers there are.
+    NoOtherServer {
+        /// Number of other servers.
         others: u64,
-        /// How many of them are drained.
+        /// Number of those that are drained.
         drained: u64,
-        /// How many of the rest are up and have caught up.
+        /// Number of the undrained ones that are reachable and up to date.
         ready: u64,
     },
-    /// The server that is to lead is drained.
-    #[error("that server is drained, so that it does not lead: undrain it first")]
+    /// The target of a leadership transfer is drained.
+    #[error("that server is drained and cannot lead; undrain it first")]
     DrainedCannotLead,
-    /// There is no channel of that name.
-    #[error("there is no channel of that name; create it first")]
-    NoSuchChannel,
-    /// A channel of that name was made by another request.
-    #[error("there is a channel of that name already")]
-    ChannelExists,
-    /// The cluster has as many channels as it may.
-    #[error("the cluster holds as many channels as its limit of {limit} allows")]
-    TooManyChannels {
+    /// The topic does not exist.
+    #[error("the topic does not exist; create it first")]
+    NoSuchTopic,
+    /// The topic was created by a different request.
+    #[error("the topic already exists")]
+    TopicExists,
+    /// The cluster's topic limit is reached.
+    #[error("the cluster has reached its limit of {limit} topics")]
+    TooManyTopics {
         /// The limit.
         limit: u64,
     },
-    /// The channel has as many members as it may.
-    #[error("the channel has as many members as its limit of {limit} allows")]
-    ChannelFull {
+    /// The topic's subscriber limit is reached.
+    #[error("the topic has reached its limit of {limit} subscribers")]
+    TopicFull {
         /// The limit.
         limit: u64,
     },
-    /// The client is in as many channels, or has as many patterns, as it may.
-    #[error("the client has joined or subscribed to {limit}, as many as it may; leave some")]
-    TooManyEnlistments {
+    /// The client's subscription limit is reached.
+    #[error("the client has reached its limit of {limit} subscriptions; remove some")]
+    TooManySubscriptions {
         /// The limit.
         limit: u64,
     },
-    /// What the client gets was changed since the number that was named.
-    #[error("what the client has joined was changed by another request; there were {current} changes by now")]
-    EnlistmentsMoved {
-        /// The number in force.
+    /// The client's subscriptions or inbox settings changed since the given revision.
+    #[error("another request changed the client's subscriptions or inbox settings; the revision is now {current}")]
+    RevisionMismatch {
+        /// The current revision.
         current: u64,
     },
-    /// Messages to many inboxes are more than is carried out at once.
-    #[error("more messages to many inboxes are under way than are carried out at once; it is to be sent again")]
+    /// The log entry has used up its fan-out budget. Retry the send.
+    #[error("too many fan-out messages are in progress; retry the send")]
     Busy,
 }
 
-/// Where batches come from: one run of one server. Batches of one origin are numbered from 1.
+/// The source of batches: one boot of one server. Its batches are numbered from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Origin {
-    /// The server's incarnation.
-    pub incarnation: Incarnation,
-    /// Which of its lives: drawn so that a later life has a larger one.
+    /// The server's replica id.
+    pub replica_id: ReplicaId,
+    /// Identifies the boot. Increases with every restart.
     pub boot: u64,
 }

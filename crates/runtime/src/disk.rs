@@ -1,7 +1,7 @@
-//! One data directory.
+//! The file system interface to one data directory.
 //!
-//! All calls block; call them inside [`super::crate::blocking`]. Paths are relative to the directory, with `/` between
-//! their parts.
+//! All calls block, so run them inside [`crate::blocking`]. Paths are relative to the directory and use `/` as the
+//! separator.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -11,150 +11,150 @@ use std::sync::Arc;
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// It must exist.
+    /// The file must exist.
     Existing,
-    /// It must not exist.
+    /// The file must not exist.
     CreateNew,
-    /// Either.
+    /// The file is created if it does not exist.
     Create,
 }
 
-/// A data directory: a tree of files.
+/// A data directory.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Opens a file for reading and writing.
     ///
     /// # Errors
-    /// The system's, with the path in its text.
+    /// The OS error, with the path in its message.
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>>;
 
-    /// Names in a directory (`""` is the top), ascending. A directory that is not there has none.
+    /// Lists a directory's entries in name order. `""` is the root; a missing directory is empty.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn list(&self, path: &str) -> io::Result<Vec<String>>;
 
-    /// Makes a directory and those above it; one that is there is fine.
+    /// Creates a directory and its parents. Succeeds if it already exists.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn create_directory(&self, path: &str) -> io::Result<()>;
 
-    /// Moves a file or directory, replacing a file of that name. Durable after [`Disk::sync_directory`] of both parents.
+    /// Renames a file or directory, replacing any file at `to`. Durable after [`Disk::sync_directory`] on both parents.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Moves a file to a name that must be free. Durable as [`Disk::rename`] is.
+    /// Like [`Disk::rename`], but never replaces an existing file.
     ///
     /// # Errors
-    /// [`std::io::ErrorKind::AlreadyExists`] if something has that name; the system's.
+    /// [`std::io::ErrorKind::AlreadyExists`] if `to` exists, or any other OS error.
     fn rename_new(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file. Durable after [`Disk::sync_directory`] of its parent.
+    /// Removes a file. Durable after [`Disk::sync_directory`] on its parent.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn remove(&self, path: &str) -> io::Result<()>;
 
-    /// Makes the names in a directory durable: creations, renames and removals.
+    /// Makes the creations, renames and removals in a directory durable.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn sync_directory(&self, path: &str) -> io::Result<()>;
 
-    /// Takes the directory for this process until the guard is dropped or the process ends.
+    /// Locks the directory until the returned guard is dropped or the process exits.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if another process has it.
+    /// [`io::ErrorKind::WouldBlock`] if another process holds the lock.
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
 
-    /// Bytes that can still be written.
+    /// Free space, in bytes.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// The directory as a person knows it, for messages.
+    /// The directory's path, for messages.
     fn describe(&self) -> String;
 }
 
 /// An open file.
 pub trait File: Debug + Send + Sync + 'static {
-    /// Its length in bytes.
+    /// The file's length, in bytes.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it is empty.
+    /// Whether the file is empty.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `buffer` from `offset`.
+    /// Fills `buffer` with the bytes at `offset`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] if the file ends before.
+    /// [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
-    /// Asks for these bytes to be read from the medium the next time, and not from what the system remembers of them.
-    /// What was written and not yet synced is none the less for it. Advice: where it cannot be followed, it is not.
-    fn forget(&self, offset: u64, bytes: u64) {
+    /// Hints that this range should be dropped from the page cache, so that the next read comes from the device.
+    /// Unsynced writes are not lost.
+    fn evict_cache(&self, offset: u64, bytes: u64) {
         let _ = (offset, bytes);
     }
 
-    /// Says that these bytes will be read soon, in whatever order, so that the system can begin to read them as fast as the
-    /// medium gives them. Advice, as [`File::forget`] is.
+    /// Hints that this range will be read soon, so that the OS can start reading ahead.
     fn prefetch(&self, offset: u64, bytes: u64) {
         let _ = (offset, bytes);
     }
 
-    /// Writes all of `bytes` at `offset`, growing the file.
+    /// Writes all of `bytes` at `offset`, growing the file if needed.
     ///
     /// # Errors
-    /// The system's; what part was written is unknown.
+    /// Any OS error. An unknown part of the data may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// The same file for the only one who writes to it, within its length, and never before anything but zeros: a
-    /// write may take zeros along. Its writes go past the system's cache, and have to be synced all the same. `None`
-    /// where that cannot be had.
+    /// Opens a handle that bypasses the page cache, or returns `None` if that is unsupported.
+    ///
+    /// The caller must be the only writer, stay within the file's length, and write only where the rest of the block is
+    /// zeros, because writes are padded with zeros. Writes still need [`File::sync`].
     fn appender(&self) -> Option<Arc<dyn File>> {
         None
     }
 
-    /// Grows the file to `bytes`, with zeros, and takes the room for them on the disk, so that a disk that fills up later is no
-    /// obstacle to writing there. Nothing is written if the file system can do it without.
+    /// Grows the file to `bytes` with zeros and reserves the disk space, so that later writes succeed even if the disk
+    /// fills up.
     ///
     /// # Errors
-    /// The system's; how far it was grown is unknown.
+    /// Any OS error. The file may have grown partially.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        fill(self, bytes)
+        write_zeros(self, bytes)
     }
 
-    /// Cuts or grows (with zeros) the file.
+    /// Truncates the file or extends it with zeros.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
-    /// Makes what was written durable (`fdatasync`).
+    /// Makes earlier writes durable (`fdatasync`).
     ///
     /// # Errors
-    /// The system's. After one, nothing is known about what was written before: the caller must not retry.
+    /// Any OS error. The state of earlier writes is then unknown, and the caller must not retry.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// [`File::allocate`] for every system: writes the zeros.
-pub(super) fn fill(file: &(impl File + ?Sized), bytes: u64) -> io::Result<()> {
-    const PART: u64 = 1 << 20;
+/// The portable fallback for [`File::allocate`].
+pub(super) fn write_zeros(file: &(impl File + ?Sized), bytes: u64) -> io::Result<()> {
+    const CHUNK_BYTES: u64 = 1 << 20;
     let mut at = file.len()?;
-    let zeros = vec![0; bytes.saturating_sub(at).min(PART) as usize];
+    let zeros = vec![0; bytes.saturating_sub(at).min(CHUNK_BYTES) as usize];
     while at < bytes {
-        let length = (bytes - at).min(PART);
+        let length = (bytes - at).min(CHUNK_BYTES);
         file.write_at(at, &zeros[..length as usize])?;
         at += length;
     }
@@ -167,7 +167,7 @@ mod tests {
     use crate::RealDisk;
 
     #[test]
-    fn a_disk_that_is_only_read_changes_nothing_and_keeps_servers_away() {
+    fn read_only_disk_rejects_writes_and_excludes_servers() {
         let directory = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(directory.path()).unwrap();
         disk.open("a", OpenMode::CreateNew).unwrap().write_at(0, b"there").unwrap();
@@ -193,11 +193,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_allocated_reads_as_zeros_and_keeps_what_was_there() {
+    fn allocate_zero_fills_and_preserves_data() {
         let directory = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(directory.path()).unwrap();
         let by_system = |file: &dyn File| file.allocate(3 << 20);
-        let by_writing = |file: &dyn File| fill(file, 3 << 20);
+        let by_writing = |file: &dyn File| write_zeros(file, 3 << 20);
         for (name, allocate) in [("a", &by_system as &dyn Fn(&dyn File) -> _), ("b", &by_writing)] {
             let file = disk.open(name, OpenMode::CreateNew).unwrap();
             file.write_at(0, b"there").unwrap();
@@ -206,7 +206,7 @@ mod tests {
             let mut bytes = vec![1; 3 << 20];
             file.read_at(0, &mut bytes).unwrap();
             assert!(bytes.starts_with(b"there") && bytes[5..].iter().all(|byte| *byte == 0), "{name}");
-            // What is there already is no less for it.
+            // Allocating again changes nothing.
             allocate(&*file).unwrap();
             assert_eq!(file.len().unwrap(), 3 << 20, "{name}");
         }

@@ -24,7 +24,7 @@ pub use disk::{Disk, File, OpenMode};
 pub use network::{BoxFuture, Connection, Listener, Network};
 pub use real::{RealDisk, RealNetwork};
 pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, spawn};
-pub use unfinished::{FileError, Unfinished};
+pub use unfinished::{FileError, PartialFile};
 pub use watch::{Watch, WatchReceiver, WatchSender, Watched, watch};
 
 /// A reading of the host's monotonic clock. Get one from [`now`].

@@ -1,4 +1,4 @@
-//! Connections.
+//! The network interface.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -7,42 +7,42 @@ use std::pin::Pin;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A boxed future that may cross threads.
+/// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The two halves of an open connection. Dropping both closes it.
 pub struct Connection {
-    /// What arrives.
+    /// The read half.
     pub reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
-    /// What is sent.
+    /// The write half.
     pub writer: Box<dyn AsyncWrite + Send + Sync + Unpin>,
-    /// The other end, for logs.
+    /// The remote address, for logs.
     pub peer: String,
 }
 
-/// Opens connections and waits for them.
+/// Opens and accepts connections.
 pub trait Network: Debug + Send + Sync + 'static {
-    /// Waits for connections to `address` (`host:port`; port 0 takes a free one).
+    /// Listens on `address` (`host:port`). Port 0 picks a free port.
     ///
     /// # Errors
-    /// The system's, with the address in its text.
+    /// The OS error, with the address in its message.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
-    /// Opens a connection to `address` (`host:port`). The caller sets the deadline.
+    /// Connects to `address` (`host:port`). The caller must apply a timeout.
     ///
     /// # Errors
-    /// The system's, with the address in its text.
+    /// The OS error, with the address in its message.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
 }
 
-/// A socket that waits for connections.
+/// A listening socket.
 pub trait Listener: Send + Sync {
-    /// The next connection.
+    /// Accepts the next connection.
     ///
     /// # Errors
-    /// The system's; the listener goes on.
+    /// Any OS error. The listener remains usable.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>>;
 
-    /// The address it waits at, with the port that was taken.
+    /// The bound address, with the actual port.
     fn address(&self) -> String;
 }

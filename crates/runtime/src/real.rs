@@ -1,4 +1,4 @@
-//! The machine that you sit at.
+//! The production runtime: tokio, TCP and the local file system.
 
 #[cfg(target_os = "linux")]
 mod direct;
@@ -14,10 +14,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{BoxFuture, Connection, Disk, File, Listener, Network, OpenMode};
 
-/// tokio's tasks and timers, the operating system's randomness, threads for what blocks.
+/// Uses tokio's tasks, timers and blocking pool, and the operating system's randomness.
 pub(crate) struct RealRuntime;
 
-#[expect(clippy::disallowed_methods, reason = "this is the seam that the others go through")]
+#[expect(clippy::disallowed_methods, reason = "this module implements the runtime that all other code uses")]
 mod seam {
     use std::collections::BTreeMap;
     use std::net::SocketAddr;
@@ -32,21 +32,22 @@ mod seam {
 
     type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
 
-    /// Names that are being looked up, and since when.
+    /// DNS lookups in progress, with their start times.
     static LOOKUPS: Mutex<BTreeMap<String, (Instant, Lookup)>> = Mutex::new(BTreeMap::new());
-    /// What was begun longer ago than that is of no use any more.
-    const LOOKUP_MAX: Duration = Duration::from_secs(60);
+    /// A lookup older than this is discarded.
+    const LOOKUP_MAX_AGE: Duration = Duration::from_secs(60);
 
-    /// The addresses of a host. Whoever connects has little time and soon tries again, while a name server that is down makes a lookup take
-    /// many seconds. So it goes on meanwhile, and a later attempt gets what comes of it. Begun anew each time it would never be done, and
-    /// the lookups that nobody waits for would pile up.
-    pub(super) async fn look_up(
+    /// Resolves a host, sharing one lookup among connection attempts.
+    ///
+    /// With a failing name server, a lookup can outlast the connect timeout. Restarting it on each retry would never
+    /// finish and would pile up abandoned lookups.
+    pub(super) async fn shared_lookup(
         host: &str,
         resolving: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
         let (since, lookup) = {
             let (mut lookups, now) = (LOOKUPS.lock(), crate::now());
-            lookups.retain(|_, (since, _)| now.saturating_duration_since(*since) < LOOKUP_MAX);
+            lookups.retain(|_, (since, _)| now.saturating_duration_since(*since) < LOOKUP_MAX_AGE);
             let begin = || {
                 let found: BoxFuture<'static, _> = Box::pin(async move { resolving.await.map_err(Arc::new) });
                 (now, found.shared())
@@ -55,8 +56,8 @@ mod seam {
         };
         let found = lookup.await;
         let mut lookups = LOOKUPS.lock();
-        // The next attempt asks anew. It may have done so already.
-        if lookups.get(host).is_some_and(|(begun, _)| *begun == since) {
+        // Results are not cached. Remove the entry unless a newer lookup has replaced it.
+        if lookups.get(host).is_some_and(|(started, _)| *started == since) {
             lookups.remove(host);
         }
         found.map_err(|error| io::Error::new(error.kind(), error.to_string()))
@@ -66,36 +67,36 @@ mod seam {
         Ok(tokio::net::lookup_host(host).await?.collect())
     }
 
-    /// An address that says nothing for so long does not keep from the next one of the same name.
-    const NEXT_ADDRESS: Duration = Duration::from_millis(50);
+    /// How long to wait for one address before also trying the host's next one.
+    const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(50);
 
-    /// Connects to whichever of a host's addresses answers. Whoever connects has little time: tried one after the other, the first one
-    /// would take all of it, each time, if nobody answers there.
+    /// Connects to the first address that responds, with staggered parallel attempts. Tried sequentially, one
+    /// unresponsive address would use up the whole connect timeout.
     pub(super) async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-        let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
-        let mut trying = FuturesUnordered::new();
+        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no addresses");
+        let mut attempts = FuturesUnordered::new();
         for address in addresses {
-            trying.push(TcpStream::connect(address));
-            match crate::timeout(NEXT_ADDRESS, trying.next()).await {
+            attempts.push(TcpStream::connect(address));
+            match crate::timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
                 Ok(Some(Ok(stream))) => return Ok(stream),
-                Ok(Some(Err(error))) => failed = error,
+                Ok(Some(Err(error))) => last_error = error,
                 Ok(None) | Err(_) => {}
             }
         }
-        while let Some(connected) = trying.next().await {
+        while let Some(connected) = attempts.next().await {
             match connected {
                 Ok(stream) => return Ok(stream),
-                Err(error) => failed = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 
-    /// Connections that may wait to be accepted, as far as the system allows. When a server dies, all its clients come
-    /// to the others at once; beyond the usual 128 the system would drop them without a word.
+    /// The listen backlog. When a server fails, all its clients reconnect at once, and the usual 128 would drop
+    /// connections silently.
     const BACKLOG: u32 = 4096;
 
-    /// Listens on the first of a host's addresses that can be had.
+    /// Listens on the first of the host's addresses that can be bound.
     async fn listen_on(host: &str) -> io::Result<TcpListener> {
         let listen = |address: SocketAddr| {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -103,7 +104,7 @@ mod seam {
             socket.bind(address)?;
             socket.listen(BACKLOG)
         };
-        let mut listener = Err(io::Error::new(io::ErrorKind::NotFound, "its name has no address"));
+        let mut listener = Err(io::Error::new(io::ErrorKind::NotFound, "the host name has no addresses"));
         for address in resolve(host.to_owned()).await? {
             listener = listener.or_else(|_| listen(address));
         }
@@ -121,7 +122,8 @@ mod seam {
                     Ok(value) => value,
                     Err(error) => match error.try_into_panic() {
                         Ok(panic) => std::panic::resume_unwind(panic),
-                        // The runtime is going away and took the work with it: so does whoever waits here.
+                        // The task was cancelled because the runtime is shutting down. The caller is about to be
+                        // dropped too.
                         Err(_) => std::future::pending().await,
                     },
                 }
@@ -144,7 +146,7 @@ mod seam {
     impl Network for RealNetwork {
         fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
             Box::pin(async move {
-                let listener = listen_on(address).await.map_err(|e| named(e, "cannot listen on", address))?;
+                let listener = listen_on(address).await.map_err(|e| with_context(e, "cannot listen on", address))?;
                 Ok(Box::new(RealListener(listener)) as Box<dyn Listener>)
             })
         }
@@ -154,52 +156,56 @@ mod seam {
                 let connecting = async {
                     let addresses = match address.parse::<SocketAddr>() {
                         Ok(address) => vec![address],
-                        Err(_) => look_up(address, resolve(address.to_owned())).await?,
+                        Err(_) => shared_lookup(address, resolve(address.to_owned())).await?,
                     };
                     connect_to_any(addresses).await
                 };
-                let stream = connecting.await.map_err(|e| named(e, "cannot connect to", address))?;
+                let stream = connecting.await.map_err(|e| with_context(e, "cannot connect to", address))?;
                 connection(stream, address.to_owned())
             })
         }
     }
 
     impl RealDisk {
-        /// The directory at `path`, which is made if it is not there.
+        /// Opens the directory at `path`, creating it if needed.
         ///
         /// # Errors
-        /// The system's, with the path in its text.
+        /// The OS error, with the path in its message.
         pub fn new(path: impl Into<PathBuf>) -> io::Result<Self> {
             let root = path.into();
-            std::fs::create_dir_all(&root).map_err(|e| named(e, "cannot create", &root.display().to_string()))?;
+            std::fs::create_dir_all(&root)
+                .map_err(|e| with_context(e, "cannot create", &root.display().to_string()))?;
             Ok(Self { root, read_only: false })
         }
 
-        /// The directory at `path`, which must be there, and in which nothing can be changed. Others may read it too, but no
-        /// server has it as long as it is locked.
+        /// Opens an existing directory read-only. Its lock is shared with other readers but excludes a server.
         ///
         /// # Errors
-        /// The system's, with the path in its text.
+        /// The OS error, with the path in its message.
         pub fn read_only(path: impl Into<PathBuf>) -> io::Result<Self> {
             let root = path.into();
-            std::fs::read_dir(&root).map(drop).map_err(|e| on(e, "read", &root))?;
+            std::fs::read_dir(&root).map(drop).map_err(|e| path_error(e, "read", &root))?;
             Ok(Self { root, read_only: true })
         }
 
-        fn at(&self, path: &str) -> PathBuf {
+        fn full_path(&self, path: &str) -> PathBuf {
             if path.is_empty() { self.root.clone() } else { self.root.join(path) }
         }
 
-        /// Where something is that is to be changed.
-        fn to_change(&self, path: &str) -> io::Result<PathBuf> {
-            let at = self.at(path);
-            if self.read_only { Err(on(io::ErrorKind::ReadOnlyFilesystem.into(), "change", &at)) } else { Ok(at) }
+        /// Resolves `path` for modification. Fails if the disk is read-only.
+        fn writable_path(&self, path: &str) -> io::Result<PathBuf> {
+            let at = self.full_path(path);
+            if self.read_only {
+                Err(path_error(io::ErrorKind::ReadOnlyFilesystem.into(), "change", &at))
+            } else {
+                Ok(at)
+            }
         }
     }
 
     impl Disk for RealDisk {
         fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-            let at = self.at(path);
+            let at = self.full_path(path);
             let mut options = std::fs::OpenOptions::new();
             options.read(true).write(!self.read_only);
             match mode {
@@ -207,67 +213,67 @@ mod seam {
                 OpenMode::CreateNew => drop(options.create_new(true)),
                 OpenMode::Create => drop(options.create(true).truncate(false)),
             }
-            let file = options.open(&at).map_err(|e| on(e, "open", &at))?;
+            let file = options.open(&at).map_err(|e| path_error(e, "open", &at))?;
             Ok(Arc::new(RealFile { file, path: at }))
         }
 
         fn list(&self, path: &str) -> io::Result<Vec<String>> {
-            let at = self.at(path);
+            let at = self.full_path(path);
             let entries = match std::fs::read_dir(&at) {
                 Ok(entries) => entries,
                 Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-                Err(e) => return Err(on(e, "list", &at)),
+                Err(e) => return Err(path_error(e, "list", &at)),
             };
             let mut names = Vec::new();
             for entry in entries {
-                names.push(entry.map_err(|e| on(e, "list", &at))?.file_name().to_string_lossy().into_owned());
+                names.push(entry.map_err(|e| path_error(e, "list", &at))?.file_name().to_string_lossy().into_owned());
             }
             names.sort();
             Ok(names)
         }
 
         fn create_directory(&self, path: &str) -> io::Result<()> {
-            let at = self.to_change(path)?;
-            std::fs::create_dir_all(&at).map_err(|e| on(e, "create", &at))
+            let at = self.writable_path(path)?;
+            std::fs::create_dir_all(&at).map_err(|e| path_error(e, "create", &at))
         }
 
         fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-            let at = self.to_change(from)?;
-            std::fs::rename(&at, self.at(to)).map_err(|e| on(e, "rename", &at))
+            let at = self.writable_path(from)?;
+            std::fs::rename(&at, self.full_path(to)).map_err(|e| path_error(e, "rename", &at))
         }
 
         fn rename_new(&self, from: &str, to: &str) -> io::Result<()> {
-            let at = self.to_change(from)?;
-            // A second name is refused if it is taken, by every file system that has them; a rename would replace.
-            match std::fs::hard_link(&at, self.at(to)) {
-                Ok(()) => std::fs::remove_file(&at).map_err(|e| on(e, "remove", &at)),
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Err(on(e, "rename", &at)),
+            let at = self.writable_path(from)?;
+            // Creating a hard link fails if the target exists, whereas a rename would replace it.
+            match std::fs::hard_link(&at, self.full_path(to)) {
+                Ok(()) => std::fs::remove_file(&at).map_err(|e| path_error(e, "remove", &at)),
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Err(path_error(e, "rename", &at)),
                 Err(_) => {
                     let flags = rustix::fs::RenameFlags::NOREPLACE;
-                    rustix::fs::renameat_with(rustix::fs::CWD, &at, rustix::fs::CWD, self.at(to), flags)
-                        .map_err(|e| on(e.into(), "rename", &at))
+                    rustix::fs::renameat_with(rustix::fs::CWD, &at, rustix::fs::CWD, self.full_path(to), flags)
+                        .map_err(|e| path_error(e.into(), "rename", &at))
                 }
             }
         }
 
         fn remove(&self, path: &str) -> io::Result<()> {
-            let at = self.to_change(path)?;
-            std::fs::remove_file(&at).map_err(|e| on(e, "remove", &at))
+            let at = self.writable_path(path)?;
+            std::fs::remove_file(&at).map_err(|e| path_error(e, "remove", &at))
         }
 
         fn sync_directory(&self, path: &str) -> io::Result<()> {
-            let at = self.at(path);
-            std::fs::File::open(&at).and_then(|d| d.sync_all()).map_err(|e| on(e, "sync", &at))
+            let at = self.full_path(path);
+            std::fs::File::open(&at).and_then(|d| d.sync_all()).map_err(|e| path_error(e, "sync", &at))
         }
 
         fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-            let at = self.at("lock");
+            let at = self.full_path("lock");
             let mut options = std::fs::OpenOptions::new();
             options.read(self.read_only).write(!self.read_only).create(!self.read_only).truncate(false);
             let file = match options.open(&at) {
-                // What was set aside has none, and no server.
+                // A quarantined directory has no lock file, and no server uses it.
                 Err(e) if self.read_only && e.kind() == io::ErrorKind::NotFound => return Ok(Box::new(())),
-                opened => opened.map_err(|e| on(e, "open", &at))?,
+                opened => opened.map_err(|e| path_error(e, "open", &at))?,
             };
             let locked = if self.read_only { file.try_lock_shared() } else { file.try_lock() };
             match locked {
@@ -276,12 +282,12 @@ mod seam {
                     io::ErrorKind::WouldBlock,
                     format!("{} is in use by another process", self.root.display()),
                 )),
-                Err(std::fs::TryLockError::Error(e)) => Err(on(e, "lock", &at)),
+                Err(std::fs::TryLockError::Error(e)) => Err(path_error(e, "lock", &at)),
             }
         }
 
         fn free_bytes(&self) -> io::Result<u64> {
-            let stat = rustix::fs::statvfs(&self.root).map_err(|e| on(e.into(), "measure", &self.root))?;
+            let stat = rustix::fs::statvfs(&self.root).map_err(|e| path_error(e.into(), "stat", &self.root))?;
             Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
         }
 
@@ -291,7 +297,7 @@ mod seam {
     }
 }
 
-/// TCP.
+/// The operating system's TCP stack.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealNetwork;
 
@@ -311,13 +317,13 @@ impl Listener for RealListener {
 }
 
 fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
-    // Batching is ours: what is handed to the socket is to leave at once.
+    // Callers batch their own writes, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     let (reader, writer) = stream.into_split();
     Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer })
 }
 
-/// A directory of the file system.
+/// A directory in the local file system.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
@@ -340,14 +346,14 @@ impl RealFile {
 
 impl File for RealFile {
     fn len(&self) -> io::Result<u64> {
-        self.file.metadata().map(|m| m.len()).map_err(|e| on(e, "measure", &self.path))
+        self.file.metadata().map(|m| m.len()).map_err(|e| path_error(e, "stat", &self.path))
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset).map_err(|e| on(e, "read", &self.path))
+        self.file.read_exact_at(buffer, offset).map_err(|e| path_error(e, "read", &self.path))
     }
 
-    fn forget(&self, offset: u64, bytes: u64) {
+    fn evict_cache(&self, offset: u64, bytes: u64) {
         self.advise(offset, bytes, rustix::fs::Advice::DontNeed);
     }
 
@@ -356,13 +362,15 @@ impl File for RealFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset).map_err(|e| on(e, "write", &self.path))
+        self.file.write_all_at(bytes, offset).map_err(|e| path_error(e, "write", &self.path))
     }
 
     #[cfg(target_os = "linux")]
     fn appender(&self) -> Option<Arc<dyn File>> {
-        let direct = direct::DirectFile::of(self);
-        let direct = direct.inspect_err(|error| tracing::debug!(%error, path = ?self.path, "no direct writes"));
+        let direct = direct::DirectFile::reopen(self);
+        let direct = direct.inspect_err(
+            |error| tracing::debug!(%error, path = ?self.path, "direct I/O is unavailable; using buffered writes"),
+        );
         Some(Arc::new(direct.ok()?))
     }
 
@@ -370,32 +378,32 @@ impl File for RealFile {
         use rustix::io::Errno;
         let flags = rustix::fs::FallocateFlags::empty();
         match rustix::io::retry_on_intr(|| rustix::fs::fallocate(&self.file, flags, 0, bytes)) {
-            // Not every file system can.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => super::disk::fill(self, bytes),
-            allocated => allocated.map_err(|e| on(e.into(), "allocate", &self.path)),
+            // Not every file system supports `fallocate`.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => super::disk::write_zeros(self, bytes),
+            allocated => allocated.map_err(|e| path_error(e.into(), "allocate", &self.path)),
         }
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.file.set_len(bytes).map_err(|e| on(e, "resize", &self.path))
+        self.file.set_len(bytes).map_err(|e| path_error(e, "resize", &self.path))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data().map_err(|e| on(e, "sync", &self.path))
+        self.file.sync_data().map_err(|e| path_error(e, "sync", &self.path))
     }
 }
 
-fn named(error: io::Error, what: &str, object: &str) -> io::Error {
-    // That no more files may be open passes, as a full disk does: neither says that the disk fails.
-    let no_more_files = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE]
+fn with_context(error: io::Error, what: &str, object: &str) -> io::Error {
+    // Report descriptor exhaustion like a full disk: it is temporary and does not mean that the disk has failed.
+    let out_of_descriptors = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE]
         .iter()
-        .any(|no| error.raw_os_error() == Some(no.raw_os_error()));
-    let kind = if no_more_files { io::ErrorKind::StorageFull } else { error.kind() };
+        .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
+    let kind = if out_of_descriptors { io::ErrorKind::StorageFull } else { error.kind() };
     io::Error::new(kind, format!("{what} {object}: {error}"))
 }
 
-fn on(error: io::Error, verb: &str, path: &Path) -> io::Error {
-    named(error, &format!("cannot {verb}"), &path.display().to_string())
+fn path_error(error: io::Error, verb: &str, path: &Path) -> io::Error {
+    with_context(error, &format!("cannot {verb}"), &path.display().to_string())
 }
 
 #[cfg(test)]
@@ -405,7 +413,7 @@ mod tests {
 
     use socket2::{Domain, Socket, Type};
 
-    use super::seam::{connect_to_any, look_up};
+    use super::seam::{connect_to_any, shared_lookup};
     use super::*;
 
     fn listening(backlog: i32) -> (Socket, SocketAddr) {
@@ -417,9 +425,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_says_nothing_does_not_keep_from_the_next_one() {
+    async fn unresponsive_address_does_not_block_the_next() {
         let ((_full, silent), (_open, open)) = (listening(0), listening(8));
-        // Beyond its backlog a connection is neither taken nor refused.
+        // Fill the backlog, after which connection attempts hang.
         let mut taken = Vec::new();
         for _ in 0..8 {
             match crate::timeout(Duration::from_millis(300), connect_to_any(vec![silent])).await {
@@ -428,7 +436,7 @@ mod tests {
             }
         }
         if taken.len() == 8 {
-            eprintln!("skipped: this system takes them all the same");
+            eprintln!("skipped: this system accepts connections beyond the backlog");
             return;
         }
         let connecting = crate::timeout(Duration::from_secs(60), connect_to_any(vec![silent, open]));
@@ -436,25 +444,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crowd_that_comes_at_once_waits_to_be_accepted() {
+    async fn listen_backlog_holds_a_connection_burst() {
         let listener = RealNetwork.listen("127.0.0.1:0").await.unwrap();
         let address = listener.address();
         for _ in 0..300 {
-            // One that is closed again keeps its place.
+            // A closed connection keeps its backlog slot until it is accepted.
             crate::timeout(Duration::from_secs(30), RealNetwork.connect(&address)).await.unwrap().unwrap();
         }
     }
 
     #[tokio::test]
-    async fn a_lookup_that_takes_longer_than_an_attempt_is_there_for_a_later_one() {
+    async fn slow_lookup_is_reused_by_the_next_attempt() {
         const HOST: &str = "slow.test:1";
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let (found, finding) = tokio::sync::oneshot::channel::<Vec<SocketAddr>>();
         let slow = async move { finding.await.map_err(io::Error::other) };
-        assert!(crate::timeout(Duration::from_millis(10), look_up(HOST, slow)).await.is_err());
+        assert!(crate::timeout(Duration::from_millis(10), shared_lookup(HOST, slow)).await.is_err());
         found.send(vec![address]).unwrap();
-        let anew = || async { Err::<Vec<SocketAddr>, _>(io::Error::other("asked anew")) };
-        assert_eq!(look_up(HOST, anew()).await.unwrap(), [address]);
-        assert_eq!(look_up(HOST, anew()).await.unwrap_err().to_string(), "asked anew", "it is not kept");
+        let second_lookup = || async { Err::<Vec<SocketAddr>, _>(io::Error::other("second lookup")) };
+        assert_eq!(shared_lookup(HOST, second_lookup()).await.unwrap(), [address]);
+        assert_eq!(
+            shared_lookup(HOST, second_lookup()).await.unwrap_err().to_string(),
+            "second lookup",
+            "results are not cached"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! A backup's file until it is whole.
+//! Writes a backup under a temporary name and publishes it atomically.
 
 use std::io;
 use std::sync::Arc;
@@ -6,32 +6,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{Disk, File, OpenMode};
 
-/// A file under its first name, which has `.part` behind the one that it is to get. It goes with the value, unless it was
-/// published or kept.
-pub struct Unfinished {
+/// A file being written as `<path>.part`. Dropping it removes the file unless it was published or kept.
+pub struct PartialFile {
     disk: Arc<dyn Disk>,
     path: String,
     part: String,
     file: Arc<dyn File>,
-    /// It is there under its first name.
+    /// The `.part` file exists and must be removed on drop.
     exists: AtomicBool,
 }
 
-impl Unfinished {
-    /// Makes the file that is to be `path`.
+impl PartialFile {
+    /// Creates `<path>.part`.
     ///
     /// # Errors
-    /// One of its names is taken; the disk's.
+    /// Fails if `path` or `<path>.part` exists, or on an I/O error.
     pub async fn create(disk: Arc<dyn Disk>, path: &str) -> Result<Self, FileError> {
         let (path, part) = (path.to_owned(), format!("{path}.part"));
-        let (on, target, name) = (disk.clone(), path.clone(), part.clone());
+        let (task_disk, target, name) = (disk.clone(), path.clone(), part.clone());
         let opened = crate::blocking(move || {
-            if on.list("")?.contains(&target) {
-                return Err(FileError::Exists { file: named(&*on, &target) });
+            if task_disk.list("")?.contains(&target) {
+                return Err(FileError::Exists { file: display_path(&*task_disk, &target) });
             }
-            match on.open(&name, OpenMode::CreateNew) {
+            match task_disk.open(&name, OpenMode::CreateNew) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    Err(FileError::Unfinished { file: named(&*on, &name) })
+                    Err(FileError::PartialFile { file: display_path(&*task_disk, &name) })
                 }
                 opened => Ok(opened?),
             }
@@ -40,15 +39,15 @@ impl Unfinished {
         Ok(Self { disk, path, part, file, exists })
     }
 
-    /// The file itself.
+    /// Returns the open file.
     pub fn file(&self) -> Arc<dyn File> {
         self.file.clone()
     }
 
-    /// Does something to it.
+    /// Runs `work` on the file in a blocking task.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// Returns the error of `work`.
     pub async fn write(
         &self,
         work: impl FnOnce(&dyn File) -> io::Result<()> + Send + 'static,
@@ -57,17 +56,17 @@ impl Unfinished {
         Ok(crate::blocking(move || work(&*file)).await?)
     }
 
-    /// The file gets its name, durably, unless another one has it by now.
+    /// Syncs the file and durably renames it to its final name, without overwriting.
     ///
     /// # Errors
-    /// Another one has it; the disk's.
+    /// Fails if the final name now exists, or on an I/O error.
     pub async fn publish(&self) -> Result<(), FileError> {
         let (disk, file, part, path) = (self.disk.clone(), self.file.clone(), self.part.clone(), self.path.clone());
         crate::blocking(move || {
             file.sync()?;
             match disk.rename_new(&part, &path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    Err(FileError::Exists { file: named(&*disk, &path) })
+                    Err(FileError::Exists { file: display_path(&*disk, &path) })
                 }
                 renamed => {
                     renamed?;
@@ -80,53 +79,53 @@ impl Unfinished {
         Ok(())
     }
 
-    /// Leaves the file under its first name, and says where that is.
+    /// Keeps the `.part` file and returns its path.
     pub fn keep(mut self) -> String {
         *self.exists.get_mut() = false;
-        named(&*self.disk, &self.part)
+        display_path(&*self.disk, &self.part)
     }
 
-    /// Removes the file, unless it was published.
+    /// Removes the file unless it was published.
     pub async fn remove(&self) {
         if self.exists.swap(false, Ordering::Relaxed) {
             let (disk, part) = (self.disk.clone(), self.part.clone());
             if let Err(error) = crate::blocking(move || disk.remove(&part)).await {
-                tracing::warn!(%error, file = self.part, "what was written of the backup could not be removed");
+                tracing::warn!(%error, file = self.part, "cannot remove the partial backup file");
             }
         }
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if *self.exists.get_mut() {
-            // Whoever wanted it has given up.
+            // The backup was cancelled.
             let _ = self.disk.remove(&self.part);
         }
     }
 }
 
-/// A file of the disk, as a person finds it.
-fn named(disk: &dyn Disk, file: &str) -> String {
+/// Returns the full path of `file`, for error messages.
+fn display_path(disk: &dyn Disk, file: &str) -> String {
     format!("{}/{file}", disk.describe())
 }
 
-/// Why a backup's file cannot be written.
+/// An error while writing a backup file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It is there already.
-    #[error("{file} exists: a backup overwrites nothing; give another name, or move it away")]
+    /// The destination already exists.
+    #[error("{file} already exists and will not be overwritten; choose another name or move it")]
     Exists {
-        /// The file.
+        /// The destination's path.
         file: String,
     },
-    /// The name is of the file under which a backup is written until it is whole.
-    #[error("{file} exists: another backup is writing it, or one was killed; in that case remove it")]
-    Unfinished {
-        /// The file.
+    /// The temporary `.part` file already exists.
+    #[error("{file} already exists: another backup is running or was killed; if none is running, remove the file")]
+    PartialFile {
+        /// The temporary file's path.
         file: String,
     },
-    /// The disk failed.
-    #[error("the backup cannot be written: {0}")]
+    /// An I/O operation failed.
+    #[error("cannot write the backup: {0}")]
     Disk(#[from] io::Error),
 }

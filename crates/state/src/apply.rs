@@ -1,84 +1,85 @@
-//! Applying log entries: batches, sends, acknowledgements, ticks. What has a nonce is in `requests`.
+//! Applies log entries: deduplicates batches, dispatches commands, and handles plain sends, acks and ticks.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::effect::{BatchVerdict, Effect};
-use super::limits::{MalformedCommand, TICK_STREAMS_MAX, check_command};
+use super::effect::{BatchOutcome, Effect};
+use super::limits::{MalformedCommand, TICK_PRODUCERS_MAX, check_command};
 use super::messages::{Message, NOT_HELD};
-use super::post::Post;
-use super::receipts::End;
-use super::streams::{Concluded, Judgement, Stream};
-use super::{PostOffice, checkpoint};
+use super::post::SendWithOptions;
+use super::receipts::ReleaseReason;
+use super::streams::{PendingReceipt, Producer, SequenceCheck};
+use super::{StateMachine, checkpoint};
 use restante_proto::batch::{self, BadEntry, Batch};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::sharing::Notice;
-use restante_proto::{Epoch, Id, Number, Origin, Position, RegistrationId, SendOutcome, SendRefusal, StreamId};
+use restante_proto::sharing::DeliveryReceipt;
+use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence};
 
-/// Whoever is told of effects.
-pub(super) type Tell<'a> = &'a mut dyn FnMut(Effect<'_>);
+/// The callback that receives effects.
+pub(super) type EffectSink<'a> = &'a mut dyn FnMut(Effect<'_>);
 
-/// Where in the log a command stands, and who waits for its answer.
+/// The log entry and origin of the command being applied.
 #[derive(Clone, Copy)]
-pub(super) struct At<'a> {
+pub(super) struct CommandContext<'a> {
     pub entry: &'a Bytes,
     pub origin: Origin,
-    /// The id of what the command brings to life.
+    /// The id for whatever the command creates.
     pub id: Id,
 }
 
-/// A numbered send as it stands in its frame.
-struct Send<'a> {
-    stream: StreamId,
-    number: Number,
-    confirmed: Number,
+/// A [`Command::Send`] with its content, borrowed from the frame.
+struct PlainSend<'a> {
+    producer: ProducerId,
+    sequence: Sequence,
+    confirmed: Sequence,
     to: &'a str,
     content: &'a [u8],
-    /// The recipient's name and the content, which stand behind each other in the frame.
+    /// The recipient's name followed by the content, which are adjacent in the frame.
     digested: &'a [u8],
 }
 
-impl PostOffice {
-    /// Applies one log entry. Calls `effect` for everything somebody may wait for, in order.
+impl StateMachine {
+    /// Applies one log entry and passes each resulting effect to `effect`, in order.
     ///
-    /// A malformed command is counted and skipped, by every server alike.
+    /// Due timers fire before the entry's commands. A malformed command is counted and skipped, identically on every
+    /// server.
     ///
     /// # Errors
-    /// [`BadEntry`] if the entry's own structure is damaged; then nothing was done.
+    /// [`BadEntry`] if the entry's structure is corrupt. The state is then unchanged.
     ///
     /// # Panics
-    /// If `index` is not above the last one: applying an entry twice would be a fault of the caller.
+    /// If `index` is not greater than the last applied index.
     pub fn apply_entry(
         &mut self,
         index: u64,
         entry: &Bytes,
         effect: &mut dyn FnMut(Effect<'_>),
     ) -> Result<(), BadEntry> {
-        assert!(index > self.applied, "entry {index} comes after {}", self.applied);
+        assert!(index > self.applied, "entry {index} is not after the last applied entry {}", self.applied);
         let (header, batches) = batch::decode_entry(entry)?;
         self.applied = index;
         self.time = self.time.max(header.time);
         self.deliver_due(effect);
         self.expire(effect);
-        self.forget_due();
+        self.evict_expired_retained();
         let mut first = 0u32;
         for batch in &batches {
             let Batch { header, frames } = batch;
-            let verdict = self.servers.judge(header.origin, header.sequence);
-            effect(Effect::Batch { origin: header.origin, sequence: header.sequence, verdict });
-            if verdict == BatchVerdict::Applied {
+            let verdict = self.servers.admit_batch(header.origin, header.sequence);
+            effect(Effect::Batch { origin: header.origin, sequence: header.sequence, outcome: verdict });
+            if verdict == BatchOutcome::Applied {
                 self.apply_batch(entry, header.origin, frames, first, header.commands, effect);
             }
             first = first.saturating_add(header.commands);
         }
         self.messages.close_entry();
-        (self.fanned, self.looked_at, self.told) = (0, 0, 0);
+        (self.entry_fanout, self.entry_lookups, self.entry_receipts_resent) = (0, 0, 0);
         Ok(())
     }
 
-    /// Applies the commands of a batch, of which the first is number `first` in its entry. Ids are made of that number,
-    /// so a batch with more frames than its header says ends at what it says.
+    /// Applies a batch whose first command has ordinal `first` in the entry. Frames beyond the declared count of
+    /// `commands` are skipped, because their ids would collide with those of the next batch.
     fn apply_batch(
         &mut self,
         entry: &Bytes,
@@ -86,275 +87,297 @@ impl PostOffice {
         mut frames: &[u8],
         first: u32,
         commands: u32,
-        tell: Tell<'_>,
+        emit: EffectSink<'_>,
     ) {
-        let mut place = first;
+        let mut next_ordinal = first;
         while let Some(next) = next_frame(&mut frames) {
-            let ordinal = u16::try_from(place).ok().filter(|_| place - first < commands);
+            let ordinal = u16::try_from(next_ordinal).ok().filter(|_| next_ordinal - first < commands);
             let checked = match (next, ordinal) {
                 (Ok((kind, payload)), Some(ordinal)) => {
                     check_command(kind, payload).map(|(command, content)| (ordinal, payload, command, content))
                 }
-                (Ok(_), None) => Err(MalformedCommand("the batch holds more commands than it says")),
+                (Ok(_), None) => Err(MalformedCommand("the batch holds more commands than its header declares")),
                 (Err(malformed), _) => Err(malformed),
             };
             match checked {
                 Ok((ordinal, payload, command, content)) => {
-                    let at = At { entry, origin, id: Id::at(self.applied, ordinal) };
-                    self.apply_command(at, command, payload, content, tell);
+                    let context = CommandContext { entry, origin, id: Id::at(self.applied, ordinal) };
+                    self.apply_command(context, command, payload, content, emit);
                 }
                 Err(MalformedCommand(reason)) => {
                     self.malformed += 1;
-                    tell(Effect::Skipped { origin, reason });
+                    emit(Effect::Skipped { origin, reason });
                 }
             }
-            place = place.saturating_add(1);
+            next_ordinal = next_ordinal.saturating_add(1);
         }
     }
 
-    fn apply_command(&mut self, at: At<'_>, command: Command<'_>, payload: &[u8], content: &[u8], tell: Tell<'_>) {
+    fn apply_command(
+        &mut self,
+        context: CommandContext<'_>,
+        command: Command<'_>,
+        payload: &[u8],
+        content: &[u8],
+        emit: EffectSink<'_>,
+    ) {
         match command {
-            Command::Send { stream, number, confirmed, to } => {
+            Command::Send { producer, sequence, confirmed, to } => {
                 let digested = &payload[payload.len() - content.len() - to.len()..];
-                self.send(at, Send { stream, number, confirmed, to, content, digested }, tell);
+                self.send(context, PlainSend { producer, sequence, confirmed, to, content, digested }, emit);
             }
-            Command::Post { stream, number, confirmed, to, terms } => {
-                self.post(at, &Post { stream, number, confirmed, to, terms, content, payload }, tell);
+            Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
+                self.send_with_options(
+                    context,
+                    &SendWithOptions { producer, sequence, confirmed, to, options, content, payload },
+                    emit,
+                );
             }
-            Command::CollectReceipts { stream, up_to } => self.collect_receipts(at, stream, up_to, tell),
-            Command::Acknowledge { registration, epoch, up_to, ranges } => {
-                self.acknowledge(registration, epoch, up_to, &ranges, tell);
+            Command::CollectReceipts { producer, up_to } => self.collect_receipts(context, producer, up_to, emit),
+            Command::Ack { registration, epoch, up_to, ranges } => {
+                self.ack(registration, epoch, up_to, &ranges, emit);
             }
-            Command::Vanished { registration, epoch, home } => self.vanished(registration, epoch, home, tell),
-            Command::Confirm { stream, confirmed } => {
-                if let Some(key) = self.streams.key(stream) {
-                    self.use_stream(key);
-                    self.streams.get_mut(key).confirm(confirmed);
+            Command::ConsumerLost { registration, epoch, server } => {
+                self.consumer_lost(registration, epoch, server, emit)
+            }
+            Command::Confirm { producer, confirmed } => {
+                if let Some(key) = self.producers.key(producer) {
+                    self.touch_producer(key);
+                    self.producers.get_mut(key).confirm(confirmed);
                 }
             }
             Command::SetQuotas(quotas) => self.quotas = quotas,
-            Command::Tick => self.tick(tell),
-            Command::MoveClients { from, to, until } => self.move_clients(from, &to, until, tell),
-            command => self.answer(at, command, tell),
+            Command::Tick => self.tick(emit),
+            Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until, emit),
+            command => self.apply_request(context, command, emit),
         }
     }
 
-    fn send(&mut self, at: At<'_>, send: Send<'_>, tell: Tell<'_>) {
-        let Send { stream, number, .. } = send;
+    fn send(&mut self, context: CommandContext<'_>, send: PlainSend<'_>, emit: EffectSink<'_>) {
+        let PlainSend { producer, sequence, .. } = send;
         let digest = content_digest(send.to, send.digested);
-        let Some((key, owner)) = self.admit(at, stream, number, send.confirmed, digest, tell) else { return };
-        let taken = self.put_into_inbox(at, &send, owner, digest, tell);
-        let outcome = match taken {
-            Ok((_, position)) => SendOutcome::Accepted(position),
-            Err(refusal) => SendOutcome::Refused(refusal),
+        let Some((key, owner)) = self.admit(context, producer, sequence, send.confirmed, digest, emit) else { return };
+        let appended = self.append_to_inbox(context, &send, owner, digest, emit);
+        let outcome = match appended {
+            Ok((_, offset)) => SendOutcome::Accepted(offset),
+            Err(rejection) => SendOutcome::Rejected(rejection),
         };
-        self.streams.get_mut(key).push(digest, outcome);
-        tell(Effect::Sent { origin: at.origin, stream, number, result: Ok(outcome), repeated: false });
-        if let Ok((registration, position)) = taken {
-            tell(Effect::Arrived { registration, position });
+        self.producers.get_mut(key).push(digest, outcome);
+        emit(Effect::Sent { origin: context.origin, producer, sequence, result: Ok(outcome), duplicate: false });
+        if let Ok((registration, offset)) = appended {
+            emit(Effect::Appended { registration, offset });
         }
     }
 
-    /// Judges a numbered send. If it is to be carried out, gives the keys of its stream and its sender; else it is answered.
+    /// Deduplicates a send. Returns the producer's and the sender's keys if the send is new; otherwise emits its result
+    /// and returns `None`.
     #[inline]
     pub(super) fn admit(
         &mut self,
-        at: At<'_>,
-        stream: StreamId,
-        number: Number,
-        confirmed: Number,
+        context: CommandContext<'_>,
+        producer: ProducerId,
+        sequence: Sequence,
+        confirmed: Sequence,
         digest: u64,
-        tell: Tell<'_>,
+        emit: EffectSink<'_>,
     ) -> Option<(u32, u32)> {
-        let Some(key) = self.streams.key(stream) else {
-            let result = Err(SendFailure::StreamClosed);
-            tell(Effect::Sent { origin: at.origin, stream, number, result, repeated: false });
+        let Some(key) = self.producers.key(producer) else {
+            let result = Err(SendFailure::ProducerClosed);
+            emit(Effect::Sent { origin: context.origin, producer, sequence, result, duplicate: false });
             return None;
         };
-        self.use_stream(key);
-        let opened = self.streams.get_mut(key);
-        opened.confirm(confirmed);
-        let owner = opened.owner;
-        let judgement = opened.judge(number, digest, self.quotas.stream_window);
+        self.touch_producer(key);
+        let record = self.producers.get_mut(key);
+        record.confirm(confirmed);
+        let owner = record.owner;
+        let check = record.check_sequence(sequence, digest, self.quotas.producer_max_in_flight);
         self.touch_client(owner);
         self.registry.get_mut(owner).last_seen = self.time;
-        match judgement {
-            Judgement::Next => Some((key, owner)),
-            Judgement::Answered(result) => {
+        match check {
+            SequenceCheck::Next => Some((key, owner)),
+            SequenceCheck::Resolved(result) => {
                 let repeated = result.is_ok();
-                self.repeats += u64::from(repeated);
-                tell(Effect::Sent { origin: at.origin, stream, number, result, repeated });
+                self.duplicates += u64::from(repeated);
+                emit(Effect::Sent { origin: context.origin, producer, sequence, result, duplicate: repeated });
                 None
             }
         }
     }
 
-    fn put_into_inbox(
+    fn append_to_inbox(
         &mut self,
-        at: At<'_>,
-        send: &Send<'_>,
+        context: CommandContext<'_>,
+        send: &PlainSend<'_>,
         sender: u32,
         digest: u64,
-        tell: Tell<'_>,
-    ) -> Result<(RegistrationId, Position), SendRefusal> {
-        let recipient = self.registry.key_of(send.to).ok_or(SendRefusal::NoSuchClient)?;
+        emit: EffectSink<'_>,
+    ) -> Result<(RegistrationId, Offset), SendRejection> {
+        let recipient = self.registry.key_of(send.to).ok_or(SendRejection::NoSuchClient)?;
         let bytes = send.content.len() as u32;
-        if self.lacks_room(recipient, bytes, 0) {
-            if !self.can_make_room(recipient, bytes, 0) {
-                return Err(SendRefusal::InboxFull);
+        if self.lacks_capacity(recipient, bytes, 0) {
+            if !self.can_free_capacity(recipient, bytes, 0) {
+                return Err(SendRejection::InboxFull);
             }
-            self.make_room(recipient, bytes, 0, tell);
+            self.free_capacity(recipient, bytes, 0, emit);
         }
         let message = Message {
-            id: at.id,
-            stream: send.stream,
-            number: send.number,
+            id: context.id,
+            producer: send.producer,
+            sequence: send.sequence,
             time: self.time,
             from: self.registry.get(sender).name.clone(),
             digest,
             content_bytes: bytes,
-            offset: (send.content.as_ptr() as usize - at.entry.as_ptr() as usize) as u32,
+            content_start: (send.content.as_ptr() as usize - context.entry.as_ptr() as usize) as u32,
             entry: NOT_HELD,
             inboxes: 1,
             extra: None,
         };
-        let message = self.messages.insert(at.entry, message);
+        let message = self.messages.insert(context.entry, message);
         self.touch_client(recipient);
         let client = self.registry.get_mut(recipient);
-        let position = client.inbox.push(message, bytes);
-        self.waiting += 1;
-        self.waiting_bytes += u64::from(bytes);
-        Ok((client.id, position))
+        let offset = client.inbox.push(message, bytes);
+        self.backlog += 1;
+        self.backlog_bytes += u64::from(bytes);
+        Ok((client.id, offset))
     }
 
-    fn acknowledge(
+    fn ack(
         &mut self,
         registration: RegistrationId,
         epoch: Epoch,
-        up_to: Position,
-        ranges: &[(Position, Position)],
-        tell: Tell<'_>,
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        emit: EffectSink<'_>,
     ) {
         let Some(key) = self.registry.key(registration) else { return };
-        // Epoch 0 is that of an inbox that never had a reader: no session speaks for it.
+        // Epoch 0 means that the inbox never had a consumer, so no session can ack in it.
         if self.registry.get(key).inbox.epoch() == epoch && epoch != Epoch(0) {
-            self.take_acknowledgement(key, epoch, up_to, ranges, tell);
+            self.apply_ack(key, epoch, up_to, ranges, emit);
         }
     }
 
-    /// Acknowledges for whoever may.
-    pub(super) fn take_acknowledgement(
+    /// Applies an ack. The caller must have checked the epoch.
+    pub(super) fn apply_ack(
         &mut self,
         key: u32,
         epoch: Epoch,
-        up_to: Position,
-        ranges: &[(Position, Position)],
-        tell: Tell<'_>,
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        emit: EffectSink<'_>,
     ) {
-        let keeps = self.inbox_settings(key).keep_messages > 0;
+        let retains = self.inbox_settings(key).retain_messages > 0;
         let client = self.registry.get_mut(key);
         let registration = client.id;
         client.last_seen = self.time;
-        let (messages, changes, holes) = (&mut self.messages, &mut self.changes, &mut self.holes);
-        let (waiting, waiting_bytes, ends) = (&mut self.waiting, &mut self.waiting_bytes, &mut self.ends);
-        let acknowledged = &mut self.acknowledged;
-        let due = client.inbox.messages_from(0).take_while(|(position, _)| *position <= up_to);
+        let (messages, changes, ack_gaps) = (&mut self.messages, &mut self.changes, &mut self.ack_gaps);
+        let (backlog, backlog_bytes, ends) = (&mut self.backlog, &mut self.backlog_bytes, &mut self.released);
+        let acked = &mut self.acked;
+        let due = client.inbox.messages_from(0).take_while(|(offset, _)| *offset <= up_to);
         messages.prefetch(due.map(|(_, message)| message));
-        client.inbox.acknowledge(up_to, ranges, holes, |position, message| {
-            let released = if keeps && messages.get(message).notice().is_none() {
-                acknowledged.push((position, message));
-                messages.keep(message)
+        client.inbox.ack(up_to, ranges, ack_gaps, |offset, message| {
+            let released = if retains && messages.get(message).receipt().is_none() {
+                acked.push((offset, message));
+                messages.retain(message)
             } else {
                 messages.release(message)
             };
-            changes.message_gone(released);
-            Self::note_end(ends, released);
-            *waiting -= 1;
-            *waiting_bytes -= u64::from(released.bytes);
+            changes.message_removed(released);
+            Self::record_release(ends, released);
+            *backlog -= 1;
+            *backlog_bytes -= u64::from(released.bytes);
             released.bytes
         });
-        if !holes.is_empty() {
-            changes.holes.extend(holes.drain(..).map(|position| (registration, position)));
+        if !ack_gaps.is_empty() {
+            changes.ack_gaps.extend(ack_gaps.drain(..).map(|offset| (registration, offset)));
         }
-        let up_to = client.inbox.floor();
+        let up_to = client.inbox.ack_floor();
         self.touch_client(key);
-        if !self.acknowledged.is_empty() {
-            let mut acknowledged = std::mem::take(&mut self.acknowledged);
-            self.keep(key, &acknowledged);
-            acknowledged.clear();
-            self.acknowledged = acknowledged;
+        if !self.acked.is_empty() {
+            let mut acked = std::mem::take(&mut self.acked);
+            self.retain(key, &acked);
+            acked.clear();
+            self.acked = acked;
         }
-        tell(Effect::Acknowledged { registration, epoch, up_to });
-        self.settle_receipts(End::Acknowledged, tell);
+        emit(Effect::Acked { registration, epoch, up_to });
+        self.settle_receipts(ReleaseReason::Acked, emit);
     }
 
-    fn tick(&mut self, tell: Tell<'_>) {
-        let mut owing = Vec::new();
-        for _ in 0..TICK_STREAMS_MAX {
-            let Some((key, expired)) = self.streams.check_next(self.time, self.quotas.stream_idle_ms) else { break };
+    fn tick(&mut self, emit: EffectSink<'_>) {
+        let mut with_receipts = Vec::new();
+        for _ in 0..TICK_PRODUCERS_MAX {
+            let Some((key, expired)) = self.producers.check_next(self.time, self.quotas.producer_idle_ms) else {
+                break;
+            };
             if expired {
-                owing.extend(Some(self.remove_stream(key, tell)).filter(|stream| !stream.receipts.is_empty()));
+                with_receipts
+                    .extend(Some(self.remove_producer(key, emit)).filter(|producer| !producer.receipts.is_empty()));
             } else {
-                checkpoint::touch_stream(&mut self.changes, key, self.streams.get_mut(key));
+                checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
             }
         }
-        // The order in which they were looked at is nobody's business.
-        owing.sort_unstable_by_key(|stream| stream.id);
-        owing.into_iter().for_each(|stream| self.put_notices(stream, tell));
+        // Sort by id so that receipt order does not depend on the order of the idle checks.
+        with_receipts.sort_unstable_by_key(|producer| producer.id);
+        with_receipts.into_iter().for_each(|producer| self.enqueue_receipts(producer, emit));
     }
 
-    /// Closes an open stream. Receipts that its client has not collected go into its inbox.
-    pub(super) fn close_stream(&mut self, key: u32, tell: Tell<'_>) {
-        let stream = self.remove_stream(key, tell);
-        self.put_notices(stream, tell);
+    /// Closes a producer and moves its uncollected delivery receipts to the client's inbox.
+    pub(super) fn close_producer(&mut self, key: u32, emit: EffectSink<'_>) {
+        let producer = self.remove_producer(key, emit);
+        self.enqueue_receipts(producer, emit);
     }
 
-    fn remove_stream(&mut self, key: u32, tell: Tell<'_>) -> Stream {
-        let stream = self.streams.remove(key);
-        self.registry.get_mut(stream.owner).streams.remove(&stream.nonce);
-        self.changes.stream_gone(stream.id);
-        tell(Effect::StreamClosed { stream: stream.id });
-        stream
+    fn remove_producer(&mut self, key: u32, emit: EffectSink<'_>) -> Producer {
+        let producer = self.producers.remove(key);
+        self.registry.get_mut(producer.owner).producers.remove(&producer.request_id);
+        self.changes.producer_removed(producer.id);
+        emit(Effect::ProducerClosed { producer: producer.id });
+        producer
     }
 
-    fn put_notices(&mut self, stream: Stream, tell: Tell<'_>) {
-        for Concluded { message, number, fate } in stream.receipts {
-            self.put_notice(stream.owner, message, Notice { stream: stream.id, number, fate }, tell);
+    fn enqueue_receipts(&mut self, producer: Producer, emit: EffectSink<'_>) {
+        for PendingReceipt { message, sequence, outcome } in producer.receipts {
+            self.enqueue_receipt(
+                producer.owner,
+                message,
+                DeliveryReceipt { producer: producer.id, sequence, outcome },
+                emit,
+            );
         }
     }
 
-    /// Something of the client changes.
+    /// Marks a client dirty for the next checkpoint.
     pub(super) fn touch_client(&mut self, key: u32) {
         checkpoint::touch_client(&mut self.changes, key, self.registry.get_mut(key));
     }
 
-    /// The stream is used.
-    pub(super) fn use_stream(&mut self, key: u32) {
-        let stream = self.streams.get_mut(key);
-        stream.used = self.time;
-        checkpoint::touch_stream(&mut self.changes, key, stream);
+    /// Resets a producer's idle timer and marks it dirty.
+    pub(super) fn touch_producer(&mut self, key: u32) {
+        let producer = self.producers.get_mut(key);
+        producer.last_used = self.time;
+        checkpoint::touch_producer(&mut self.changes, key, producer);
     }
 }
 
-/// The digest by which a repeated send is told from another one: over the recipient's name and the content. `both` is
-/// the one behind the other; the name's length is mixed in, since the bytes alone do not say where it ends.
-fn content_digest(to: &str, both: &[u8]) -> u64 {
-    debug_assert!(both.starts_with(to.as_bytes()));
-    xxh3_64(both) ^ (to.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+/// Hashes a send's recipient and content, to tell a resend from a different message with the same sequence. The name's
+/// length is mixed in because the concatenated bytes do not show where the name ends.
+fn content_digest(to: &str, name_and_content: &[u8]) -> u64 {
+    debug_assert!(name_and_content.starts_with(to.as_bytes()));
+    xxh3_64(name_and_content) ^ (to.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Takes the next frame's kind and payload off the front. Like [`restante_proto::frame::split_bytes`], but without a reference count
-/// for each frame; what follows a frame that is cut off is lost.
+/// Removes the next frame from `rest` and returns its kind and payload. Unlike `frame::split_bytes`, it avoids a
+/// reference count per frame. A truncated frame consumes the rest of the input.
 fn next_frame<'a>(rest: &mut &'a [u8]) -> Option<Result<(u8, &'a [u8]), MalformedCommand>> {
     if rest.is_empty() {
         return None;
     }
     let bytes = std::mem::take(rest);
-    let cut_off = Some(Err(MalformedCommand("a frame is cut off")));
-    let Some((length, bytes)) = bytes.split_first_chunk::<4>() else { return cut_off };
+    let truncated = Some(Err(MalformedCommand("truncated frame")));
+    let Some((length, bytes)) = bytes.split_first_chunk::<4>() else { return truncated };
     let length = u32::from_le_bytes(*length) as usize;
-    let Some((frame, after)) = bytes.split_at_checked(length) else { return cut_off };
-    let Some((kind, payload)) = frame.split_first() else { return cut_off };
+    let Some((frame, after)) = bytes.split_at_checked(length) else { return truncated };
+    let Some((kind, payload)) = frame.split_first() else { return truncated };
     *rest = after;
     Some(Ok((*kind, payload)))
 }

@@ -1,165 +1,163 @@
-//! Channels: who is a member of each, and who has subscribed to which pattern of their names.
+//! Topics, their subscribers, and filter subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::kept::Kept;
+use super::kept::Retained;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Id, Name, Nonce, RegistrationId};
+use restante_proto::{Id, Name, RegistrationId, RequestId};
 
-/// A channel's id: made of the log index like any other.
-pub(super) type ChannelId = Id;
-/// A pattern of channels' names.
-pub(super) type Pattern = Arc<str>;
-/// Registrations, and the keys of their clients.
+/// The [`Id`] of a topic.
+pub(super) type TopicId = Id;
+/// A topic filter, possibly with wildcards.
+pub(super) type Filter = Arc<str>;
+/// Maps registrations to client keys.
 pub(super) type Clients = BTreeMap<RegistrationId, u32>;
 
-/// So many recipients are looked for: one more than a message may go to shows that there are too many.
-const SOUGHT: usize = FANOUT_MAX + 1;
+/// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
+const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
 
-/// A channel.
 #[derive(Debug)]
-pub(super) struct Channel {
+pub(super) struct Topic {
     pub name: Name,
-    /// Of the request that made it.
-    pub nonce: Nonce,
-    pub members: Clients,
+    /// The request that created the topic.
+    pub request_id: RequestId,
+    pub subscribers: Clients,
 }
 
-/// All channels and patterns.
+/// All topics and filter subscriptions.
 #[derive(Debug, Default)]
-pub(super) struct Channels {
-    by_id: BTreeMap<ChannelId, Channel>,
-    by_name: BTreeMap<Name, ChannelId>,
-    patterns: BTreeMap<Pattern, Clients>,
+pub(super) struct Topics {
+    by_id: BTreeMap<TopicId, Topic>,
+    by_name: BTreeMap<Name, TopicId>,
+    filters: BTreeMap<Filter, Clients>,
 }
 
-/// What a client has joined and subscribed to, and set for its inbox.
+/// A client's subscriptions, inbox settings and retained messages.
 #[derive(Debug, Default)]
-pub(super) struct Enlisted {
-    /// How many changes there were, from the registration's id on, which no other registration counts from.
-    pub changes: u64,
-    /// The request that made the last of them; 0 if that was refused.
-    pub changed_by: Nonce,
-    pub channels: BTreeSet<ChannelId>,
-    pub patterns: BTreeSet<Pattern>,
-    /// What it has set for its inbox.
+pub(super) struct ClientConfig {
+    /// Incremented by each update. Starts at the registration's id, so that an update meant for an earlier registration
+    /// of the name does not match.
+    pub revision: u64,
+    /// The request that made the last update; 0 if that update was rejected.
+    pub changed_by: RequestId,
+    pub topics: BTreeSet<TopicId>,
+    pub filters: BTreeSet<Filter>,
     pub settings: InboxSettings,
-    /// What its inbox keeps.
-    pub kept: Kept,
+    pub retained: Retained,
 }
 
-impl Enlisted {
-    /// How many there are.
+impl ClientConfig {
+    /// Number of subscriptions, topics and filters combined.
     pub fn len(&self) -> usize {
-        self.channels.len() + self.patterns.len()
+        self.topics.len() + self.filters.len()
     }
 }
 
-impl Channels {
+impl Topics {
     pub fn len(&self) -> u64 {
         self.by_id.len() as u64
     }
 
-    pub fn id_of(&self, name: &str) -> Option<ChannelId> {
+    pub fn id_of(&self, name: &str) -> Option<TopicId> {
         self.by_name.get(name).copied()
     }
 
-    pub fn get(&self, id: ChannelId) -> Option<&Channel> {
+    pub fn get(&self, id: TopicId) -> Option<&Topic> {
         self.by_id.get(&id)
     }
 
-    pub fn get_mut(&mut self, id: ChannelId) -> Option<&mut Channel> {
+    pub fn get_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
         self.by_id.get_mut(&id)
     }
 
-    /// The first channel whose id is `id` or above.
-    pub fn at_or_after(&self, id: ChannelId) -> Option<(ChannelId, &Channel)> {
-        self.by_id.range(id..).next().map(|(id, channel)| (*id, channel))
+    /// The first topic whose id is at least `id`.
+    pub fn at_or_after(&self, id: TopicId) -> Option<(TopicId, &Topic)> {
+        self.by_id.range(id..).next().map(|(id, topic)| (*id, topic))
     }
 
-    /// The channels after a name, names ascending.
-    pub fn after(&self, name: Option<&Name>) -> impl Iterator<Item = &Channel> {
+    /// The topics after `name`, in name order.
+    pub fn after(&self, name: Option<&Name>) -> impl Iterator<Item = &Topic> {
         let after = name.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_name.range::<Name, _>((after, Bound::Unbounded)).filter_map(|(_, id)| self.by_id.get(id))
     }
 
-    /// Adds a channel whose name is free.
-    pub fn insert(&mut self, id: ChannelId, channel: Channel) {
-        self.by_name.insert(channel.name.clone(), id);
-        self.by_id.insert(id, channel);
+    /// Adds a topic. Its name must be unused.
+    pub fn insert(&mut self, id: TopicId, topic: Topic) {
+        self.by_name.insert(topic.name.clone(), id);
+        self.by_id.insert(id, topic);
     }
 
-    pub fn remove(&mut self, id: ChannelId) -> Option<Channel> {
-        let channel = self.by_id.remove(&id)?;
-        self.by_name.remove(&channel.name);
-        Some(channel)
+    pub fn remove(&mut self, id: TopicId) -> Option<Topic> {
+        let topic = self.by_id.remove(&id)?;
+        self.by_name.remove(&topic.name);
+        Some(topic)
     }
 
-    pub fn subscribe(&mut self, pattern: Pattern, registration: RegistrationId, key: u32) {
-        self.patterns.entry(pattern).or_default().insert(registration, key);
+    pub fn subscribe(&mut self, filter: Filter, registration: RegistrationId, key: u32) {
+        self.filters.entry(filter).or_default().insert(registration, key);
     }
 
-    pub fn unsubscribe(&mut self, pattern: &str, registration: RegistrationId) {
-        if let Some(clients) = self.patterns.get_mut(pattern) {
+    pub fn unsubscribe(&mut self, filter: &str, registration: RegistrationId) {
+        if let Some(clients) = self.filters.get_mut(filter) {
             clients.remove(&registration);
             if clients.is_empty() {
-                self.patterns.remove(pattern);
+                self.filters.remove(filter);
             }
         }
     }
 
-    /// Adds to `found` who gets what is sent to that channel: its members, and those with a pattern that its name fits.
-    /// Registrations ascending, each once. Of very many only the first are there, one more than a message may go to.
-    /// Gives how much there was to look at, also where nobody was found.
-    pub fn recipients(&self, channel: &Channel, found: &mut Vec<(RegistrationId, u32)>) -> usize {
-        found.extend(channel.members.iter().map(|(registration, key)| (*registration, *key)));
-        if self.patterns.is_empty() {
+    /// Adds a topic's direct and filter subscribers to `found`, deduplicated and in registration order, up to
+    /// [`RECIPIENT_SEARCH_LIMIT`]. Returns the number of lookups, which counts against the entry's work budget even if
+    /// nothing matched.
+    pub fn recipients(&self, topic: &Topic, found: &mut Vec<(RegistrationId, u32)>) -> usize {
+        found.extend(topic.subscribers.iter().map(|(registration, key)| (*registration, *key)));
+        if self.filters.is_empty() {
             return found.len();
         }
-        let members = found.len();
-        let looks = self.walk(&mut String::with_capacity(channel.name.len()), &channel.name, found);
-        let looked_at = looks + found.len();
-        if found.len() > members {
+        let subscribers = found.len();
+        let prefixes_visited = self.walk(&mut String::with_capacity(topic.name.len()), &topic.name, found);
+        let lookups = prefixes_visited + found.len();
+        if found.len() > subscribers {
             found.sort_unstable();
             found.dedup();
         }
-        found.truncate(SOUGHT);
-        looked_at
+        found.truncate(RECIPIENT_SEARCH_LIMIT);
+        lookups
     }
 
-    /// Follows the patterns that begin with `prefix`, as long as there are any, along the rest of a channel's name.
-    /// Gives how many such beginnings there are: with each part of a name they may be twice as many.
+    /// Collects the subscribers of filters that start with `prefix` and match `rest`, the remaining levels of a topic
+    /// name. Returns the number of prefixes visited, which can double with each level.
     fn walk(&self, prefix: &mut String, rest: &str, found: &mut Vec<(RegistrationId, u32)>) -> usize {
-        let mut looks = 1;
-        let (part, more) = rest.split_once('.').map_or((rest, None), |(part, more)| (part, Some(more)));
+        let mut prefixes_visited = 1;
+        let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
         let length = prefix.len();
-        self.subscribers(prefix, ">", found);
-        for part in [part, "*"] {
+        self.collect_subscribers(prefix, ">", found);
+        for level in [level, "*"] {
             match more {
-                None => self.subscribers(prefix, part, found),
+                None => self.collect_subscribers(prefix, level, found),
                 Some(more) => {
-                    prefix.push_str(part);
+                    prefix.push_str(level);
                     prefix.push('.');
-                    let next = self.patterns.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
-                    if next.is_some_and(|(pattern, _)| pattern.starts_with(&**prefix)) {
-                        looks += self.walk(prefix, more, found);
+                    let next = self.filters.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
+                    if next.is_some_and(|(filter, _)| filter.starts_with(&**prefix)) {
+                        prefixes_visited += self.walk(prefix, more, found);
                     }
                     prefix.truncate(length);
                 }
             }
         }
-        looks
+        prefixes_visited
     }
 
-    fn subscribers(&self, prefix: &mut String, part: &str, found: &mut Vec<(RegistrationId, u32)>) {
+    fn collect_subscribers(&self, prefix: &mut String, level: &str, found: &mut Vec<(RegistrationId, u32)>) {
         let length = prefix.len();
-        prefix.push_str(part);
-        if let Some(clients) = self.patterns.get(&**prefix) {
-            // The first of all are among the first of each.
-            found.extend(clients.iter().take(SOUGHT).map(|(registration, key)| (*registration, *key)));
+        prefix.push_str(level);
+        if let Some(clients) = self.filters.get(&**prefix) {
+            // The oldest N subscribers overall are among the oldest N of each filter.
+            found.extend(clients.iter().take(RECIPIENT_SEARCH_LIMIT).map(|(registration, key)| (*registration, *key)));
         }
         prefix.truncate(length);
     }
@@ -168,47 +166,47 @@ impl Channels {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::sharing::{fits, is_channel, is_pattern};
+    use restante_proto::sharing::{is_filter, is_topic, matches_filter};
 
     #[test]
-    fn the_walk_finds_what_fits_and_nothing_else() {
+    fn recipients_are_exactly_the_matching_filters() {
         let parts = ["a", "b", "*"];
-        let mut patterns: Vec<String> = vec![">".into()];
+        let mut filters: Vec<String> = vec![">".into()];
         let mut of_length: Vec<String> = parts.map(str::to_owned).to_vec();
         for _ in 0..3 {
-            patterns.extend(of_length.iter().flat_map(|p| [p.clone(), format!("{p}.>")]));
-            of_length = of_length.iter().flat_map(|p| parts.map(|part| format!("{p}.{part}"))).collect();
+            filters.extend(of_length.iter().flat_map(|p| [p.clone(), format!("{p}.>")]));
+            of_length = of_length.iter().flat_map(|p| parts.map(|level| format!("{p}.{level}"))).collect();
         }
-        let mut channels = Channels::default();
-        for (n, pattern) in patterns.iter().enumerate() {
-            assert!(is_pattern(pattern), "{pattern}");
-            channels.subscribe(pattern.as_str().into(), Id(n as u64), n as u32);
+        let mut topics = Topics::default();
+        for (n, filter) in filters.iter().enumerate() {
+            assert!(is_filter(filter), "{filter}");
+            topics.subscribe(filter.as_str().into(), Id(n as u64), n as u32);
         }
         for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c"] {
-            assert!(is_channel(name));
+            assert!(is_topic(name));
             let name = Name::new(name).expect("a name");
-            let channel = Channel { name: name.clone(), nonce: 0, members: Clients::from([(Id(0), 0)]) };
+            let topic = Topic { name: name.clone(), request_id: 0, subscribers: Clients::from([(Id(0), 0)]) };
             let mut found = Vec::new();
-            assert!(channels.recipients(&channel, &mut found) > found.len());
-            let expected = (0..patterns.len()).filter(|n| *n == 0 || fits(&name, &patterns[*n]));
+            assert!(topics.recipients(&topic, &mut found) > found.len());
+            let expected = (0..filters.len()).filter(|n| *n == 0 || matches_filter(&name, &filters[*n]));
             assert_eq!(found, expected.map(|n| (Id(n as u64), n as u32)).collect::<Vec<_>>(), "{name}");
         }
-        for (n, pattern) in patterns.iter().enumerate() {
-            channels.unsubscribe(pattern, Id(n as u64));
+        for (n, filter) in filters.iter().enumerate() {
+            topics.unsubscribe(filter, Id(n as u64));
         }
-        assert!(channels.patterns.is_empty());
+        assert!(topics.filters.is_empty());
     }
 
     #[test]
-    fn of_very_many_the_first_are_found_whatever_they_have_subscribed_to() {
-        let mut channels = Channels::default();
-        for n in 0..2 * SOUGHT as u64 {
-            let pattern = if n % 2 == 0 { "a" } else { "*" };
-            channels.subscribe(pattern.into(), Id(n), n as u32);
+    fn truncated_recipients_are_the_oldest_across_filters() {
+        let mut topics = Topics::default();
+        for n in 0..2 * RECIPIENT_SEARCH_LIMIT as u64 {
+            let filter = if n % 2 == 0 { "a" } else { "*" };
+            topics.subscribe(filter.into(), Id(n), n as u32);
         }
-        let channel = Channel { name: Name::new("a").expect("a name"), nonce: 0, members: Clients::new() };
+        let topic = Topic { name: Name::new("a").expect("a name"), request_id: 0, subscribers: Clients::new() };
         let mut found = Vec::new();
-        channels.recipients(&channel, &mut found);
-        assert!(found.into_iter().eq((0..SOUGHT as u64).map(|n| (Id(n), n as u32))));
+        topics.recipients(&topic, &mut found);
+        assert!(found.into_iter().eq((0..RECIPIENT_SEARCH_LIMIT as u64).map(|n| (Id(n), n as u32))));
     }
 }

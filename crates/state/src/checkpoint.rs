@@ -1,107 +1,106 @@
-//! What has changed since the last checkpoint.
+//! Tracks the changes since the last checkpoint.
 //!
-//! Applying notes down next to nothing: a client or stream that changes is put on a list once; a message is on none,
-//! since it is found through the new slots of an inbox that changed; and whether something may be in the checkpoint
-//! already is told from its id, which is made of the log index that brought it to life. So a message that came and went
-//! between two checkpoints leaves no trace.
+//! Only clients and producers are listed when they change. New messages are found through the new slots of dirty
+//! inboxes, and an object's id shows whether it can be in the checkpoint. A message that is sent and acked between two
+//! checkpoints is never written.
 //!
-//! A flush that failed may have taken effect nevertheless. So what was taken once *may* be stored from then on, and its
-//! end must be told to the checkpoint, while only what [`PostOffice::changes_durable`] confirmed *is* stored.
+//! A failed flush may still have taken effect. Anything that was taken *may* be stored and needs an explicit removal;
+//! only what [`StateMachine::changes_durable`] confirmed *is* stored.
 
 use std::collections::BTreeSet;
 
 pub use restante_proto::records::Change;
 use rustc_hash::FxHashSet;
 
-use super::channels::{ChannelId, Pattern};
+use super::channels::{Filter, TopicId};
 use super::inbox::Stored;
 use super::messages::Released;
 use super::records::{self, Kind};
 use super::registry::Client;
-use super::streams::Stream;
-use super::{PostOffice, describe};
-use restante_proto::{MessageId, RegistrationId, StreamId, Time};
+use super::streams::Producer;
+use super::{StateMachine, describe};
+use restante_proto::{MessageId, ProducerId, RegistrationId, Time};
 
-/// What is gone and may be stored.
+/// Removed objects that may still be in the checkpoint.
 #[derive(Debug, Default)]
-struct Gone {
+struct Removed {
     registrations: Vec<RegistrationId>,
-    streams: Vec<StreamId>,
+    producers: Vec<ProducerId>,
     messages: Vec<MessageId>,
 }
 
-/// What a cut holds, in case it must be taken again.
+/// What the current flush covers, so that it can be repeated if it fails.
 #[derive(Debug)]
-struct Taken {
+struct PendingFlush {
     applied: u64,
     clients: Vec<(RegistrationId, Stored)>,
-    streams: Vec<StreamId>,
-    holes: Vec<(RegistrationId, u64)>,
-    touched: BTreeSet<Touched>,
-    gone: Gone,
-    /// Enrolments were in it.
-    enrolments: bool,
+    producers: Vec<ProducerId>,
+    ack_gaps: Vec<(RegistrationId, u64)>,
+    dirty_keys: BTreeSet<DirtyKey>,
+    removed: Removed,
+    /// Whether the flush includes the server records.
+    membership: bool,
 }
 
-/// Something of which there is little, or that changes seldom, and came, changed or went: it is looked up when a cut is taken,
-/// and written if it is there.
+/// A rarely changing record that is dirty. The next flush writes it if it exists and removes it otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Touched {
-    Channel(ChannelId),
-    Member(ChannelId, RegistrationId),
-    Subscription(RegistrationId, Pattern),
+pub(super) enum DirtyKey {
+    Topic(TopicId),
+    Subscriber(TopicId, RegistrationId),
+    Subscription(RegistrationId, Filter),
     Tracked(MessageId),
     Scheduled(Time, MessageId),
     Settings(RegistrationId),
-    Kept(RegistrationId, u64),
+    Retained(RegistrationId, u64),
 }
 
-/// What has changed since the last cut.
+/// Everything that changed since the last flush started.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Keys of clients and streams that changed. Some may be gone, and their keys used again.
+    /// Keys of dirty clients. A key may have been freed or reused since.
     clients: Vec<u32>,
-    streams: Vec<u32>,
-    /// Positions that were acknowledged out of order and may be stored.
-    pub holes: Vec<(RegistrationId, u64)>,
-    touched: BTreeSet<Touched>,
-    /// Places in inboxes that messages to many took since the last cut.
-    pub places: u64,
-    gone: Gone,
-    taken: Option<Taken>,
-    /// Nothing that a later entry brought to life may be stored.
+    producers: Vec<u32>,
+    /// Offsets acked out of order whose slots may be in the checkpoint.
+    pub ack_gaps: Vec<(RegistrationId, u64)>,
+    dirty_keys: BTreeSet<DirtyKey>,
+    /// Inbox slots filled by fan-out since the last flush.
+    pub fanout_slots: u64,
+    removed: Removed,
+    pending_flush: Option<PendingFlush>,
+    /// Objects created after this log index cannot be in the checkpoint.
     taken_up_to: u64,
-    /// Everything that entries up to this one brought to life, and that is still there, is stored.
+    /// Live objects created up to this log index are in the checkpoint.
     pub durable_up_to: u64,
 }
 
 impl Changes {
-    /// Those of a state that was just read back.
+    /// The empty change set of a freshly loaded state.
     pub fn stored(applied: u64) -> Self {
         Self { taken_up_to: applied, durable_up_to: applied, ..Self::default() }
     }
 
-    pub fn touch(&mut self, what: Touched) {
-        self.touched.insert(what);
+    pub fn touch(&mut self, dirty_key: DirtyKey) {
+        self.dirty_keys.insert(dirty_key);
     }
 
-    /// A notice is younger than its id, which only makes it go where it never was.
-    pub fn message_gone(&mut self, message: Released) {
+    /// A receipt's id derives from its message, so it may look checkpointed when it is not. Removing an absent key is
+    /// harmless.
+    pub fn message_removed(&mut self, message: Released) {
         if message.removed && message.id.index() <= self.taken_up_to {
-            self.gone.messages.push(message.id);
+            self.removed.messages.push(message.id);
         }
     }
 
-    pub fn stream_gone(&mut self, stream: StreamId) {
-        self.gone.streams.extend(Some(stream).filter(|id| id.index() <= self.taken_up_to));
+    pub fn producer_removed(&mut self, producer: ProducerId) {
+        self.removed.producers.extend(Some(producer).filter(|id| id.index() <= self.taken_up_to));
     }
 
-    pub fn registration_gone(&mut self, registration: RegistrationId) {
-        self.gone.registrations.extend(Some(registration).filter(|id| id.index() <= self.taken_up_to));
+    pub fn registration_removed(&mut self, registration: RegistrationId) {
+        self.removed.registrations.extend(Some(registration).filter(|id| id.index() <= self.taken_up_to));
     }
 }
 
-/// Something of the client changes.
+/// Marks a client dirty.
 pub(super) fn touch_client(changes: &mut Changes, key: u32, client: &mut Client) {
     if !client.dirty {
         client.dirty = true;
@@ -109,121 +108,125 @@ pub(super) fn touch_client(changes: &mut Changes, key: u32, client: &mut Client)
     }
 }
 
-/// Something of the stream changes.
-pub(super) fn touch_stream(changes: &mut Changes, key: u32, stream: &mut Stream) {
-    if !stream.dirty {
-        stream.dirty = true;
-        changes.streams.push(key);
+/// Marks a producer dirty.
+pub(super) fn touch_producer(changes: &mut Changes, key: u32, producer: &mut Producer) {
+    if !producer.dirty {
+        producer.dirty = true;
+        changes.producers.push(key);
     }
 }
 
-impl PostOffice {
-    /// What has changed since the last call, sorted by key: a consistent cut at [`Self::applied`]. Contents are shared,
-    /// not copied. Takes time in proportion to the changes.
+impl StateMachine {
+    /// Returns the changes since the last durable flush, sorted by key and consistent as of [`Self::applied`]. Contents
+    /// are shared, not copied.
     ///
-    /// [`Self::changes_durable`] or [`Self::changes_lost`] follows; without either, the former cut counts as lost.
+    /// Report the flush's result with [`Self::changes_durable`] or [`Self::changes_lost`]. An unreported flush counts
+    /// as lost.
     pub fn take_changes(&mut self) -> Vec<Change> {
         self.changes_lost();
         let mut out = Vec::new();
-        // The founders and their quotas come with Raft's first entry, which is none of the clients'.
+        // Bootstrap changes the servers and quotas without advancing `applied`.
         if self.applied == self.changes.durable_up_to && !self.servers.dirty {
             return out;
         }
         describe::meta(self, &mut out);
-        let enrolments = std::mem::take(&mut self.servers.dirty);
-        let mut taken = Taken {
+        let membership = std::mem::take(&mut self.servers.dirty);
+        let mut taken = PendingFlush {
             applied: self.applied,
             clients: Vec::with_capacity(self.changes.clients.len()),
-            streams: Vec::with_capacity(self.changes.streams.len()),
-            holes: std::mem::take(&mut self.changes.holes),
-            touched: std::mem::take(&mut self.changes.touched),
-            gone: std::mem::take(&mut self.changes.gone),
-            enrolments,
+            producers: Vec::with_capacity(self.changes.producers.len()),
+            ack_gaps: std::mem::take(&mut self.changes.ack_gaps),
+            dirty_keys: std::mem::take(&mut self.changes.dirty_keys),
+            removed: std::mem::take(&mut self.changes.removed),
+            membership,
         };
-        for (incarnation, progress) in &mut self.servers.progress {
+        for (replica_id, progress) in &mut self.servers.progress {
             if std::mem::take(&mut progress.dirty) {
-                describe::progress(*incarnation, progress, &mut out);
+                describe::progress(*replica_id, progress, &mut out);
             }
         }
-        if enrolments {
-            describe::enrolments(&self.servers, &mut out);
+        if membership {
+            describe::membership(&self.servers, &mut out);
         }
         let remove = |kind: Kind, id: u64| Change::Remove { key: records::key(kind, &[id]) };
-        // Nearly all changes are of messages and of their places in inboxes. They come in the order of their keys, so that
-        // there is next to nothing to sort below.
-        let (messages, mut places) = self.take_clients(&mut taken, &mut out);
-        self.take_streams(&mut taken, &mut out);
-        taken.gone.messages.sort_unstable();
-        out.extend(taken.gone.messages.iter().map(|id| remove(Kind::Message, id.0)));
+        // Messages and slots dominate the changes. Emit them in key order to make the final sort cheap.
+        let (messages, mut slots) = self.take_clients(&mut taken, &mut out);
+        self.take_producers(&mut taken, &mut out);
+        taken.removed.messages.sort_unstable();
+        out.extend(taken.removed.messages.iter().map(|id| remove(Kind::Message, id.0)));
         for (_, key) in messages {
             let message = self.messages.get(key);
-            // Only what is durable is let go, so the content is there.
-            let content = self.messages.content(message).expect("a content that is not stored is held");
+            // Only durable contents are evicted, so this one is in memory.
+            let content = self.messages.content(message).expect("contents stay in memory until they are durable");
             describe::message(message, content, &mut out);
         }
-        out.append(&mut places);
-        taken.touched.iter().for_each(|what| describe::touched(self, what, &mut out));
-        for id in &taken.gone.registrations {
+        out.append(&mut slots);
+        taken.dirty_keys.iter().for_each(|dirty_key| describe::dirty_key(self, dirty_key, &mut out));
+        for id in &taken.removed.registrations {
             out.push(remove(Kind::Registration, id.0));
             out.push(remove(Kind::Inbox, id.0));
             let [from, to] = [id.0, id.0 + 1].map(|id| records::key(Kind::Slot, &[id, 0]));
             out.push(Change::RemoveRange { from, to });
         }
-        out.extend(taken.gone.streams.iter().map(|id| remove(Kind::Stream, id.0)));
+        out.extend(taken.removed.producers.iter().map(|id| remove(Kind::Producer, id.0)));
         self.changes.taken_up_to = self.applied;
-        self.changes.places = 0;
-        self.changes.taken = Some(taken);
+        self.changes.fanout_slots = 0;
+        self.changes.pending_flush = Some(taken);
         out.sort_by(|a, b| a.key().cmp(b.key()));
         debug_assert!(out.is_sorted_by(|a, b| a.key() < b.key()), "no key is changed twice");
         out
     }
 
-    /// The changes that were taken last are in the checkpoint: their contents may leave memory.
+    /// Records that the last changes taken are durable, which allows their contents to be evicted.
     pub fn changes_durable(&mut self) {
-        if let Some(taken) = self.changes.taken.take() {
+        if let Some(taken) = self.changes.pending_flush.take() {
             self.changes.durable_up_to = taken.applied;
         }
     }
 
-    /// The flush of the changes that were taken last failed: the next take includes them again. The checkpoint may have
-    /// been changed by them or not.
+    /// Records that the last flush failed, whether or not it took effect. The next [`Self::take_changes`] includes its
+    /// changes again.
     pub fn changes_lost(&mut self) {
-        let Some(taken) = self.changes.taken.take() else { return };
-        let Taken { clients, streams, holes, touched, gone, enrolments, .. } = taken;
+        let Some(taken) = self.changes.pending_flush.take() else { return };
+        let PendingFlush { clients, producers, ack_gaps, dirty_keys: touched, removed: gone, membership, .. } = taken;
         for (id, before) in clients {
             if let Some(key) = self.registry.key(id) {
                 let client = self.registry.get_mut(key);
-                client.inbox.stored = Stored { most: client.inbox.stored.most, ..before };
+                client.inbox.stored = Stored { written_up_to: client.inbox.stored.written_up_to, ..before };
                 touch_client(&mut self.changes, key, client);
             }
         }
-        for id in streams {
-            if let Some(key) = self.streams.key(id) {
-                touch_stream(&mut self.changes, key, self.streams.get_mut(key));
+        for id in producers {
+            if let Some(key) = self.producers.key(id) {
+                touch_producer(&mut self.changes, key, self.producers.get_mut(key));
             }
         }
-        self.changes.holes.extend(holes);
-        self.changes.touched.extend(touched);
-        self.changes.gone.registrations.extend(gone.registrations);
-        self.changes.gone.streams.extend(gone.streams);
-        self.changes.gone.messages.extend(gone.messages);
+        self.changes.ack_gaps.extend(ack_gaps);
+        self.changes.dirty_keys.extend(touched);
+        self.changes.removed.registrations.extend(gone.registrations);
+        self.changes.removed.producers.extend(gone.producers);
+        self.changes.removed.messages.extend(gone.messages);
         self.servers.progress.values_mut().for_each(|progress| progress.dirty = true);
-        self.servers.dirty |= enrolments;
+        self.servers.dirty |= membership;
     }
 
-    /// Lets contents that are in the checkpoint leave memory, oldest first, until at most `keep_bytes` are left. What
-    /// is not yet in the checkpoint stays, however much that is.
-    pub fn release_contents(&mut self, keep_bytes: u64) {
-        self.messages.let_go(keep_bytes, self.changes.durable_up_to);
+    /// Evicts checkpointed contents from memory, oldest first, until at most `max_bytes` remain. Contents that are not
+    /// yet durable always stay.
+    pub fn release_contents(&mut self, max_bytes: u64) {
+        self.messages.evict(max_bytes, self.changes.durable_up_to);
     }
 
-    /// Registrations and inboxes go to `out`. Gives the new messages by id and key, and the changes of their places.
-    fn take_clients(&mut self, taken: &mut Taken, out: &mut Vec<Change>) -> (Vec<(MessageId, u32)>, Vec<Change>) {
+    /// Writes dirty registrations and inboxes to `out`. Returns the ids and keys of new messages, and the slot changes.
+    fn take_clients(
+        &mut self,
+        taken: &mut PendingFlush,
+        out: &mut Vec<Change>,
+    ) -> (Vec<(MessageId, u32)>, Vec<Change>) {
         let durable_up_to = self.changes.durable_up_to;
-        let (mut inboxes, mut places) = (Vec::new(), Vec::new());
+        let (mut inboxes, mut slots) = (Vec::new(), Vec::new());
         let mut messages: Vec<(MessageId, u32)> = Vec::new();
-        // Those that wait in several inboxes, or are kept in some, are met once for each.
-        let mut met: FxHashSet<MessageId> = FxHashSet::default();
+        // A message that is pending or retained in several inboxes is encountered once per inbox.
+        let mut seen: FxHashSet<MessageId> = FxHashSet::default();
         let mut clients = std::mem::take(&mut self.changes.clients);
         clients.sort_by_cached_key(|key| self.registry.try_get(*key).map(|client| client.id));
         for key in clients {
@@ -236,57 +239,60 @@ impl PostOffice {
             }
             describe::inbox(client, &mut inboxes);
             let inbox = &mut client.inbox;
-            let (floor, end) = (inbox.floor().0, inbox.end());
+            let (ack_floor, end) = (inbox.ack_floor().0, inbox.end());
             let stored = inbox.stored;
-            let removed_to = floor.min(stored.most);
-            if removed_to > stored.gone {
-                let [from, to] = [stored.gone, removed_to].map(|p| records::key(Kind::Slot, &[client.id.0, p + 1]));
-                places.push(Change::RemoveRange { from, to });
+            let removed_to = ack_floor.min(stored.written_up_to);
+            if removed_to > stored.removed_up_to {
+                let [from, to] =
+                    [stored.removed_up_to, removed_to].map(|p| records::key(Kind::Slot, &[client.id.0, p + 1]));
+                slots.push(Change::RemoveRange { from, to });
             }
-            for (position, slot) in inbox.messages_from(stored.sure + 1) {
+            for (offset, slot) in inbox.messages_from(stored.durable_up_to + 1) {
                 let message = self.messages.get(slot);
-                describe::slot(client.id, position, message.id, &mut places);
-                // A notice is younger than its id, and is stored with its one slot.
-                let is_new = message.id.index() > durable_up_to || message.notice().is_some();
-                let is_there_only = message.inboxes == 1 && message.kept() == 0;
-                if is_new && (is_there_only || met.insert(message.id)) {
+                describe::slot(client.id, offset, message.id, &mut slots);
+                // A receipt is newer than its id suggests, so it is always written with its slot.
+                let is_new = message.id.index() > durable_up_to || message.receipt().is_some();
+                let has_one_reference = message.inboxes == 1 && message.retained() == 0;
+                if is_new && (has_one_reference || seen.insert(message.id)) {
                     messages.push((message.id, slot));
                 }
             }
-            inbox.stored = Stored { gone: floor, sure: end, most: end };
+            inbox.stored = Stored { removed_up_to: ack_floor, durable_up_to: end, written_up_to: end };
             taken.clients.push((client.id, stored));
         }
-        for what in &taken.touched {
-            let key = match what {
-                Touched::Scheduled(due, id) => self.scheduled.get(&(*due, *id)).map(|scheduled| scheduled.key),
-                Touched::Kept(registration, position) => {
-                    self.registry.find(*registration).and_then(|client| client.kept(*position)).map(|kept| kept.key)
-                }
+        for dirty_key in &taken.dirty_keys {
+            let key = match dirty_key {
+                DirtyKey::Scheduled(due, id) => self.scheduled.get(&(*due, *id)).map(|scheduled| scheduled.key),
+                DirtyKey::Retained(registration, offset) => self
+                    .registry
+                    .find(*registration)
+                    .and_then(|client| client.retained(*offset))
+                    .map(|retained| retained.key),
                 _ => None,
             };
             let Some(key) = key else { continue };
             let id = self.messages.get(key).id;
-            if id.index() > durable_up_to && met.insert(id) {
+            if id.index() > durable_up_to && seen.insert(id) {
                 messages.push((id, key));
             }
         }
         messages.sort_unstable();
         out.append(&mut inboxes);
-        for (registration, position) in &taken.holes {
-            // What the floor has passed by now was removed as a range, and what has deregistered goes as a whole.
-            if self.registry.find(*registration).is_some_and(|client| client.inbox.floor().0 < *position) {
-                out.push(Change::Remove { key: records::key(Kind::Slot, &[registration.0, *position]) });
+        for (registration, offset) in &taken.ack_gaps {
+            // Offsets below the ack floor and inboxes of deregistered clients are already covered by range removals.
+            if self.registry.find(*registration).is_some_and(|client| client.inbox.ack_floor().0 < *offset) {
+                out.push(Change::Remove { key: records::key(Kind::Slot, &[registration.0, *offset]) });
             }
         }
-        (messages, places)
+        (messages, slots)
     }
 
-    fn take_streams(&mut self, taken: &mut Taken, out: &mut Vec<Change>) {
-        for key in std::mem::take(&mut self.changes.streams) {
-            let Some(stream) = self.streams.try_get_mut(key) else { continue };
-            if std::mem::take(&mut stream.dirty) {
-                describe::stream(stream, out);
-                taken.streams.push(stream.id);
+    fn take_producers(&mut self, taken: &mut PendingFlush, out: &mut Vec<Change>) {
+        for key in std::mem::take(&mut self.changes.producers) {
+            let Some(producer) = self.producers.try_get_mut(key) else { continue };
+            if std::mem::take(&mut producer.dirty) {
+                describe::producer(producer, out);
+                taken.producers.push(producer.id);
             }
         }
     }

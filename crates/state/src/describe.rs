@@ -1,49 +1,48 @@
-//! The state as records: what a checkpoint holds, and what the digest is made of.
+//! Serializes the state into records, for checkpoints and for the state digest.
 
 use bytes::Bytes;
 use serde::Serialize;
 use slab::Slab;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::PostOffice;
-use super::channels::{Channel, ChannelId};
-use super::checkpoint::{Change, Touched};
-use super::kept::{KeptMessage, KeptRecord};
+use super::StateMachine;
+use super::channels::{Topic, TopicId};
+use super::checkpoint::{Change, DirtyKey};
+use super::kept::{RetainedMessage, RetainedRecord};
 use super::messages::Message;
 use super::receipts::Tracked;
 use super::records::{
-    self, ChannelRecord, EnlistedRecord, InboxRecord, Kind, MessageRecord, MetaRecord, ProgressRecord, ReaderRecord,
-    RegistrationRecord, ScheduledRecord, ServerRecord, StreamRecord, TrackedRecord,
+    self, ClientConfigRecord, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, ProducerRecord,
+    ProgressRecord, RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
 };
 use super::registry::Client;
 use super::scheduled::Scheduled;
 use super::servers::{Progress, Servers};
-use super::streams::Stream;
+use super::streams::Producer;
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Incarnation, MessageId, Position, RegistrationId, Time};
+use restante_proto::{MessageId, Offset, RegistrationId, ReplicaId, Time};
 
-/// What a record is found by, behind its kind.
+/// The part of a record's key after its kind.
 pub(super) enum Id<'a> {
     Numbers(&'a [u64]),
     Bytes(&'a [u8]),
 }
 
-/// Bytes of a key, if its ids are numbers.
+/// Maximum size of a key with numeric ids, in bytes.
 const KEY_BYTES: usize = 3 + 2 * 8;
-/// Bytes of a plain message's record without its content, about. Most others have fewer.
+/// Typical size of a message record without its content, in bytes.
 const HEAD_BYTES: usize = 64;
-/// Bytes of the record of a place in an inbox, at most: a version and an id.
+/// Maximum size of a slot record, in bytes: a version and an id.
 const SLOT_BYTES: usize = 1 + 10;
 
-/// Where records go.
+/// A sink for records.
 pub(super) trait Records {
     fn put(&mut self, kind: Kind, id: Id<'_>, record: &impl Serialize, content: Bytes);
 }
 
-/// Changes to a checkpoint.
 impl Records for Vec<Change> {
     fn put(&mut self, kind: Kind, id: Id<'_>, record: &impl Serialize, content: Bytes) {
-        // A cut has thousands of them, and everything else waits for it: they are not to be moved as they grow.
+        // Preallocate: a flush has thousands of records and blocks the apply task while they are built.
         let head_bytes = if kind == Kind::Slot { SLOT_BYTES } else { HEAD_BYTES };
         let (mut key, mut head) = (Vec::with_capacity(KEY_BYTES), Vec::with_capacity(head_bytes));
         put_key(&mut key, kind, id);
@@ -52,11 +51,11 @@ impl Records for Vec<Change> {
     }
 }
 
-/// See [`PostOffice::digest`].
+/// The running sum of [`StateMachine::digest`].
 #[derive(Debug, Default)]
 struct Digest {
     sum: u64,
-    /// The record in hand; kept for its allocation, since there are as many records as there is state.
+    /// Scratch buffer for the current record.
     buffer: Vec<u8>,
 }
 
@@ -77,23 +76,23 @@ fn put_key(buffer: &mut Vec<u8>, kind: Kind, id: Id<'_>) {
     }
 }
 
-pub(super) fn meta(office: &PostOffice, to: &mut impl Records) {
+pub(super) fn meta(state: &StateMachine, to: &mut impl Records) {
     let record =
-        MetaRecord { applied: office.applied, time: office.time, quotas: office.quotas, malformed: office.malformed };
+        MetaRecord { applied: state.applied, time: state.time, quotas: state.quotas, malformed: state.malformed };
     to.put(Kind::Meta, Id::Numbers(&[]), &record, Bytes::new());
 }
 
-pub(super) fn progress(incarnation: Incarnation, progress: &Progress, to: &mut impl Records) {
+pub(super) fn progress(replica_id: ReplicaId, progress: &Progress, to: &mut impl Records) {
     let record = ProgressRecord { boot: progress.boot, last: progress.last };
-    to.put(Kind::Progress, Id::Numbers(&[incarnation]), &record, Bytes::new());
+    to.put(Kind::Progress, Id::Numbers(&[replica_id]), &record, Bytes::new());
 }
 
-pub(super) fn enrolments(servers: &Servers, to: &mut impl Records) {
+pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
     for (name, named) in &servers.names {
-        let listed = named.listed.as_ref();
+        let listed = named.entry.as_ref();
         let record = ServerRecord {
             address: listed.map(|listed| &*listed.address),
-            incarnation: listed.and_then(|listed| listed.incarnation),
+            replica_id: listed.and_then(|listed| listed.replica_id),
             added_by: named.added_by,
             removed_by: named.removed_by,
             drained: listed.is_some_and(|listed| listed.drained),
@@ -102,114 +101,121 @@ pub(super) fn enrolments(servers: &Servers, to: &mut impl Records) {
         };
         to.put(Kind::Server, Id::Bytes(name.as_bytes()), &record, Bytes::new());
     }
-    for incarnation in &servers.retired {
-        to.put(Kind::Retired, Id::Numbers(&[*incarnation]), &(), Bytes::new());
+    for replica_id in &servers.retired {
+        to.put(Kind::Retired, Id::Numbers(&[*replica_id]), &(), Bytes::new());
     }
-    for (disk, incarnation) in &servers.disks {
-        to.put(Kind::Disk, Id::Bytes(&disk.to_be_bytes()), incarnation, Bytes::new());
+    for (disk, replica_id) in &servers.disks {
+        to.put(Kind::Disk, Id::Bytes(&disk.to_be_bytes()), replica_id, Bytes::new());
     }
 }
 
 pub(super) fn registration(client: &Client, to: &mut impl Records) {
-    let record = RegistrationRecord { name: &client.name, nonce: client.nonce };
+    let record = RegistrationRecord { name: &client.name, request_id: client.request_id };
     to.put(Kind::Registration, Id::Numbers(&[client.id.0]), &record, Bytes::new());
 }
 
-/// What no record says, since it follows from the others; and, apart from its record, what may have been delivered: if that
-/// were missing there, nobody would notice before the next reader.
+/// Hashes a client's derived counters. The redelivery marks are hashed again so that omitting them from the inbox
+/// record is detected before the next attach.
 fn counts(client: &Client, is_listed: bool, to: &mut Digest) {
     let inbox = &client.inbox;
-    let counts = (client.scheduled, inbox.taken(), inbox.taken_bytes(), is_listed, inbox.marked(), inbox.exposed());
+    let counts = (
+        client.scheduled,
+        inbox.used_slots(),
+        inbox.used_bytes(),
+        is_listed,
+        inbox.redelivered_up_to(),
+        inbox.possibly_seen_up_to(),
+    );
     to.put(Kind::Inbox, Id::Numbers(&[client.id.0, 0]), &counts, Bytes::new());
 }
 
 pub(super) fn inbox(client: &Client, to: &mut impl Records) {
     let inbox = &client.inbox;
     let record = InboxRecord {
-        home: &client.home,
+        server: &client.assigned_server,
         last_seen: client.last_seen,
-        floor: inbox.floor().0,
+        ack_floor: inbox.ack_floor().0,
         end: inbox.end(),
         epoch: inbox.epoch(),
-        reader: inbox.reader().map(|reader| ReaderRecord {
-            nonce: reader.nonce,
-            window: reader.window,
-            present: reader.present,
-            home: reader.home.as_deref(),
+        consumer: inbox.consumer().map(|consumer| ConsumerRecord {
+            request_id: consumer.request_id,
+            prefetch: consumer.prefetch,
+            connected: consumer.connected,
+            server: consumer.server.as_deref(),
         }),
-        marked: inbox.marked(),
-        exposed: inbox.exposed(),
-        enlisted: client
-            .enlisted
+        redelivered_up_to: inbox.redelivered_up_to(),
+        possibly_seen_up_to: inbox.possibly_seen_up_to(),
+        config: client
+            .config
             .as_ref()
-            .map(|enlisted| EnlistedRecord { changes: enlisted.changes, changed_by: enlisted.changed_by }),
+            .map(|config| ClientConfigRecord { revision: config.revision, changed_by: config.changed_by }),
     };
     to.put(Kind::Inbox, Id::Numbers(&[client.id.0]), &record, Bytes::new());
 }
 
-pub(super) fn slot(registration: RegistrationId, position: Position, message: MessageId, to: &mut impl Records) {
-    to.put(Kind::Slot, Id::Numbers(&[registration.0, position.0]), &message, Bytes::new());
+pub(super) fn slot(registration: RegistrationId, offset: Offset, message: MessageId, to: &mut impl Records) {
+    to.put(Kind::Slot, Id::Numbers(&[registration.0, offset.0]), &message, Bytes::new());
 }
 
-pub(super) fn stream(stream: &Stream, to: &mut impl Records) {
-    let record = StreamRecord {
-        registration: stream.registration,
-        nonce: stream.nonce,
-        confirmed: stream.confirmed,
-        used: stream.used,
-        checked: stream.checked,
-        outcomes: &stream.outcomes,
-        unreached: &stream.unreached,
-        collected: stream.collected,
-        receipts: &stream.receipts,
+pub(super) fn producer(producer: &Producer, to: &mut impl Records) {
+    let record = ProducerRecord {
+        registration: producer.registration,
+        request_id: producer.request_id,
+        confirmed: producer.confirmed,
+        last_used: producer.last_used,
+        last_checked: producer.last_checked,
+        outcomes: &producer.outcomes,
+        unreached: &producer.unreached,
+        collected: producer.collected,
+        receipts: &producer.receipts,
     };
-    to.put(Kind::Stream, Id::Numbers(&[stream.id.0]), &record, Bytes::new());
+    to.put(Kind::Producer, Id::Numbers(&[producer.id.0]), &record, Bytes::new());
 }
 
 pub(super) fn message(message: &Message, content: Bytes, to: &mut impl Records) {
     let record = MessageRecord {
-        stream: message.stream,
-        number: message.number,
+        producer: message.producer,
+        sequence: message.sequence,
         time: message.time,
         from: &message.from,
         digest: message.digest,
         content_bytes: message.content_bytes,
-        channel: message.channel().map(|channel| &**channel),
+        topic: message.topic().map(|topic| &**topic),
+        wants_receipt: message.wants_receipt(),
         receipt: message.receipt(),
-        notice: message.notice(),
-        expires: message.expires(),
+        expires_at: message.expires_at(),
     };
     to.put(Kind::Message, Id::Numbers(&[message.id.0]), &record, content);
 }
 
-/// Where a message will be looked for when it expires follows from the other records, too. Gives in how many inboxes that is.
-fn places(office: &PostOffice, message: &Message, to: &mut Digest) -> usize {
-    let Some(expires) = message.expires() else { return 0 };
-    let places = office.places_of(expires, message.id);
-    to.put(Kind::Message, Id::Numbers(&[message.id.0, 0]), &places, Bytes::new());
-    places
+/// Hashes a message's entry in the derived expiry index. Returns the number of inboxes in it.
+fn expiry_slots(state: &StateMachine, message: &Message, to: &mut Digest) -> usize {
+    let Some(expires_at) = message.expires_at() else { return 0 };
+    let slots = state.expiry_slot_count(expires_at, message.id);
+    to.put(Kind::Message, Id::Numbers(&[message.id.0, 0]), &slots, Bytes::new());
+    slots
 }
 
-fn channel(id: ChannelId, channel: &Channel, to: &mut impl Records) {
-    let record = ChannelRecord { name: &channel.name, nonce: channel.nonce };
-    to.put(Kind::Channel, Id::Numbers(&[id.0]), &record, Bytes::new());
+fn topic(id: TopicId, topic: &Topic, to: &mut impl Records) {
+    let record = TopicRecord { name: &topic.name, request_id: topic.request_id };
+    to.put(Kind::Topic, Id::Numbers(&[id.0]), &record, Bytes::new());
 }
 
-fn member(channel: ChannelId, registration: RegistrationId, to: &mut impl Records) {
-    to.put(Kind::Member, Id::Numbers(&[channel.0, registration.0]), &(), Bytes::new());
+fn subscriber(topic: TopicId, registration: RegistrationId, to: &mut impl Records) {
+    to.put(Kind::Subscriber, Id::Numbers(&[topic.0, registration.0]), &(), Bytes::new());
 }
 
-fn subscription(registration: RegistrationId, pattern: &str, to: &mut impl Records) {
-    to.put(Kind::Subscription, Id::Bytes(&subscription_id(registration, pattern)), &(), Bytes::new());
+fn subscription(registration: RegistrationId, filter: &str, to: &mut impl Records) {
+    to.put(Kind::Subscription, Id::Bytes(&subscription_id(registration, filter)), &(), Bytes::new());
 }
 
-fn subscription_id(registration: RegistrationId, pattern: &str) -> Vec<u8> {
-    [&registration.0.to_be_bytes(), pattern.as_bytes()].concat()
+fn subscription_id(registration: RegistrationId, filter: &str) -> Vec<u8> {
+    [&registration.0.to_be_bytes(), filter.as_bytes()].concat()
 }
 
 fn tracked(message: MessageId, tracked: &Tracked, to: &mut impl Records) {
-    let Tracked { sender, stream, number, fate } = *tracked;
-    let record = TrackedRecord { sender, stream, number, fate };
+    let Tracked { sender, producer, sequence, outcome } = *tracked;
+    let record = TrackedRecord { sender, producer, sequence, outcome };
     to.put(Kind::Tracked, Id::Numbers(&[message.0]), &record, Bytes::new());
 }
 
@@ -219,57 +225,63 @@ fn scheduled(due: Time, message: MessageId, scheduled: &Scheduled, to: &mut impl
 }
 
 fn settings(client: &Client, to: &mut impl Records) {
-    let settings = client.enlisted.as_ref().map(|enlisted| enlisted.settings).unwrap_or_default();
+    let settings = client.config.as_ref().map(|config| config.settings).unwrap_or_default();
     if settings != InboxSettings::default() {
         to.put(Kind::Settings, Id::Numbers(&[client.id.0]), &settings, Bytes::new());
     }
 }
 
-fn kept(office: &PostOffice, registration: RegistrationId, position: u64, kept: &KeptMessage, to: &mut impl Records) {
-    let record = KeptRecord { message: office.messages.get(kept.key).id, until: kept.until };
-    to.put(Kind::Kept, Id::Numbers(&[registration.0, position]), &record, Bytes::new());
+fn retained(
+    state: &StateMachine,
+    registration: RegistrationId,
+    offset: u64,
+    retained: &RetainedMessage,
+    to: &mut impl Records,
+) {
+    let record = RetainedRecord { message: state.messages.get(retained.key).id, until: retained.until };
+    to.put(Kind::Retained, Id::Numbers(&[registration.0, offset]), &record, Bytes::new());
 }
 
-/// The change that brings a checkpoint to where the state is.
-pub(super) fn touched(office: &PostOffice, what: &Touched, to: &mut Vec<Change>) {
+/// Appends a put for a dirty key, or a removal if its object no longer exists.
+pub(super) fn dirty_key(state: &StateMachine, dirty: &DirtyKey, to: &mut Vec<Change>) {
     let before = to.len();
-    let key = match what {
-        Touched::Channel(id) => {
-            office.channels.get(*id).into_iter().for_each(|known| channel(*id, known, to));
-            records::key(Kind::Channel, &[id.0])
+    let key = match dirty {
+        DirtyKey::Topic(id) => {
+            state.topics.get(*id).into_iter().for_each(|existing| topic(*id, existing, to));
+            records::key(Kind::Topic, &[id.0])
         }
-        Touched::Member(id, registration) => {
-            if office.channels.get(*id).is_some_and(|known| known.members.contains_key(registration)) {
-                member(*id, *registration, to);
+        DirtyKey::Subscriber(id, registration) => {
+            if state.topics.get(*id).is_some_and(|existing| existing.subscribers.contains_key(registration)) {
+                subscriber(*id, *registration, to);
             }
-            records::key(Kind::Member, &[id.0, registration.0])
+            records::key(Kind::Subscriber, &[id.0, registration.0])
         }
-        Touched::Subscription(registration, pattern) => {
-            let enlisted = office.registry.find(*registration).and_then(|client| client.enlisted.as_ref());
-            if enlisted.is_some_and(|enlisted| enlisted.patterns.contains(pattern)) {
-                subscription(*registration, pattern, to);
+        DirtyKey::Subscription(registration, filter) => {
+            let config = state.registry.find(*registration).and_then(|client| client.config.as_ref());
+            if config.is_some_and(|config| config.filters.contains(filter)) {
+                subscription(*registration, filter, to);
             }
             let mut key = Vec::new();
-            records::put_key_of_bytes(&mut key, Kind::Subscription, &subscription_id(*registration, pattern));
+            records::put_key_of_bytes(&mut key, Kind::Subscription, &subscription_id(*registration, filter));
             key
         }
-        Touched::Tracked(message) => {
-            office.tracked.get(message).into_iter().for_each(|known| tracked(*message, known, to));
+        DirtyKey::Tracked(message) => {
+            state.tracked.get(message).into_iter().for_each(|existing| tracked(*message, existing, to));
             records::key(Kind::Tracked, &[message.0])
         }
-        Touched::Scheduled(due, message) => {
-            let known = office.scheduled.get(&(*due, *message));
-            known.into_iter().for_each(|known| scheduled(*due, *message, known, to));
+        DirtyKey::Scheduled(due, message) => {
+            let existing = state.scheduled.get(&(*due, *message));
+            existing.into_iter().for_each(|existing| scheduled(*due, *message, existing, to));
             records::key(Kind::Scheduled, &[due.0, message.0])
         }
-        Touched::Settings(registration) => {
-            office.registry.find(*registration).into_iter().for_each(|client| settings(client, to));
+        DirtyKey::Settings(registration) => {
+            state.registry.find(*registration).into_iter().for_each(|client| settings(client, to));
             records::key(Kind::Settings, &[registration.0])
         }
-        Touched::Kept(registration, position) => {
-            let known = office.registry.find(*registration).and_then(|client| client.kept(*position));
-            known.into_iter().for_each(|known| kept(office, *registration, *position, known, to));
-            records::key(Kind::Kept, &[registration.0, *position])
+        DirtyKey::Retained(registration, offset) => {
+            let existing = state.registry.find(*registration).and_then(|client| client.retained(*offset));
+            existing.into_iter().for_each(|existing| retained(state, *registration, *offset, existing, to));
+            records::key(Kind::Retained, &[registration.0, *offset])
         }
     };
     if to.len() == before {
@@ -277,156 +289,162 @@ pub(super) fn touched(office: &PostOffice, what: &Touched, to: &mut Vec<Change>)
     }
 }
 
-/// Places without anything that count as one record. Where there was once much more than now, there are millions.
-const EMPTY: usize = 16;
+/// Number of vacant slab slots that count as one record of digest work. A slab that has shrunk can have millions.
+const SCAN_SLOTS_MAX: usize = 16;
 
-/// What is at `place`, or at the first of the next few places that has anything, and where that is; without anything
-/// there, where to go on. `None` behind the last place.
-pub(super) fn at_or_after<T>(things: &Slab<T>, place: usize) -> Option<(usize, Option<&T>)> {
-    let end = things.capacity().min(place + EMPTY);
-    let found = (place..end).find_map(|key| Some((key, Some(things.get(key)?))));
-    found.or((place < end).then_some((end, None)))
+/// Scans up to [`SCAN_SLOTS_MAX`] slab slots from `index`. Returns the first occupied slot and its value, or else the
+/// index to continue from. Returns `None` past the end.
+pub(super) fn at_or_after<T>(slab: &Slab<T>, index: usize) -> Option<(usize, Option<&T>)> {
+    let end = slab.capacity().min(index + SCAN_SLOTS_MAX);
+    let found = (index..end).find_map(|key| Some((key, Some(slab.get(key)?))));
+    found.or((index < end).then_some((end, None)))
 }
 
-/// How far the digest of a state has been computed: see [`PostOffice::digest_some`].
+/// The progress of an incremental digest. See [`StateMachine::digest_step`].
 #[derive(Debug, Default)]
-pub struct Digesting {
+pub struct DigestProgress {
     applied: u64,
     digest: Digest,
-    place: Place,
+    cursor: DigestCursor,
 }
 
-/// What comes next.
+/// The next object to hash.
 #[derive(Debug, Default)]
-enum Place {
+enum DigestCursor {
     #[default]
-    Beginning,
-    /// The client behind this many others in the registry, from this position of its inbox.
+    Start,
+    /// A client's slab index and the next offset in its inbox.
     Client(usize, u64),
-    Stream(usize),
+    Producer(usize),
     Message(usize),
-    /// The first one with this id or a greater one.
-    Channel(ChannelId),
+    /// The first topic with at least this id.
+    Topic(TopicId),
     Tracked(MessageId),
-    /// The first one with this time and id or greater ones.
+    /// The first delayed message with at least this due time and id.
     Scheduled(Time, MessageId),
     Done,
 }
 
-impl Digesting {
-    /// Whether what was read so far is of another state than the one that is there after entry `applied`.
-    pub fn is_of_before(&self, applied: u64) -> bool {
+impl DigestProgress {
+    /// Whether the partial digest belongs to another log index than `applied`.
+    pub fn is_stale(&self, applied: u64) -> bool {
         self.applied != applied
     }
 }
 
-impl PostOffice {
-    /// A digest of the whole logical state: the sum, modulo 2⁶⁴, of the XXH3 of every record that a full checkpoint
-    /// would hold (key, a zero byte, value without content). A sum, so that no order matters; contents are in it by
-    /// their digest, so that it does not matter where they are. What is counted along for each client and for what expires, and counted anew
-    /// at a start, is in it as well. Takes time in proportion to the state.
+impl StateMachine {
+    /// A digest of the whole logical state: the wrapping sum of the XXH3 hashes of all checkpoint records and derived
+    /// counters.
+    ///
+    /// A sum is independent of order. Contents enter through their own digests, so it does not matter whether they are
+    /// in memory. Takes time proportional to the size of the state.
     pub fn digest(&self) -> u64 {
-        let mut digesting = Digesting::default();
+        let mut progress_state = DigestProgress::default();
         loop {
-            if let Some(digest) = self.digest_some(&mut digesting, self.applied, usize::MAX) {
+            if let Some(digest) = self.digest_step(&mut progress_state, self.applied, usize::MAX) {
                 return digest;
             }
         }
     }
 
-    /// Goes on computing [`Self::digest`], over about so many records, and gives it at the end. `applied` is the last entry
-    /// that is in the state, whatever it was: if there was one since the last call it begins anew. So whoever must not hold
-    /// the state up for long asks again and again, and comes to the end once nothing is applied for a while.
-    pub fn digest_some(&self, digesting: &mut Digesting, applied: u64, records: usize) -> Option<u64> {
-        if digesting.applied != applied {
-            *digesting = Digesting { applied, ..Digesting::default() };
+    /// Advances [`Self::digest`] by about `records` records, and returns the digest once it is complete.
+    ///
+    /// `applied` is the last applied log index, including Raft's own entries. If it changed since the previous call,
+    /// the computation restarts, so it only completes while the state is idle.
+    pub fn digest_step(&self, progress_state: &mut DigestProgress, applied: u64, records: usize) -> Option<u64> {
+        if progress_state.applied != applied {
+            *progress_state = DigestProgress { applied, ..DigestProgress::default() };
         }
         let mut left = records;
         while left > 0 {
-            let (place, read) = self.digest_at(digesting, left);
-            digesting.place = place;
+            let (index, read) = self.digest_at(progress_state, left);
+            progress_state.cursor = index;
             left = left.saturating_sub(read.max(1));
-            if let Place::Done = digesting.place {
-                return Some(digesting.digest.sum);
+            if let DigestCursor::Done = progress_state.cursor {
+                return Some(progress_state.digest.sum);
             }
         }
         None
     }
 
-    /// Adds what is at the place. Gives the next one, and how many records that were.
-    fn digest_at(&self, digesting: &mut Digesting, most: usize) -> (Place, usize) {
-        let to = &mut digesting.digest;
-        match digesting.place {
-            Place::Beginning => {
+    /// Hashes the object at the cursor. Returns the next cursor and the number of records hashed.
+    fn digest_at(&self, progress_state: &mut DigestProgress, max_records: usize) -> (DigestCursor, usize) {
+        let to = &mut progress_state.digest;
+        match progress_state.cursor {
+            DigestCursor::Start => {
                 meta(self, to);
-                self.servers.progress.iter().for_each(|(incarnation, known)| progress(*incarnation, known, to));
-                enrolments(&self.servers, to);
-                (Place::Client(0, 0), 1)
+                self.servers.progress.iter().for_each(|(replica_id, existing)| progress(*replica_id, existing, to));
+                membership(&self.servers, to);
+                (DigestCursor::Client(0, 0), 1)
             }
-            Place::Client(place, from) => {
-                let Some((place, client)) = self.registry.at_or_after(place) else { return (Place::Stream(0), 0) };
-                let Some(client) = client else { return (Place::Client(place, 0), 0) };
+            DigestCursor::Client(index, from) => {
+                let Some((index, client)) = self.registry.at_or_after(index) else {
+                    return (DigestCursor::Producer(0), 0);
+                };
+                let Some(client) = client else { return (DigestCursor::Client(index, 0), 0) };
                 let mut read = 0;
                 if from == 0 {
                     registration(client, to);
                     inbox(client, to);
-                    counts(client, self.registry.is_listed_at_home(client), to);
-                    if let Some(enlisted) = &client.enlisted {
-                        enlisted.channels.iter().for_each(|id| member(*id, client.id, to));
-                        enlisted.patterns.iter().for_each(|pattern| subscription(client.id, pattern, to));
+                    counts(client, self.registry.is_in_server_index(client), to);
+                    if let Some(config) = &client.config {
+                        config.topics.iter().for_each(|id| subscriber(*id, client.id, to));
+                        config.filters.iter().for_each(|filter| subscription(client.id, filter, to));
                         settings(client, to);
-                        let messages = enlisted.kept.messages.iter();
-                        messages.for_each(|(position, known)| kept(self, client.id, *position, known, to));
-                        read = enlisted.len() + enlisted.kept.messages.len();
+                        let messages = config.retained.messages.iter();
+                        messages.for_each(|(offset, existing)| retained(self, client.id, *offset, existing, to));
+                        read = config.len() + config.retained.messages.len();
                     }
                 }
-                for (position, key) in client.inbox.messages_from(from) {
-                    if read >= most {
-                        return (Place::Client(place, position.0), read);
+                for (offset, key) in client.inbox.messages_from(from) {
+                    if read >= max_records {
+                        return (DigestCursor::Client(index, offset.0), read);
                     }
                     read += 1;
-                    slot(client.id, position, self.messages.get(key).id, to);
+                    slot(client.id, offset, self.messages.get(key).id, to);
                 }
-                (Place::Client(place + 1, 0), read)
+                (DigestCursor::Client(index + 1, 0), read)
             }
-            Place::Stream(place) => {
-                let Some((place, known)) = self.streams.at_or_after(place) else { return (Place::Message(0), 0) };
-                let Some(known) = known else { return (Place::Stream(place), 0) };
-                stream(known, to);
-                // All that it keeps is in that one record.
-                (Place::Stream(place + 1), 1 + (known.outcomes.len() + known.receipts.len()) / 8)
-            }
-            Place::Message(place) => {
-                let Some((place, known)) = self.messages.at_or_after(place) else {
-                    return (Place::Channel(ChannelId::default()), 0);
+            DigestCursor::Producer(index) => {
+                let Some((index, existing)) = self.producers.at_or_after(index) else {
+                    return (DigestCursor::Message(0), 0);
                 };
-                let Some(known) = known else { return (Place::Message(place), 0) };
-                message(known, Bytes::new(), to);
-                let places = places(self, known, to);
-                (Place::Message(place + 1), 1 + places)
+                let Some(existing) = existing else { return (DigestCursor::Producer(index), 0) };
+                producer(existing, to);
+                // A producer's record grows with its stored outcomes and receipts, so weight it accordingly.
+                (DigestCursor::Producer(index + 1), 1 + (existing.outcomes.len() + existing.receipts.len()) / 8)
             }
-            Place::Channel(id) => {
-                let Some((id, known)) = self.channels.at_or_after(id) else {
-                    return (Place::Tracked(MessageId::default()), 0);
+            DigestCursor::Message(index) => {
+                let Some((index, existing)) = self.messages.at_or_after(index) else {
+                    return (DigestCursor::Topic(TopicId::default()), 0);
                 };
-                channel(id, known, to);
-                (Place::Channel(restante_proto::Id(id.0 + 1)), 1)
+                let Some(existing) = existing else { return (DigestCursor::Message(index), 0) };
+                message(existing, Bytes::new(), to);
+                let slots = expiry_slots(self, existing, to);
+                (DigestCursor::Message(index + 1), 1 + slots)
             }
-            Place::Tracked(message) => {
-                let Some((message, known)) = self.tracked.range(message..).next() else {
-                    return (Place::Scheduled(Time(0), MessageId::default()), 0);
+            DigestCursor::Topic(id) => {
+                let Some((id, existing)) = self.topics.at_or_after(id) else {
+                    return (DigestCursor::Tracked(MessageId::default()), 0);
                 };
-                tracked(*message, known, to);
-                (Place::Tracked(restante_proto::Id(message.0 + 1)), 1)
+                topic(id, existing, to);
+                (DigestCursor::Topic(restante_proto::Id(id.0 + 1)), 1)
             }
-            Place::Scheduled(due, message) => {
-                let Some(((due, message), known)) = self.scheduled.range((due, message)..).next() else {
-                    return (Place::Done, 0);
+            DigestCursor::Tracked(message) => {
+                let Some((message, existing)) = self.tracked.range(message..).next() else {
+                    return (DigestCursor::Scheduled(Time(0), MessageId::default()), 0);
                 };
-                scheduled(*due, *message, known, to);
-                (Place::Scheduled(*due, restante_proto::Id(message.0 + 1)), 1)
+                tracked(*message, existing, to);
+                (DigestCursor::Tracked(restante_proto::Id(message.0 + 1)), 1)
             }
-            Place::Done => (Place::Done, 0),
+            DigestCursor::Scheduled(due, message) => {
+                let Some(((due, message), existing)) = self.scheduled.range((due, message)..).next() else {
+                    return (DigestCursor::Done, 0);
+                };
+                scheduled(*due, *message, existing, to);
+                (DigestCursor::Scheduled(*due, restante_proto::Id(message.0 + 1)), 1)
+            }
+            DigestCursor::Done => (DigestCursor::Done, 0),
         }
     }
 }

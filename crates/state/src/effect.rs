@@ -1,197 +1,197 @@
-//! What applying an entry brings about, told to whoever waits for it.
+//! The effects of applying a log entry.
 
 use restante_proto::client::{PresenceEvent, SendFailure};
-use restante_proto::sharing::Fate;
+use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
-    Epoch, Incarnation, Name, Nonce, Number, Origin, Position, Refusal, RegistrationId, SendOutcome, StreamId,
+    Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
 };
 
-/// Something that somebody may wait for, told in the order in which it happened.
+/// Something that happened while an entry was applied. Effects are emitted in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect<'a> {
-    /// A batch was judged; if it was applied, its outcomes follow.
+    /// A batch was deduplicated. If it was applied, the effects of its commands follow.
     Batch {
-        /// Where it came from.
+        /// The server that formed the batch.
         origin: Origin,
-        /// Its number.
+        /// The batch's sequence number.
         sequence: u64,
-        /// What became of it.
-        verdict: BatchVerdict,
+        /// Whether the batch was applied.
+        outcome: BatchOutcome,
     },
-    /// A send was judged.
+    /// A send has a result.
     Sent {
-        /// The batch's origin, whose home server waits.
+        /// The server that is waiting for the result.
         origin: Origin,
-        /// The sender's stream.
-        stream: StreamId,
-        /// The send's number.
-        number: Number,
-        /// What became of it.
+        /// The sending producer.
+        producer: ProducerId,
+        /// The send's sequence.
+        sequence: Sequence,
+        /// The send's outcome, or why it was not applied.
         result: Result<SendOutcome, SendFailure>,
-        /// It was carried out before, and this is what became of it then.
-        repeated: bool,
+        /// Whether this was a resend, in which case `result` is the original outcome.
+        duplicate: bool,
     },
-    /// A command with a nonce was carried out or refused.
-    Answered {
-        /// The batch's origin, whose home server waits.
+    /// A command with a request id was applied or rejected.
+    Responded {
+        /// The server that is waiting for the response.
         origin: Origin,
-        /// The command's nonce.
-        nonce: Nonce,
-        /// The answer.
-        answer: Answer,
+        /// The command's request id.
+        request_id: RequestId,
+        /// The command's result.
+        response: Response,
     },
-    /// An inbox grew.
-    Arrived {
-        /// Whose inbox.
+    /// A message was appended to an inbox.
+    Appended {
+        /// The inbox.
         registration: RegistrationId,
-        /// The new message's position.
-        position: Position,
+        /// The new message's offset.
+        offset: Offset,
     },
-    /// An acknowledgement of the current epoch took effect, or was a repeat of one that had.
-    Acknowledged {
-        /// Whose inbox.
+    /// An ack from the current epoch was applied. Also emitted for duplicates.
+    Acked {
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// Everything up to here is acknowledged by now.
-        up_to: Position,
+        /// The new ack floor.
+        up_to: Offset,
     },
-    /// An epoch is over: its reader, if it is still there, counts no more. Told also of an epoch whose reader had
-    /// detached, since a home may have missed that, and of an inbox that ends and never had one: somebody may look into it.
+    /// An epoch ended. Also emitted if its consumer had detached, because a server may have missed the detach, and when
+    /// an inbox that never had a consumer is deleted, because a peek may be waiting on it.
     Fenced {
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
         /// The epoch that ended.
         epoch: Epoch,
-        /// The epoch in force; `None` if the registration ended.
+        /// The current epoch, or `None` if the registration ended.
         by: Option<Epoch>,
     },
-    /// An epoch's reader is not attached to that home any more: its connection is gone, or the same request to attach
-    /// came through another home. What that home delivered from here on would count as seen by nobody, so it must not.
-    Left {
-        /// Whose inbox.
+    /// A consumer is no longer attached on a server: its connection was lost, or its attach request was retried through
+    /// another server. That server must stop delivering, because further deliveries would not be marked as redelivered.
+    ConsumerLost {
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch, which goes on.
+        /// The consumer's epoch, which remains current.
         epoch: Epoch,
-        /// Where it was attached.
-        home: Name,
+        /// The server that the consumer was attached on.
+        server: Name,
     },
-    /// A stream was closed, has expired, or its client deregistered.
-    StreamClosed {
-        /// The stream.
-        stream: StreamId,
+    /// A producer was closed explicitly, by its idle timeout or by deregistration.
+    ProducerClosed {
+        /// The closed producer.
+        producer: ProducerId,
     },
-    /// A message that waited in that inbox does so no more, and nobody has acknowledged it.
+    /// An unacked message was removed from an inbox.
     Withdrawn {
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
-        /// Where it was.
-        position: Position,
-        /// It made room for a later one; else it has expired.
+        /// The message's offset.
+        offset: Offset,
+        /// `true` if the message was dropped on overflow, `false` if it expired.
         dropped: bool,
     },
-    /// A message that was sent with a receipt waits nowhere any more, or that is told again.
-    Delivered {
-        /// The stream of the send.
-        stream: StreamId,
-        /// Which of the stream's delivered receipts this is, counted from 1.
-        sequence: u64,
-        /// The send's number.
-        number: Number,
-        /// What became of it.
-        fate: Fate,
+    /// A delivery receipt was issued or is being resent.
+    DeliveryReceipt {
+        /// The producer that sent the message.
+        producer: ProducerId,
+        /// Index among the producer's receipts, starting at 1.
+        receipt_index: u64,
+        /// The send's sequence.
+        sequence: Sequence,
+        /// What happened to the message's copies.
+        outcome: DeliveryOutcome,
     },
-    /// Something changed of who is there.
+    /// A client's presence changed.
     Presence(Box<PresenceEvent>),
-    /// A command was skipped because it is malformed. Servers check commands before they forward them, so this is a
-    /// fault worth a line in the log.
+    /// A malformed command was skipped. Servers validate commands before forwarding them, so this indicates a bug and
+    /// should be logged.
     Skipped {
         /// The batch's origin.
         origin: Origin,
-        /// Why.
+        /// What is wrong with the command.
         reason: &'a str,
     },
 }
 
 impl Effect<'_> {
-    /// Whether the list of servers may be another one by now.
+    /// Whether this effect may have changed the list of servers.
     pub fn changes_servers(&self) -> bool {
-        let Self::Answered { answer, .. } = self else { return false };
-        matches!(answer, Answer::ServerAdded | Answer::ServerRemoved | Answer::Enrolled { .. })
+        let Self::Responded { response: answer, .. } = self else { return false };
+        matches!(answer, Response::ServerAdded | Response::ServerRemoved | Response::Joined { .. })
     }
 }
 
-/// What became of a batch.
+/// The result of deduplicating a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BatchVerdict {
-    /// Its commands were applied.
+pub enum BatchOutcome {
+    /// The batch's commands were applied.
     Applied,
-    /// It had been applied before, or comes from an older boot of its server: nothing was done.
-    Repeat,
-    /// Batches are missing before it: nothing was done.
+    /// The batch was ignored because it was already applied or comes from an older boot.
+    Duplicate,
+    /// The batch was ignored because earlier ones are missing.
     Gap {
         /// The sequence number that is expected next.
         expected: u64,
     },
 }
 
-/// The answer to a command that has a nonce.
+/// The response to a command with a request id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// The name is registered.
     Registered {
-        /// The registration.
+        /// The registration's id.
         registration: RegistrationId,
     },
     /// The registration has ended.
     Deregistered,
-    /// The stream is open.
-    StreamOpened {
-        /// The stream.
-        stream: StreamId,
+    /// The producer is open.
+    ProducerOpened {
+        /// The producer's id.
+        producer: ProducerId,
         /// The sender's registration.
         registration: RegistrationId,
     },
-    /// The stream is closed.
-    StreamClosed,
-    /// The asker reads the inbox now.
+    /// The producer is closed.
+    ProducerClosed,
+    /// The requester is now the inbox's consumer.
     Attached {
-        /// Whose inbox.
+        /// The inbox.
         registration: RegistrationId,
-        /// The reader's epoch.
+        /// The consumer's epoch.
         epoch: Epoch,
-        /// Everything up to here is acknowledged.
-        acknowledged: Position,
+        /// The ack floor.
+        acked: Offset,
     },
-    /// The epoch has no reader any more.
+    /// The consumer has detached.
     Detached,
-    /// The server's disk has a Raft id.
-    Enrolled {
-        /// The id.
-        incarnation: Incarnation,
+    /// The server's disk has a replica id.
+    Joined {
+        /// The disk's replica id.
+        replica_id: ReplicaId,
     },
-    /// The server belongs to the cluster.
+    /// The server is a member of the cluster.
     ServerAdded,
-    /// The server does not belong to the cluster.
+    /// The server is no longer a member of the cluster.
     ServerRemoved,
-    /// The client has this home.
-    HomeSet {
+    /// The client is assigned to the requested server.
+    ServerAssigned {
         /// The client's registration.
         registration: RegistrationId,
     },
-    /// The acknowledgement counted.
-    Acknowledged {
-        /// Whose inbox.
+    /// The sessionless ack was applied.
+    Acked {
+        /// The inbox.
         registration: RegistrationId,
-        /// The epoch in force.
+        /// The current epoch.
         epoch: Epoch,
-        /// Everything up to here is acknowledged.
-        up_to: Position,
+        /// The new ack floor.
+        up_to: Offset,
     },
-    /// The server is drained, or is not any more, as was asked.
+    /// The server was drained or undrained as requested.
     ServerDrained,
-    /// What was asked for is so, and there is nothing to tell.
+    /// The command succeeded and has no result.
     Done,
-    /// Nothing was done.
-    Refused(Refusal),
+    /// The command was rejected.
+    Rejected(ErrorCode),
 }

@@ -1,169 +1,175 @@
-//! Commands about channels, making and ending them, joining and leaving, subscribing to patterns of their names; and what
-//! clients set for their inboxes.
+//! Commands that create and delete topics and change a client's subscriptions or inbox settings.
 //!
-//! All of it is ordered with the messages by the log: who is a member when a send is applied gets it.
+//! The log orders these commands with the messages: a publish reaches exactly the clients that are subscribed when it
+//! is applied.
 
-use super::PostOffice;
-use super::apply::At;
-use super::channels::{Channel, Clients, Enlisted};
-use super::checkpoint::Touched;
-use super::effect::Answer;
-use restante_proto::limits::{CHANNELS_MAX, ENLISTMENTS_MAX, FANOUT_MAX, KEPT_MESSAGES_MAX};
-use restante_proto::sharing::{Enlistment, InboxSettings, is_channel, is_pattern};
-use restante_proto::{Name, Nonce, Refusal};
+use super::StateMachine;
+use super::apply::CommandContext;
+use super::channels::{ClientConfig, Clients, Topic};
+use super::checkpoint::DirtyKey;
+use super::effect::Response;
+use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
+use restante_proto::{ErrorCode, Name, RequestId};
 
-impl PostOffice {
-    pub(super) fn create_channel(&mut self, at: At<'_>, nonce: Nonce, name: &str) -> Result<Answer, Refusal> {
-        let name = channel_name(name)?;
-        if let Some(known) = self.channels.id_of(&name).and_then(|id| self.channels.get(id)) {
-            return if known.nonce == nonce { Ok(Answer::Done) } else { Err(Refusal::ChannelExists) };
-        }
-        if self.channels.len() >= CHANNELS_MAX {
-            return Err(Refusal::TooManyChannels { limit: CHANNELS_MAX });
-        }
-        self.channels.insert(at.id, Channel { name, nonce, members: Clients::new() });
-        self.changes.touch(Touched::Channel(at.id));
-        Ok(Answer::Done)
-    }
-
-    pub(super) fn delete_channel(&mut self, name: &str) -> Result<Answer, Refusal> {
-        let id = self.channels.id_of(name).ok_or(Refusal::NoSuchChannel)?;
-        let channel = self.channels.remove(id).ok_or(Refusal::NoSuchChannel)?;
-        self.changes.touch(Touched::Channel(id));
-        for (registration, key) in channel.members {
-            if let Some(enlisted) = &mut self.registry.get_mut(key).enlisted {
-                enlisted.channels.remove(&id);
-            }
-            self.changes.touch(Touched::Member(id, registration));
-        }
-        Ok(Answer::Done)
-    }
-
-    /// Carries out a change, if it is asked for by somebody who knows how many there were.
-    pub(super) fn enlist(
+impl StateMachine {
+    pub(super) fn create_topic(
         &mut self,
-        nonce: Nonce,
+        context: CommandContext<'_>,
+        request_id: RequestId,
+        name: &str,
+    ) -> Result<Response, ErrorCode> {
+        let name = topic_name(name)?;
+        if let Some(existing) = self.topics.id_of(&name).and_then(|id| self.topics.get(id)) {
+            return if existing.request_id == request_id { Ok(Response::Done) } else { Err(ErrorCode::TopicExists) };
+        }
+        if self.topics.len() >= TOPICS_MAX {
+            return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
+        }
+        self.topics.insert(context.id, Topic { name, request_id, subscribers: Clients::new() });
+        self.changes.touch(DirtyKey::Topic(context.id));
+        Ok(Response::Done)
+    }
+
+    pub(super) fn delete_topic(&mut self, name: &str) -> Result<Response, ErrorCode> {
+        let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
+        let topic = self.topics.remove(id).ok_or(ErrorCode::NoSuchTopic)?;
+        self.changes.touch(DirtyKey::Topic(id));
+        for (registration, key) in topic.subscribers {
+            if let Some(config) = &mut self.registry.get_mut(key).config {
+                config.topics.remove(&id);
+            }
+            self.changes.touch(DirtyKey::Subscriber(id, registration));
+        }
+        Ok(Response::Done)
+    }
+
+    /// Applies a client update if `expected` is the client's current revision.
+    pub(super) fn update_client(
+        &mut self,
+        request_id: RequestId,
         name: &str,
         expected: u64,
-        change: Enlistment<'_>,
-    ) -> Result<Answer, Refusal> {
-        let key = self.registry.key_of(name).ok_or(Refusal::NotRegistered)?;
+        change: ClientUpdate<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
         self.touch_client(key);
         let client = self.registry.get_mut(key);
-        let begun = client.id.0;
-        let enlisted =
-            client.enlisted.get_or_insert_with(|| Box::new(Enlisted { changes: begun, ..Enlisted::default() }));
-        if enlisted.changed_by == nonce && enlisted.changes > begun {
-            return Ok(Answer::Done);
+        let initial_revision = client.id.0;
+        let config = client
+            .config
+            .get_or_insert_with(|| Box::new(ClientConfig { revision: initial_revision, ..ClientConfig::default() }));
+        if config.changed_by == request_id && config.revision > initial_revision {
+            return Ok(Response::Done);
         }
-        let current = enlisted.changes;
+        let current = config.revision;
         if current != expected {
-            return Err(Refusal::EnlistmentsMoved { current });
+            return Err(ErrorCode::RevisionMismatch { current });
         }
-        // A late copy of one that is refused must not come true either.
-        enlisted.changes += 1;
-        enlisted.changed_by = 0;
-        self.change_enlistment(key, change)?;
-        if let Some(enlisted) = &mut self.registry.get_mut(key).enlisted {
-            enlisted.changed_by = nonce;
+        // Advance the revision even if the update is rejected, so that a delayed copy cannot succeed later.
+        config.revision += 1;
+        config.changed_by = 0;
+        self.apply_client_update(key, change)?;
+        if let Some(config) = &mut self.registry.get_mut(key).config {
+            config.changed_by = request_id;
         }
-        Ok(Answer::Done)
+        Ok(Response::Done)
     }
 
-    fn change_enlistment(&mut self, key: u32, change: Enlistment<'_>) -> Result<(), Refusal> {
+    fn apply_client_update(&mut self, key: u32, change: ClientUpdate<'_>) -> Result<(), ErrorCode> {
         let client = self.registry.get_mut(key);
         let registration = client.id;
-        let Some(enlisted) = &mut client.enlisted else { return Ok(()) };
-        let limit = ENLISTMENTS_MAX as u64;
+        let Some(config) = &mut client.config else { return Ok(()) };
+        let limit = SUBSCRIPTIONS_MAX as u64;
         match change {
-            Enlistment::Join(name) => {
-                let id = self.channels.id_of(name).ok_or(Refusal::NoSuchChannel)?;
-                let channel = self.channels.get_mut(id).ok_or(Refusal::NoSuchChannel)?;
-                if channel.members.contains_key(&registration) {
+            ClientUpdate::Subscribe(name) => {
+                let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
+                let topic = self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?;
+                if topic.subscribers.contains_key(&registration) {
                     return Ok(());
                 }
-                if enlisted.len() >= ENLISTMENTS_MAX {
-                    return Err(Refusal::TooManyEnlistments { limit });
+                if config.len() >= SUBSCRIPTIONS_MAX {
+                    return Err(ErrorCode::TooManySubscriptions { limit });
                 }
-                if channel.members.len() >= FANOUT_MAX {
-                    return Err(Refusal::ChannelFull { limit: FANOUT_MAX as u64 });
+                if topic.subscribers.len() >= FANOUT_MAX {
+                    return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
                 }
-                channel.members.insert(registration, key);
-                enlisted.channels.insert(id);
-                self.changes.touch(Touched::Member(id, registration));
+                topic.subscribers.insert(registration, key);
+                config.topics.insert(id);
+                self.changes.touch(DirtyKey::Subscriber(id, registration));
             }
-            Enlistment::Leave(name) => {
-                let id = self.channels.id_of(name).ok_or(Refusal::NoSuchChannel)?;
-                let channel = self.channels.get_mut(id).ok_or(Refusal::NoSuchChannel)?;
-                if channel.members.remove(&registration).is_some() {
-                    enlisted.channels.remove(&id);
-                    self.changes.touch(Touched::Member(id, registration));
+            ClientUpdate::Unsubscribe(name) => {
+                let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
+                let topic = self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?;
+                if topic.subscribers.remove(&registration).is_some() {
+                    config.topics.remove(&id);
+                    self.changes.touch(DirtyKey::Subscriber(id, registration));
                 }
             }
-            Enlistment::Subscribe(pattern) => {
-                if !is_pattern(pattern) {
-                    return Err(Refusal::Malformed(format!("{pattern:?} is no pattern of channels' names")));
+            ClientUpdate::SubscribeFilter(filter) => {
+                if !is_filter(filter) {
+                    return Err(ErrorCode::Malformed(format!("invalid topic filter {filter:?}")));
                 }
-                if enlisted.patterns.contains(pattern) {
+                if config.filters.contains(filter) {
                     return Ok(());
                 }
-                if enlisted.len() >= ENLISTMENTS_MAX {
-                    return Err(Refusal::TooManyEnlistments { limit });
+                if config.len() >= SUBSCRIPTIONS_MAX {
+                    return Err(ErrorCode::TooManySubscriptions { limit });
                 }
-                let pattern: super::channels::Pattern = pattern.into();
-                enlisted.patterns.insert(pattern.clone());
-                self.channels.subscribe(pattern.clone(), registration, key);
-                self.changes.touch(Touched::Subscription(registration, pattern));
+                let filter: super::channels::Filter = filter.into();
+                config.filters.insert(filter.clone());
+                self.topics.subscribe(filter.clone(), registration, key);
+                self.changes.touch(DirtyKey::Subscription(registration, filter));
             }
-            Enlistment::SetInbox(settings) => {
-                let limit = KEPT_MESSAGES_MAX;
-                if settings.keep_messages > limit {
-                    let kept = settings.keep_messages;
-                    return Err(Refusal::Malformed(format!(
-                        "an inbox keeps at most {limit} acknowledged messages, not {kept}"
+            ClientUpdate::SetInbox(settings) => {
+                let limit = RETAINED_MESSAGES_MAX;
+                if settings.retain_messages > limit {
+                    let retained = settings.retain_messages;
+                    return Err(ErrorCode::Malformed(format!(
+                        "an inbox can retain at most {limit} acked messages, not {retained}"
                     )));
                 }
-                enlisted.settings = settings;
-                self.changes.touch(Touched::Settings(registration));
-                self.trim_kept(key, settings);
+                config.settings = settings;
+                self.changes.touch(DirtyKey::Settings(registration));
+                self.trim_retained(key, settings);
             }
-            Enlistment::Unsubscribe(pattern) => {
-                if let Some(pattern) = enlisted.patterns.take(pattern) {
-                    self.channels.unsubscribe(&pattern, registration);
-                    self.changes.touch(Touched::Subscription(registration, pattern));
+            ClientUpdate::UnsubscribeFilter(filter) => {
+                if let Some(filter) = config.filters.take(filter) {
+                    self.topics.unsubscribe(&filter, registration);
+                    self.changes.touch(DirtyKey::Subscription(registration, filter));
                 }
             }
         }
         Ok(())
     }
 
-    /// A registration ends, and with it whatever it has joined and subscribed to, and what its inbox keeps.
-    pub(super) fn leave_all(&mut self, key: u32) {
+    /// Removes a deregistering client's subscriptions, settings and retained messages.
+    pub(super) fn clear_client_config(&mut self, key: u32) {
         let client = self.registry.get_mut(key);
         let registration = client.id;
-        let Some(enlisted) = client.enlisted.take() else { return };
-        if enlisted.settings != InboxSettings::default() {
-            self.changes.touch(Touched::Settings(registration));
+        let Some(config) = client.config.take() else { return };
+        if config.settings != InboxSettings::default() {
+            self.changes.touch(DirtyKey::Settings(registration));
         }
-        self.forget_all_kept(registration, enlisted.kept);
-        for id in enlisted.channels {
-            if let Some(channel) = self.channels.get_mut(id) {
-                channel.members.remove(&registration);
+        self.evict_all_retained(registration, config.retained);
+        for id in config.topics {
+            if let Some(topic) = self.topics.get_mut(id) {
+                topic.subscribers.remove(&registration);
             }
-            self.changes.touch(Touched::Member(id, registration));
+            self.changes.touch(DirtyKey::Subscriber(id, registration));
         }
-        for pattern in enlisted.patterns {
-            self.channels.unsubscribe(&pattern, registration);
-            self.changes.touch(Touched::Subscription(registration, pattern));
+        for filter in config.filters {
+            self.topics.unsubscribe(&filter, registration);
+            self.changes.touch(DirtyKey::Subscription(registration, filter));
         }
     }
 }
 
-fn channel_name(text: &str) -> Result<Name, Refusal> {
-    let good = is_channel(text).then(|| Name::new(text).ok()).flatten();
-    good.ok_or_else(|| {
-        Refusal::Malformed(format!(
-            "{text:?} is no channel's name: use 1 to 64 of A-Z a-z 0-9 _ - with . between up to 12 parts"
+fn topic_name(text: &str) -> Result<Name, ErrorCode> {
+    let valid = is_topic(text).then(|| Name::new(text).ok()).flatten();
+    valid.ok_or_else(|| {
+        ErrorCode::Malformed(format!(
+            "invalid topic name {text:?}: use 1 to 64 of A-Z a-z 0-9 _ - in up to 12 levels separated by ."
         ))
     })
 }

@@ -1,94 +1,94 @@
-//! Messages that expire: after their time they wait in no inbox any more, and nobody gets them.
+//! Message TTLs.
 //!
-//! The time is the cluster's, which is that of the entries: what is due is done before anything of an entry is, so that every
-//! server does it in the same place, whoever leads. What somebody has received by then is his; his acknowledgement finds
-//! nothing any more, and the delivered receipt says that it expired.
+//! Expiry uses cluster time and runs before an entry's commands, so every server expires a message at the same point in
+//! the log. A consumer may already have received an expired message; its ack then has no effect, and the delivery
+//! receipt reports the expiry.
 
-use super::PostOffice;
-use super::apply::Tell;
+use super::StateMachine;
+use super::apply::EffectSink;
 use super::effect::Effect;
-use super::receipts::End;
-use restante_proto::{MessageId, Position, RegistrationId, Time};
+use super::receipts::ReleaseReason;
+use restante_proto::{MessageId, Offset, RegistrationId, Time};
 
-/// Places in inboxes that one entry clears for messages that have expired, about, so that its work is bounded. If more are
-/// due, the next entry goes on.
-const EXPIRED_MAX: usize = 65_536;
+/// Approximate limit on the inbox slots that one entry expires. The next entry continues with the rest.
+const EXPIRED_PER_ENTRY_MAX: usize = 65_536;
 
-/// A message that expires.
+/// An entry in the expiry index.
 #[derive(Debug, Default)]
 pub(super) struct Expiring {
     pub key: u32,
-    /// Where it waits, or did so: at most twice as many, about. Of those where it does no more, a state that was read back knows
-    /// nothing, so that nothing may hang on how many they are.
-    pub places: Vec<(RegistrationId, u64)>,
+    /// The inboxes and offsets that hold the message, plus up to as many stale ones. A reloaded state has no stale
+    /// slots, so behaviour must not depend on this list's length.
+    pub slots: Vec<(RegistrationId, u64)>,
 }
 
-impl PostOffice {
-    /// Clears what has expired.
-    pub(super) fn expire(&mut self, tell: Tell<'_>) {
+impl StateMachine {
+    /// Withdraws the messages whose TTL has elapsed.
+    pub(super) fn expire(&mut self, emit: EffectSink<'_>) {
         let mut cleared = 0;
-        while cleared < EXPIRED_MAX
+        while cleared < EXPIRED_PER_ENTRY_MAX
             && let Some(first) = self.expiring.first_entry()
             && first.key().0 <= self.time
         {
-            let Expiring { key, places } = first.remove();
+            let Expiring { key, slots } = first.remove();
             cleared += 1;
-            for (registration, position) in places {
-                cleared += usize::from(self.clear_place(registration, position, key, End::Expired, tell));
+            for (registration, offset) in slots {
+                cleared += usize::from(self.withdraw(registration, offset, key, ReleaseReason::Expired, emit));
             }
-            self.settle_receipts(End::Expired, tell);
+            self.settle_receipts(ReleaseReason::Expired, emit);
         }
     }
 
-    /// Forgets where a message that expires waits no more. One that is sent to many and that a single one of them does not read would
-    /// else take a place for each of the others for as long as it waits.
-    pub(super) fn forget_places(&mut self, expires: Time, id: MessageId) {
-        let Some(Expiring { key, places }) = self.expiring.get_mut(&(expires, id)) else { return };
+    /// Drops stale slots from a message's expiry entry. Otherwise one slow recipient of a fan-out would keep the slots
+    /// of all the others in memory.
+    pub(super) fn prune_expiry_slots(&mut self, expires_at: Time, id: MessageId) {
+        let Some(Expiring { key, slots }) = self.expiring.get_mut(&(expires_at, id)) else { return };
         let (key, registry) = (*key, &self.registry);
-        places.retain(|(registration, position)| {
-            registry.find(*registration).is_some_and(|client| client.inbox.slot(*position) == Some(key))
+        slots.retain(|(registration, offset)| {
+            registry.find(*registration).is_some_and(|client| client.inbox.slot(*offset) == Some(key))
         });
-        places.shrink_to_fit();
+        slots.shrink_to_fit();
     }
 
-    /// In how many inboxes a message will be found when it expires.
-    pub(super) fn places_of(&self, expires: Time, id: MessageId) -> usize {
-        let Some(Expiring { key, places }) = self.expiring.get(&(expires, id)) else { return 0 };
-        let waits = |(registration, position): &&(RegistrationId, u64)| {
+    /// Number of inboxes in which an expiring message is still pending.
+    pub(super) fn expiry_slot_count(&self, expires_at: Time, id: MessageId) -> usize {
+        let Some(Expiring { key, slots }) = self.expiring.get(&(expires_at, id)) else { return 0 };
+        let is_pending = |(registration, offset): &&(RegistrationId, u64)| {
             let client = self.registry.find(*registration);
-            client.is_some_and(|client| client.inbox.slot(*position) == Some(*key))
+            client.is_some_and(|client| client.inbox.slot(*offset) == Some(*key))
         };
-        places.iter().filter(waits).count()
+        slots.iter().filter(is_pending).count()
     }
 
-    /// Takes a message that was not acknowledged out of an inbox. Whether it waited there still.
-    pub(super) fn clear_place(
+    /// Removes an unacked message from an inbox. Returns whether it was still pending there.
+    pub(super) fn withdraw(
         &mut self,
         registration: RegistrationId,
-        position: u64,
+        offset: u64,
         key: u32,
-        end: End,
-        tell: Tell<'_>,
+        reason: ReleaseReason,
+        emit: EffectSink<'_>,
     ) -> bool {
         let Some(owner) = self.registry.key(registration) else { return false };
         let client = self.registry.get_mut(owner);
-        if client.inbox.slot(position) != Some(key) {
+        if client.inbox.slot(offset) != Some(key) {
             return false;
         }
-        let (messages, changes, holes, ends) = (&mut self.messages, &mut self.changes, &mut self.holes, &mut self.ends);
-        let (waiting, waiting_bytes) = (&mut self.waiting, &mut self.waiting_bytes);
-        let (floor, at) = (client.inbox.floor(), Position(position));
-        client.inbox.acknowledge(floor, &[(at, at)], holes, |_, message| {
+        let (messages, changes, ack_gaps, released_copies) =
+            (&mut self.messages, &mut self.changes, &mut self.ack_gaps, &mut self.released);
+        let (backlog, backlog_bytes) = (&mut self.backlog, &mut self.backlog_bytes);
+        let (ack_floor, at) = (client.inbox.ack_floor(), Offset(offset));
+        client.inbox.ack(ack_floor, &[(at, at)], ack_gaps, |_, message| {
             let released = messages.release(message);
-            changes.message_gone(released);
-            ends.push(released);
-            *waiting -= 1;
-            *waiting_bytes -= u64::from(released.bytes);
+            changes.message_removed(released);
+            released_copies.push(released);
+            *backlog -= 1;
+            *backlog_bytes -= u64::from(released.bytes);
             released.bytes
         });
-        changes.holes.extend(holes.drain(..).map(|position| (registration, position)));
+        changes.ack_gaps.extend(ack_gaps.drain(..).map(|offset| (registration, offset)));
         self.touch_client(owner);
-        tell(Effect::Withdrawn { registration, position: at, dropped: end == End::Dropped });
+        emit(Effect::Withdrawn { registration, offset: at, dropped: reason == ReleaseReason::Dropped });
         true
     }
 }

@@ -1,260 +1,269 @@
-//! An inbox: the messages that wait for one registration, and its reader.
+//! An inbox: one registration's pending messages and its consumer.
 //!
-//! Positions are contiguous from 1. The **floor** is the position up to which everything is acknowledged; behind it stand the
-//! [`Slots`].
+//! Offsets are contiguous and start at 1. All offsets up to the **ack floor** are acked; the pending messages above it
+//! are in [`Slots`].
 
 use super::slots::Slots;
 use restante_proto::limits;
-use restante_proto::{Epoch, Name, Nonce, Position};
+use restante_proto::{Epoch, Name, Offset, RequestId};
 
-/// Who reads.
+/// An inbox's consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Reader {
-    pub nonce: Nonce,
-    /// Its connection stands, as far as is known. One that vanished may come back by the same nonce. One without a session
-    /// has no connection to lose.
-    pub present: bool,
-    pub window: u32,
-    /// The server that its session is at; `None` if it has no session and comes by any server.
-    pub home: Option<Name>,
+pub(super) struct Consumer {
+    pub request_id: RequestId,
+    /// Whether the consumer is believed to be connected. A disconnected consumer may return with the same request id.
+    /// Always true for a sessionless consumer.
+    pub connected: bool,
+    pub prefetch: u32,
+    /// The server that holds the consumer's session; `None` for a sessionless consumer.
+    pub server: Option<Name>,
 }
 
-/// The messages that wait for one registration, and its reader.
+/// One registration's pending messages and its consumer.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     slots: Slots,
-    waiting_bytes: u64,
-    /// Places that are kept for receipts which may come, and for messages whose time has not.
+    backlog_bytes: u64,
+    /// Slots reserved for future delivery receipts and delayed messages.
     pub reserved: u64,
-    /// Bytes that are kept for such messages.
+    /// Bytes reserved for delayed messages.
     pub reserved_bytes: u64,
     epoch: Epoch,
-    reader: Option<Reader>,
-    /// Up to here a message may have been seen by a process other than the one that reads now: it is marked as
-    /// redelivered.
-    marked: u64,
-    /// Up to here the last process may have seen messages in connections that are gone. If it comes back itself,
-    /// they are no repeats to it; if another one attaches, they are.
-    exposed: u64,
-    /// What the checkpoint holds of the slots.
+    consumer: Option<Consumer>,
+    /// Messages up to this offset may have been seen by an earlier process, and are flagged as redelivered.
+    redelivered_up_to: u64,
+    /// Messages up to this offset may have reached the latest process over a lost connection. They become redeliveries
+    /// if another process attaches, but not if the same one resumes.
+    possibly_seen_up_to: u64,
     pub stored: Stored,
 }
 
-/// What the checkpoint holds of an inbox's slots. A flush may fail after it took effect, so this knows what is there
-/// for sure and what may be.
+/// Which of an inbox's slots are in the checkpoint. A failed flush may still have taken effect, so certain and possible
+/// writes are tracked separately.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stored {
-    /// Slots up to here are gone for sure.
-    pub gone: u64,
-    /// Slots from `gone` up to here are there for sure, holes aside.
-    pub sure: u64,
-    /// No slot above this one may be there.
-    pub most: u64,
+    /// Slots up to this offset are certainly removed.
+    pub removed_up_to: u64,
+    /// Pending slots up to this offset are certainly stored.
+    pub durable_up_to: u64,
+    /// No slot above this offset can be stored.
+    pub written_up_to: u64,
 }
 
 impl Inbox {
-    /// An inbox out of a checkpoint; its slots are added with [`Self::restore_slot`].
-    pub fn restored(floor: u64, epoch: Epoch, reader: Option<Reader>, marked: u64, exposed: u64) -> Self {
-        let stored = Stored { gone: floor, sure: floor, most: floor };
-        Self { slots: Slots::after(floor), epoch, reader, marked, exposed, stored, ..Self::default() }
+    /// Starts loading an inbox from a checkpoint. Add its slots with [`Self::restore_slot`].
+    pub fn restored(ack_floor: u64, epoch: Epoch, consumer: Option<Consumer>, marked: u64, exposed: u64) -> Self {
+        let stored = Stored { removed_up_to: ack_floor, durable_up_to: ack_floor, written_up_to: ack_floor };
+        Self {
+            slots: Slots::after(ack_floor),
+            epoch,
+            consumer,
+            redelivered_up_to: marked,
+            possibly_seen_up_to: exposed,
+            stored,
+            ..Self::default()
+        }
     }
 
-    /// Adds the slot at `position`; what is missing before it was acknowledged. Whether it may be there.
-    pub fn restore_slot(&mut self, position: u64, end: u64, message: u32, bytes: u32) -> bool {
-        if position <= self.end() || position > end {
+    /// Adds a loaded slot, treating skipped offsets as acked. Returns `false` if `offset` is out of order or beyond
+    /// `end`.
+    pub fn restore_slot(&mut self, offset: u64, end: u64, message: u32, bytes: u32) -> bool {
+        if offset <= self.end() || offset > end {
             return false;
         }
-        self.slots.skip_to(position - 1);
+        self.slots.skip_to(offset - 1);
         self.push(message, bytes);
         true
     }
 
-    /// Ends restoring: everything up to `end` that is missing was acknowledged. Whether the floor is right, and the end is one that an
-    /// inbox comes to.
+    /// Finishes loading, treating the remaining offsets up to `end` as acked. Returns `false` if the ack floor or `end`
+    /// is inconsistent with the slots.
     pub fn restore_end(&mut self, end: u64) -> bool {
-        let floor = self.stored.gone;
-        if end < self.end() || end > u64::MAX / 2 || self.slots.floor() != floor || (end > floor && self.waiting() == 0)
+        let ack_floor = self.stored.removed_up_to;
+        if end < self.end()
+            || end > u64::MAX / 2
+            || self.slots.ack_floor() != ack_floor
+            || (end > ack_floor && self.backlog() == 0)
         {
             return false;
         }
         self.slots.skip_to(end);
-        self.stored = Stored { gone: floor, sure: end, most: end };
+        self.stored = Stored { removed_up_to: ack_floor, durable_up_to: end, written_up_to: end };
         true
     }
 
-    pub fn floor(&self) -> Position {
-        Position(self.slots.floor())
+    pub fn ack_floor(&self) -> Offset {
+        Offset(self.slots.ack_floor())
     }
 
-    /// The last position there is, or the floor.
+    /// The last assigned offset.
     pub fn end(&self) -> u64 {
         self.slots.end()
     }
 
-    pub fn waiting(&self) -> u64 {
+    pub fn backlog(&self) -> u64 {
         self.slots.len()
     }
 
-    /// Places that are taken: by what waits, and by what room is kept for.
-    pub fn taken(&self) -> u64 {
-        self.waiting() + self.reserved
+    /// Slots that count against the quota: pending plus reserved.
+    pub fn used_slots(&self) -> u64 {
+        self.backlog() + self.reserved
     }
 
-    /// Bytes that are taken: see [`Self::taken`].
-    pub fn taken_bytes(&self) -> u64 {
-        self.waiting_bytes + self.reserved_bytes
+    /// Bytes that count against the quota: pending plus reserved.
+    pub fn used_bytes(&self) -> u64 {
+        self.backlog_bytes + self.reserved_bytes
     }
 
-    /// Keeps room for a message of so many bytes.
+    /// Reserves capacity for one message of `bytes` bytes.
     pub fn reserve(&mut self, bytes: u32) {
         self.reserved += 1;
         self.reserved_bytes += u64::from(bytes);
     }
 
-    /// Keeps it no more.
+    /// Releases capacity taken by [`Self::reserve`].
     pub fn unreserve(&mut self, bytes: u32) {
         self.reserved -= 1;
         self.reserved_bytes -= u64::from(bytes);
     }
 
-    pub fn waiting_bytes(&self) -> u64 {
-        self.waiting_bytes
+    pub fn backlog_bytes(&self) -> u64 {
+        self.backlog_bytes
     }
 
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    pub fn reader(&self) -> Option<&Reader> {
-        self.reader.as_ref()
+    pub fn consumer(&self) -> Option<&Consumer> {
+        self.consumer.as_ref()
     }
 
-    pub fn marked(&self) -> u64 {
-        self.marked
+    pub fn redelivered_up_to(&self) -> u64 {
+        self.redelivered_up_to
     }
 
-    pub fn exposed(&self) -> u64 {
-        self.exposed
+    pub fn possibly_seen_up_to(&self) -> u64 {
+        self.possibly_seen_up_to
     }
 
-    /// Puts a message at the end.
-    pub fn push(&mut self, message: u32, bytes: u32) -> Position {
+    /// Appends a message and returns its offset.
+    pub fn push(&mut self, message: u32, bytes: u32) -> Offset {
         self.slots.push(message);
-        self.waiting_bytes += u64::from(bytes);
-        Position(self.end())
+        self.backlog_bytes += u64::from(bytes);
+        Offset(self.end())
     }
 
-    /// The key of the message that waits at a position.
-    pub fn slot(&self, position: u64) -> Option<u32> {
-        self.slots.get(position)
+    /// The key of the pending message at `offset`.
+    pub fn slot(&self, offset: u64) -> Option<u32> {
+        self.slots.get(offset)
     }
 
-    /// The waiting messages from position `from` on, positions ascending.
-    pub fn messages_from(&self, from: u64) -> impl Iterator<Item = (Position, u32)> {
-        self.slots.from(from).map(|(position, message)| (Position(position), message))
+    /// The pending messages from offset `from`, in order.
+    pub fn messages_from(&self, from: u64) -> impl Iterator<Item = (Offset, u32)> {
+        self.slots.from(from).map(|(offset, message)| (Offset(offset), message))
     }
 
-    /// How many of the positions from `from` to `to`, both included, are not acknowledged.
-    pub fn unacknowledged(&self, from: u64, to: u64) -> u64 {
-        let up_to =
-            |position: u64| if position < self.end() { self.slots.count_up_to(position) } else { self.waiting() };
+    /// Number of unacked offsets in `from..=to`.
+    pub fn unacked(&self, from: u64, to: u64) -> u64 {
+        let up_to = |offset: u64| if offset < self.end() { self.slots.count_up_to(offset) } else { self.backlog() };
         up_to(to).saturating_sub(up_to(from.saturating_sub(1)))
     }
 
-    /// Acknowledges everything up to `up_to` and the `ranges`, which ascend above it. What does not exist is not
-    /// acknowledged. `release` gets each message that waits here no more, with its position, and says how many bytes it had. Positions that
-    /// the checkpoint may hold and that become holes are added to `holes`.
-    pub fn acknowledge(
+    /// Acks all offsets up to `up_to` and those in `ranges`, ignoring offsets that do not exist.
+    ///
+    /// Calls `release` with the offset and key of each removed message; it returns the message's size in bytes. Offsets
+    /// acked through `ranges` that may be in the checkpoint are added to `ack_gaps`.
+    pub fn ack(
         &mut self,
-        up_to: Position,
-        ranges: &[(Position, Position)],
-        holes: &mut Vec<u64>,
-        mut release: impl FnMut(Position, u32) -> u32,
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        ack_gaps: &mut Vec<u64>,
+        mut release: impl FnMut(Offset, u32) -> u32,
     ) {
         let mut freed_bytes = 0u64;
-        let mut free = |position: u64, message: u32| freed_bytes += u64::from(release(Position(position), message));
+        let mut free = |offset: u64, message: u32| freed_bytes += u64::from(release(Offset(offset), message));
         self.slots.clear(0, up_to.0, &mut free);
         for (from, to) in ranges {
-            self.slots.clear(from.0, to.0, |position, message| {
-                free(position, message);
-                if position <= self.stored.most {
-                    holes.push(position);
+            self.slots.clear(from.0, to.0, |offset, message| {
+                free(offset, message);
+                if offset <= self.stored.written_up_to {
+                    ack_gaps.push(offset);
                 }
             });
         }
-        self.waiting_bytes -= freed_bytes;
+        self.backlog_bytes -= freed_bytes;
     }
 
-    /// Makes `reader` the reader, under the next epoch.
+    /// Attaches `consumer` under the next epoch.
     ///
-    /// Its predecessor may have seen as many messages as its window is wide, counted from the floor. If it is the very
-    /// process that comes back (`resumes`), they stay no repeats; else they become such.
-    pub fn attach(&mut self, reader: Reader, resumes: bool) -> Epoch {
-        self.expose();
+    /// The previous consumer may have seen up to its prefetch of pending messages. Those are marked as redelivered
+    /// unless the same process `resumes`.
+    pub fn attach(&mut self, consumer: Consumer, resumes: bool) -> Epoch {
+        self.record_possibly_seen();
         if !resumes {
-            self.marked = self.marked.max(self.exposed);
-            self.exposed = 0;
+            self.redelivered_up_to = self.redelivered_up_to.max(self.possibly_seen_up_to);
+            self.possibly_seen_up_to = 0;
         }
         self.epoch.0 += 1;
-        self.reader = Some(Reader { window: reader.window.clamp(1, limits::READER_WINDOW_MAX), ..reader });
+        self.consumer = Some(Consumer { prefetch: consumer.prefetch.clamp(1, limits::PREFETCH_MAX), ..consumer });
         self.epoch
     }
 
-    /// Ends the reader. `delivered` is how far its process got; `None` if that is not known. A process that was cut off
-    /// first and says so later is believed too, since nobody has attached in between.
-    pub fn detach(&mut self, delivered: Option<Position>) {
+    /// Detaches the consumer. `delivered` is the last offset that its process received, if known. The report is trusted
+    /// even after a lost connection, because no other consumer has attached in between.
+    pub fn detach(&mut self, delivered: Option<Offset>) {
         match delivered {
-            Some(position) => {
-                self.marked = self.marked.max(position.0.min(self.end()));
-                self.exposed = 0;
+            Some(offset) => {
+                self.redelivered_up_to = self.redelivered_up_to.max(offset.0.min(self.end()));
+                self.possibly_seen_up_to = 0;
             }
-            None => self.expose(),
+            None => self.record_possibly_seen(),
         }
-        self.reader = None;
+        self.consumer = None;
     }
 
-    /// Whether a reader is there.
+    /// Whether a connected consumer is attached.
     pub fn is_attached(&self) -> bool {
-        self.reader.as_ref().is_some_and(|reader| reader.present)
+        self.consumer.as_ref().is_some_and(|consumer| consumer.connected)
     }
 
-    /// The server that the reader's session is at, if it has one that stands.
-    pub fn session_at(&self) -> Option<&Name> {
-        self.reader.as_ref().filter(|reader| reader.present)?.home.as_ref()
+    /// The server that holds the consumer's session, if it is connected.
+    pub fn session_server(&self) -> Option<&Name> {
+        self.consumer.as_ref().filter(|consumer| consumer.connected)?.server.as_ref()
     }
 
-    /// The reader's connection is gone.
-    pub fn lose_reader(&mut self) {
-        self.expose();
-        if let Some(reader) = &mut self.reader {
-            reader.present = false;
+    /// Marks the consumer as disconnected.
+    pub fn lose_consumer(&mut self) {
+        self.record_possibly_seen();
+        if let Some(consumer) = &mut self.consumer {
+            consumer.connected = false;
         }
     }
 
-    /// The reader is there after all, at this home. Says at which one it was before, if that is another.
-    pub fn return_reader(&mut self, home: Option<Name>) -> Option<Name> {
-        let reader = self.reader.as_mut()?;
-        reader.present = true;
-        if reader.home == home { None } else { std::mem::replace(&mut reader.home, home) }
+    /// Marks the consumer as connected through `server`. Returns the previous server if it differs.
+    pub fn reconnect_consumer(&mut self, server: Option<Name>) -> Option<Name> {
+        let consumer = self.consumer.as_mut()?;
+        consumer.connected = true;
+        if consumer.server == server { None } else { std::mem::replace(&mut consumer.server, server) }
     }
 
-    fn expose(&mut self) {
-        if let Some(reader) = self.reader.as_ref().filter(|reader| reader.present) {
-            self.exposed = self.exposed.max(self.last_in_window(reader.window));
+    fn record_possibly_seen(&mut self) {
+        if let Some(consumer) = self.consumer.as_ref().filter(|consumer| consumer.connected) {
+            self.possibly_seen_up_to = self.possibly_seen_up_to.max(self.last_prefetched_offset(consumer.prefetch));
         }
     }
 
-    /// The position of the last of the first `window` messages that wait, or the last one that somebody may have seen
-    /// anyway, if that is further. So the same messages are not counted through for each of many readers that follow
-    /// each other.
-    fn last_in_window(&self, window: u32) -> u64 {
-        if u64::from(window) >= self.waiting() {
+    /// The offset of the last message within a prefetch window, or the highest offset already known to be seen if that
+    /// is greater. Counting starts at the latter, so repeated attaches do not rescan the same messages.
+    fn last_prefetched_offset(&self, prefetch: u32) -> u64 {
+        if u64::from(prefetch) >= self.backlog() {
             return self.end();
         }
-        let seen = self.marked.max(self.exposed);
-        match u64::from(window).saturating_sub(self.slots.count_up_to(seen)) {
+        let seen = self.redelivered_up_to.max(self.possibly_seen_up_to);
+        match u64::from(prefetch).saturating_sub(self.slots.count_up_to(seen)) {
             0 => seen,
-            more => self.messages_from(seen + 1).nth(more as usize - 1).map_or(self.end(), |(position, _)| position.0),
+            more => self.messages_from(seen + 1).nth(more as usize - 1).map_or(self.end(), |(offset, _)| offset.0),
         }
     }
 }
@@ -266,102 +275,102 @@ mod tests {
     fn filled(messages: u32) -> Inbox {
         let mut inbox = Inbox::default();
         for message in 0..messages {
-            assert_eq!(inbox.push(message, 10), Position(u64::from(message) + 1));
+            assert_eq!(inbox.push(message, 10), Offset(u64::from(message) + 1));
         }
         inbox
     }
 
-    fn acknowledge(inbox: &mut Inbox, up_to: u64, ranges: &[(u64, u64)]) -> (Vec<u32>, Vec<u64>) {
-        let ranges: Vec<_> = ranges.iter().map(|(a, b)| (Position(*a), Position(*b))).collect();
-        let (mut released, mut holes) = (Vec::new(), Vec::new());
-        inbox.acknowledge(Position(up_to), &ranges, &mut holes, |_, message| {
+    fn ack(inbox: &mut Inbox, up_to: u64, ranges: &[(u64, u64)]) -> (Vec<u32>, Vec<u64>) {
+        let ranges: Vec<_> = ranges.iter().map(|(a, b)| (Offset(*a), Offset(*b))).collect();
+        let (mut released, mut ack_gaps) = (Vec::new(), Vec::new());
+        inbox.ack(Offset(up_to), &ranges, &mut ack_gaps, |_, message| {
             released.push(message);
             10
         });
-        (released, holes)
+        (released, ack_gaps)
     }
 
-    fn reader(window: u32) -> Reader {
-        Reader { nonce: 7, present: true, window, home: None }
+    fn consumer(prefetch: u32) -> Consumer {
+        Consumer { request_id: 7, connected: true, prefetch, server: None }
     }
 
     #[test]
-    fn the_floor_passes_holes_when_it_reaches_them() {
+    fn ack_floor_advances_over_gaps() {
         let mut inbox = filled(6);
-        assert_eq!(acknowledge(&mut inbox, 0, &[(2, 3), (5, 5)]).0, [1, 2, 4]);
-        assert_eq!((inbox.floor().0, inbox.waiting(), inbox.waiting_bytes(), inbox.end()), (0, 3, 30, 6));
-        assert_eq!(inbox.unacknowledged(1, 6), 3);
-        assert_eq!(inbox.unacknowledged(2, 4), 1);
-        assert_eq!(acknowledge(&mut inbox, 1, &[]).0, [0]);
-        assert_eq!((inbox.floor().0, inbox.end()), (3, 6));
-        assert_eq!(inbox.messages_from(0).collect::<Vec<_>>(), [(Position(4), 3), (Position(6), 5)]);
-        assert_eq!(inbox.messages_from(5).collect::<Vec<_>>(), [(Position(6), 5)]);
+        assert_eq!(ack(&mut inbox, 0, &[(2, 3), (5, 5)]).0, [1, 2, 4]);
+        assert_eq!((inbox.ack_floor().0, inbox.backlog(), inbox.backlog_bytes(), inbox.end()), (0, 3, 30, 6));
+        assert_eq!(inbox.unacked(1, 6), 3);
+        assert_eq!(inbox.unacked(2, 4), 1);
+        assert_eq!(ack(&mut inbox, 1, &[]).0, [0]);
+        assert_eq!((inbox.ack_floor().0, inbox.end()), (3, 6));
+        assert_eq!(inbox.messages_from(0).collect::<Vec<_>>(), [(Offset(4), 3), (Offset(6), 5)]);
+        assert_eq!(inbox.messages_from(5).collect::<Vec<_>>(), [(Offset(6), 5)]);
         assert_eq!(inbox.messages_from(7).count(), 0);
     }
 
     #[test]
-    fn what_does_not_exist_is_not_acknowledged() {
+    fn acks_beyond_the_end_are_ignored() {
         let mut inbox = filled(2);
-        assert_eq!(acknowledge(&mut inbox, u64::MAX, &[]).0, [0, 1]);
-        assert_eq!(inbox.push(9, 1), Position(3));
-        assert_eq!(acknowledge(&mut inbox, 0, &[(4, u64::MAX)]).0, [0u32; 0]);
-        assert_eq!(inbox.waiting(), 1);
-        assert_eq!(inbox.unacknowledged(0, u64::MAX), 1);
+        assert_eq!(ack(&mut inbox, u64::MAX, &[]).0, [0, 1]);
+        assert_eq!(inbox.push(9, 1), Offset(3));
+        assert_eq!(ack(&mut inbox, 0, &[(4, u64::MAX)]).0, [0u32; 0]);
+        assert_eq!(inbox.backlog(), 1);
+        assert_eq!(inbox.unacked(0, u64::MAX), 1);
     }
 
     #[test]
-    fn only_stored_positions_become_holes_to_store() {
+    fn only_checkpointed_offsets_are_reported_as_gaps() {
         let mut inbox = filled(4);
-        inbox.stored = Stored { gone: 0, sure: 3, most: 3 };
-        assert_eq!(acknowledge(&mut inbox, 0, &[(2, 4)]).1, [2, 3]);
+        inbox.stored = Stored { removed_up_to: 0, durable_up_to: 3, written_up_to: 3 };
+        assert_eq!(ack(&mut inbox, 0, &[(2, 4)]).1, [2, 3]);
     }
 
     #[test]
-    fn a_reader_that_is_replaced_leaves_marks_as_wide_as_its_window() {
+    fn replacing_a_consumer_marks_its_prefetch_as_redelivered() {
         let mut inbox = filled(5);
-        assert_eq!(inbox.attach(reader(2), false), Epoch(1));
-        assert_eq!(inbox.marked(), 0);
-        acknowledge(&mut inbox, 1, &[(3, 3)]);
-        // It may have seen the first two that still wait: 2 and 4.
-        assert_eq!(inbox.attach(reader(9), false), Epoch(2));
-        assert_eq!(inbox.marked(), 4);
-        inbox.attach(reader(1), false);
-        assert_eq!(inbox.marked(), 5);
+        assert_eq!(inbox.attach(consumer(2), false), Epoch(1));
+        assert_eq!(inbox.redelivered_up_to(), 0);
+        ack(&mut inbox, 1, &[(3, 3)]);
+        // The old consumer may have seen the first two pending messages, at offsets 2 and 4.
+        assert_eq!(inbox.attach(consumer(9), false), Epoch(2));
+        assert_eq!(inbox.redelivered_up_to(), 4);
+        inbox.attach(consumer(1), false);
+        assert_eq!(inbox.redelivered_up_to(), 5);
     }
 
     #[test]
-    fn marks_pass_over_holes_and_grow_with_windows_only() {
+    fn redelivery_mark_skips_gaps_and_grows_with_prefetch() {
         let mut inbox = filled(9);
-        acknowledge(&mut inbox, 0, &[(2, 2), (4, 5)]);
-        for (window, marked) in [(2, 0), (1, 3), (4, 3), (1, 7), (9, 7), (1, 9)] {
-            inbox.attach(reader(window), false);
-            assert_eq!(inbox.marked(), marked, "{window}");
+        ack(&mut inbox, 0, &[(2, 2), (4, 5)]);
+        for (prefetch, marked) in [(2, 0), (1, 3), (4, 3), (1, 7), (9, 7), (1, 9)] {
+            inbox.attach(consumer(prefetch), false);
+            assert_eq!(inbox.redelivered_up_to(), marked, "{prefetch}");
         }
     }
 
     #[test]
-    fn a_process_that_resumes_sees_no_repeats_until_another_follows() {
+    fn resuming_does_not_mark_redeliveries() {
         let mut inbox = filled(5);
-        inbox.attach(reader(4), false);
-        inbox.attach(reader(1), true);
-        assert_eq!(inbox.marked(), 0);
+        inbox.attach(consumer(4), false);
+        inbox.attach(consumer(1), true);
+        assert_eq!(inbox.redelivered_up_to(), 0);
         inbox.detach(None);
         inbox.push(9, 1);
-        inbox.attach(reader(1), false);
-        assert_eq!(inbox.marked(), 4, "what the first connection may have delivered counts too");
+        inbox.attach(consumer(1), false);
+        assert_eq!(inbox.redelivered_up_to(), 4, "deliveries over the first connection count too");
     }
 
     #[test]
     fn a_clean_detach_marks_exactly_what_was_delivered() {
         let mut inbox = filled(5);
-        inbox.attach(reader(4), false);
-        inbox.detach(Some(Position(2)));
-        inbox.attach(reader(4), false);
-        assert_eq!(inbox.marked(), 2);
-        inbox.detach(Some(Position(1)));
-        assert_eq!(inbox.marked(), 2, "what an earlier one saw stays marked");
-        inbox.attach(reader(4), false);
-        inbox.detach(Some(Position(99)));
-        assert_eq!(inbox.marked(), 5, "nobody saw what does not exist");
+        inbox.attach(consumer(4), false);
+        inbox.detach(Some(Offset(2)));
+        inbox.attach(consumer(4), false);
+        assert_eq!(inbox.redelivered_up_to(), 2);
+        inbox.detach(Some(Offset(1)));
+        assert_eq!(inbox.redelivered_up_to(), 2, "the mark never moves back");
+        inbox.attach(consumer(4), false);
+        inbox.detach(Some(Offset(99)));
+        assert_eq!(inbox.redelivered_up_to(), 5, "the mark is capped at the end of the inbox");
     }
 }

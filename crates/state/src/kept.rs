@@ -1,85 +1,84 @@
-//! Acknowledged messages that their inbox keeps, for whoever wants to see its recent history.
+//! Retention of acked messages.
 //!
-//! A message that is kept takes no room of those that wait, is delivered to nobody, and neither expires nor is dropped: it is
-//! history. It goes when there are more than its owner has asked for, when they take more bytes than an inbox may hold, when
-//! its time is up, or with the registration. Notices of delivered receipts are not kept.
+//! A retained message does not count against the inbox's quotas, is not delivered again and ignores its TTL. It is
+//! evicted when the inbox exceeds its retention count or byte quota, when its retention time ends, or on
+//! deregistration. Delivery receipts are not retained.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::PostOffice;
-use super::checkpoint::Touched;
+use super::StateMachine;
+use super::checkpoint::DirtyKey;
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Position, RegistrationId, Time};
+use restante_proto::{Offset, RegistrationId, Time};
 
-/// Messages that one entry forgets because their time is up, so that its work is bounded. If more are due, the next one goes on.
-const FORGOTTEN_MAX: usize = 65_536;
+/// Maximum number of retained messages that one entry evicts by age. The next entry continues with the rest.
+const EVICTED_PER_ENTRY_MAX: usize = 65_536;
 
-/// What an inbox keeps, by position.
+/// An inbox's retained messages, by offset.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
-    pub messages: BTreeMap<u64, KeptMessage>,
+pub(super) struct Retained {
+    pub messages: BTreeMap<u64, RetainedMessage>,
     pub bytes: u64,
 }
 
-/// A message that is kept.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct KeptMessage {
+pub(super) struct RetainedMessage {
     pub key: u32,
-    /// How long; `None` for no such bound.
+    /// When the message is evicted; `None` if there is no time limit.
     pub until: Option<Time>,
 }
 
-/// See [`KeptMessage`].
+/// The checkpoint record of a [`RetainedMessage`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct KeptRecord {
+pub(super) struct RetainedRecord {
     pub message: restante_proto::MessageId,
     pub until: Option<Time>,
 }
 
-impl PostOffice {
-    /// Keeps messages that were acknowledged, which [`super::messages::Messages::keep`] knows of already.
-    pub(super) fn keep(&mut self, key: u32, acknowledged: &[(Position, u32)]) {
+impl StateMachine {
+    /// Adds just-acked messages to an inbox's retained set. The caller has already taken a retention reference on each.
+    pub(super) fn retain(&mut self, key: u32, acked: &[(Offset, u32)]) {
         let settings = self.inbox_settings(key);
         let client = self.registry.get_mut(key);
         let registration = client.id;
-        let Some(enlisted) = &mut client.enlisted else { return };
-        let until = (settings.keep_ms > 0).then(|| Time(self.time.0.saturating_add(settings.keep_ms)));
-        for (position, message) in acknowledged {
-            enlisted.kept.messages.insert(position.0, KeptMessage { key: *message, until });
-            enlisted.kept.bytes += u64::from(self.messages.get(*message).content_bytes);
-            self.changes.touch(Touched::Kept(registration, position.0));
+        let Some(config) = &mut client.config else { return };
+        let until = (settings.retain_ms > 0).then(|| Time(self.time.0.saturating_add(settings.retain_ms)));
+        for (offset, message) in acked {
+            config.retained.messages.insert(offset.0, RetainedMessage { key: *message, until });
+            config.retained.bytes += u64::from(self.messages.get(*message).content_bytes);
+            self.changes.touch(DirtyKey::Retained(registration, offset.0));
             if let Some(until) = until {
-                self.keeping.insert((until, registration, position.0));
+                self.retention_timers.insert((until, registration, offset.0));
             }
         }
-        self.trim_kept(key, settings);
+        self.trim_retained(key, settings);
     }
 
-    /// Forgets the oldest of what an inbox keeps until it is within bounds.
-    pub(super) fn trim_kept(&mut self, key: u32, settings: InboxSettings) {
-        let most_bytes = self.quotas.inbox_bytes;
+    /// Evicts an inbox's oldest retained messages until it is within its limits.
+    pub(super) fn trim_retained(&mut self, key: u32, settings: InboxSettings) {
+        let max_bytes = self.quotas.inbox_bytes;
         loop {
             let client = self.registry.get(key);
-            let Some(kept) = client.enlisted.as_ref().map(|enlisted| &enlisted.kept) else { return };
-            if kept.messages.len() <= settings.keep_messages as usize && kept.bytes <= most_bytes {
+            let Some(retained) = client.config.as_ref().map(|config| &config.retained) else { return };
+            if retained.messages.len() <= settings.retain_messages as usize && retained.bytes <= max_bytes {
                 return;
             }
-            let Some((position, _)) = kept.messages.first_key_value() else { return };
-            self.forget_kept(key, *position);
+            let Some((offset, _)) = retained.messages.first_key_value() else { return };
+            self.evict_retained(key, *offset);
         }
     }
 
-    /// Forgets what is kept and whose time is up.
-    pub(super) fn forget_due(&mut self) {
-        for _ in 0..FORGOTTEN_MAX {
-            match self.keeping.first() {
-                Some((until, registration, position)) if *until <= self.time => {
-                    let (registration, position) = (*registration, *position);
-                    self.keeping.pop_first();
+    /// Evicts the retained messages whose retention time has ended.
+    pub(super) fn evict_expired_retained(&mut self) {
+        for _ in 0..EVICTED_PER_ENTRY_MAX {
+            match self.retention_timers.first() {
+                Some((until, registration, offset)) if *until <= self.time => {
+                    let (registration, offset) = (*registration, *offset);
+                    self.retention_timers.pop_first();
                     if let Some(key) = self.registry.key(registration) {
-                        self.forget_kept(key, position);
+                        self.evict_retained(key, offset);
                     }
                 }
                 _ => break,
@@ -87,28 +86,28 @@ impl PostOffice {
         }
     }
 
-    /// Forgets all that an inbox keeps, since its registration ends.
-    pub(super) fn forget_all_kept(&mut self, registration: RegistrationId, kept: Kept) {
-        for (position, message) in kept.messages {
-            self.forget(registration, position, message);
+    /// Evicts all retained messages of a deregistering client.
+    pub(super) fn evict_all_retained(&mut self, registration: RegistrationId, retained: Retained) {
+        for (offset, message) in retained.messages {
+            self.release_retained(registration, offset, message);
         }
     }
 
-    fn forget_kept(&mut self, key: u32, position: u64) {
+    fn evict_retained(&mut self, key: u32, offset: u64) {
         let client = self.registry.get_mut(key);
         let registration = client.id;
-        let Some(enlisted) = &mut client.enlisted else { return };
-        let Some(message) = enlisted.kept.messages.remove(&position) else { return };
-        enlisted.kept.bytes -= u64::from(self.messages.get(message.key).content_bytes);
-        self.forget(registration, position, message);
+        let Some(config) = &mut client.config else { return };
+        let Some(message) = config.retained.messages.remove(&offset) else { return };
+        config.retained.bytes -= u64::from(self.messages.get(message.key).content_bytes);
+        self.release_retained(registration, offset, message);
     }
 
-    fn forget(&mut self, registration: RegistrationId, position: u64, message: KeptMessage) {
-        let released = self.messages.unkeep(message.key);
-        self.changes.message_gone(released);
-        self.changes.touch(Touched::Kept(registration, position));
+    fn release_retained(&mut self, registration: RegistrationId, offset: u64, message: RetainedMessage) {
+        let released = self.messages.release_retained(message.key);
+        self.changes.message_removed(released);
+        self.changes.touch(DirtyKey::Retained(registration, offset));
         if let Some(until) = message.until {
-            self.keeping.remove(&(until, registration, position));
+            self.retention_timers.remove(&(until, registration, offset));
         }
     }
 }

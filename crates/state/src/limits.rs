@@ -1,68 +1,68 @@
-//! What may not be: malformed commands, and what the quotas forbid.
+//! Command validation, quota checks and per-entry work limits.
 
 use restante_proto::command::{self, Command};
 use restante_proto::limits;
 use restante_proto::sharing::Target;
 use restante_proto::{Quotas, frame};
 
-/// Streams that one tick looks at, so that one entry's work is bounded. If more are due, the next tick is due at once.
-pub(super) const TICK_STREAMS_MAX: usize = 1024;
+/// Maximum number of producers that one tick checks for idleness. If more are due, another tick follows immediately.
+pub(super) const TICK_PRODUCERS_MAX: usize = 1024;
 
-/// Clients that one command moves away from a server that is down, so that one entry's work is bounded.
-pub(super) const MOVED_CLIENTS_MAX: usize = 1024;
+/// Maximum number of clients that one command reassigns from a failed server.
+pub(super) const REASSIGNED_CLIENTS_MAX: usize = 1024;
 
-/// A command that no server forwards; applying skips it.
+/// A command that failed validation. Servers do not forward it, and the state machine skips it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct MalformedCommand(pub &'static str);
 
-/// Decodes a frame's command and its content, and checks everything that does not hang on the state. Servers call it
-/// before they forward a frame, and applying calls it again, so that both agree on what is malformed.
+/// Decodes a frame into a command and its content, and runs all checks that do not depend on the state. Both the
+/// forwarding server and the state machine call it, so they agree on what is malformed.
 ///
 /// # Errors
-/// [`MalformedCommand`] says what is wrong.
+/// [`MalformedCommand`] with the reason.
 pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), MalformedCommand> {
     if kind != command::KIND {
-        return Err(MalformedCommand("the frame is no command"));
+        return Err(MalformedCommand("the frame is not a command"));
     }
     let (command, content) =
-        frame::take::<Command<'_>>(payload).map_err(|_| MalformedCommand("the command does not decode"))?;
+        frame::take::<Command<'_>>(payload).map_err(|_| MalformedCommand("the command cannot be decoded"))?;
     match &command {
         Command::Send { .. } if content.len() > limits::CONTENT_BYTES_MAX => {
-            return Err(MalformedCommand("the content is larger than allowed"));
+            return Err(MalformedCommand("the content is too large"));
         }
         Command::Send { .. } => return Ok((command, content)),
-        Command::Post { to, .. } => {
+        Command::SendWithOptions { to, .. } => {
             if content.len() > limits::CONTENT_BYTES_MAX {
-                return Err(MalformedCommand("the content is larger than allowed"));
+                return Err(MalformedCommand("the content is too large"));
             }
             if let Target::Clients(clients) = to
                 && (clients.is_empty() || clients.len() > limits::RECIPIENTS_MAX)
             {
-                return Err(MalformedCommand("a send names no recipients, or more than allowed"));
+                return Err(MalformedCommand("the send has no recipients or too many"));
             }
             return Ok((command, content));
         }
-        Command::Acknowledge { up_to, ranges, .. } | Command::AcknowledgeApart { up_to, ranges, .. } => {
-            if ranges.len() > limits::ACKNOWLEDGE_RANGES_MAX {
-                return Err(MalformedCommand("an acknowledgement has more ranges than allowed"));
+        Command::Ack { up_to, ranges, .. } | Command::AckSessionless { up_to, ranges, .. } => {
+            if ranges.len() > limits::ACK_RANGES_MAX {
+                return Err(MalformedCommand("the ack has too many ranges"));
             }
             let mut below = *up_to;
             for (from, to) in ranges {
                 if *from <= below || to < from {
-                    return Err(MalformedCommand("an acknowledgement's ranges are not ascending and apart"));
+                    return Err(MalformedCommand("the ack's ranges are not ascending and disjoint"));
                 }
                 below = *to;
             }
         }
         _ => {}
     }
-    if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("bytes are left behind the command")) }
+    if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("trailing bytes after the command")) }
 }
 
-/// Whether an inbox of `waiting` messages and `waiting_bytes` has no room for `bytes` more.
-pub(super) fn inbox_is_full(quotas: &Quotas, waiting: u64, waiting_bytes: u64, bytes: u32) -> bool {
-    waiting >= quotas.inbox_messages || waiting_bytes.saturating_add(u64::from(bytes)) > quotas.inbox_bytes
+/// Whether an inbox with the given backlog lacks capacity for another message of `bytes` bytes.
+pub(super) fn inbox_is_full(quotas: &Quotas, backlog: u64, backlog_bytes: u64, bytes: u32) -> bool {
+    backlog >= quotas.inbox_messages || backlog_bytes.saturating_add(u64::from(bytes)) > quotas.inbox_bytes
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use restante_proto::{Epoch, Id, Nonce, Number, Position};
+    use restante_proto::{Epoch, Id, Offset, RequestId, Sequence};
 
     fn payload(command: &Command<'_>, content: &[u8]) -> Vec<u8> {
         let mut buffer = BytesMut::new();
@@ -78,9 +78,9 @@ mod tests {
         buffer[frame::HEADER_BYTES..].to_vec()
     }
 
-    fn acknowledge(up_to: u64, ranges: &[(u64, u64)]) -> Vec<u8> {
-        let ranges = ranges.iter().map(|(a, b)| (Position(*a), Position(*b))).collect();
-        let command = Command::Acknowledge { registration: Id(1), epoch: Epoch(1), up_to: Position(up_to), ranges };
+    fn ack(up_to: u64, ranges: &[(u64, u64)]) -> Vec<u8> {
+        let ranges = ranges.iter().map(|(a, b)| (Offset(*a), Offset(*b))).collect();
+        let command = Command::Ack { registration: Id(1), epoch: Epoch(1), up_to: Offset(up_to), ranges };
         payload(&command, b"")
     }
 
@@ -89,23 +89,23 @@ mod tests {
     }
 
     #[test]
-    fn ranges_ascend_and_are_apart() {
-        assert_eq!(reason(&acknowledge(3, &[(4, 4), (6, 9)])), None);
+    fn ack_ranges_must_be_ascending_and_disjoint() {
+        assert_eq!(reason(&ack(3, &[(4, 4), (6, 9)])), None);
         for bad in [&[(3, 4)][..], &[(5, 4)], &[(5, 6), (6, 7)], &[(8, 9), (4, 5)]] {
-            assert!(reason(&acknowledge(3, bad)).is_some(), "{bad:?}");
+            assert!(reason(&ack(3, bad)).is_some(), "{bad:?}");
         }
-        let most: Vec<_> = (0..limits::ACKNOWLEDGE_RANGES_MAX as u64).map(|i| (i * 2 + 1, i * 2 + 1)).collect();
-        assert_eq!(reason(&acknowledge(0, &most)), None);
-        let more: Vec<_> = (0..=limits::ACKNOWLEDGE_RANGES_MAX as u64).map(|i| (i * 2 + 1, i * 2 + 1)).collect();
-        assert!(reason(&acknowledge(0, &more)).is_some());
+        let most: Vec<_> = (0..limits::ACK_RANGES_MAX as u64).map(|i| (i * 2 + 1, i * 2 + 1)).collect();
+        assert_eq!(reason(&ack(0, &most)), None);
+        let more: Vec<_> = (0..=limits::ACK_RANGES_MAX as u64).map(|i| (i * 2 + 1, i * 2 + 1)).collect();
+        assert!(reason(&ack(0, &more)).is_some());
     }
 
     #[test]
     fn only_sends_have_content_and_it_is_bounded() {
-        let send = Command::Send { stream: Id(1), number: Number(1), confirmed: Number(0), to: "b" };
+        let send = Command::Send { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), to: "b" };
         assert_eq!(reason(&payload(&send, &vec![0; limits::CONTENT_BYTES_MAX])), None);
         assert!(reason(&payload(&send, &vec![0; limits::CONTENT_BYTES_MAX + 1])).is_some());
-        let close = Command::CloseStream { nonce: 1 as Nonce, stream: Id(1) };
+        let close = Command::CloseProducer { request_id: 1 as RequestId, producer: Id(1) };
         assert_eq!(reason(&payload(&close, b"")), None);
         assert!(reason(&payload(&close, b"x")).is_some());
         assert!(check_command(command::KIND + 1, &payload(&close, b"")).is_err());

@@ -1,136 +1,135 @@
-//! Reading the state back from a checkpoint.
+//! Loads the state from a checkpoint.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
-use super::PostOffice;
-use super::channels::{Channel, Clients, Enlisted};
+use super::StateMachine;
+use super::channels::{ClientConfig, Clients, Topic};
 use super::checkpoint::Changes;
-use super::inbox::{Inbox, Reader};
-use super::kept::{KeptMessage, KeptRecord};
+use super::inbox::{Consumer, Inbox};
+use super::kept::{RetainedMessage, RetainedRecord};
 use super::messages::{Extra, Message, NOT_HELD};
 use super::receipts::Tracked;
 use super::records::{
-    self, BadRecord, ChannelRecord, InboxRecord, Kind, MessageRecord, MetaRecord, OwnedStreamRecord, ProgressRecord,
-    ReaderRecord, RegistrationRecord, ScheduledRecord, ServerRecord, TrackedRecord,
+    self, BadRecord, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, OwnedProducerRecord, ProgressRecord,
+    RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
 };
 use super::registry::Client;
-use super::scheduled::{Addressees, Scheduled};
-use super::servers::{Listed, Named, Progress};
-use super::streams::Stream;
-use restante_proto::sharing::{InboxSettings, is_pattern};
-use restante_proto::{BadName, Id, Incarnation, MessageId, Name, Nonce, Time};
+use super::scheduled::{Destination, Scheduled};
+use super::servers::{Progress, ServerEntry, ServerHistory};
+use super::streams::Producer;
+use restante_proto::sharing::{InboxSettings, is_filter};
+use restante_proto::{BadName, Id, MessageId, Name, ReplicaId, RequestId, Time};
 
-/// A checkpoint that cannot be read back. It is damaged, or of another version; set it aside, and the server gets a new
-/// one from another server.
+/// A checkpoint that is corrupt or from another version. After quarantining it, the server can fetch a snapshot from a
+/// peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// A record cannot be read.
-    #[error("a {kind} record of the checkpoint cannot be read: {source}")]
+    #[error("cannot read {kind} record in the checkpoint: {source}")]
     Record {
-        /// What the record is about.
+        /// The kind of record.
         kind: &'static str,
-        /// Why.
+        /// The decoding error.
         source: BadRecord,
     },
-    /// A name in a record is none.
-    #[error("a record of the checkpoint has a bad name in it: {0}")]
+    /// A record contains an invalid name.
+    #[error("a checkpoint record contains an {0}")]
     Name(#[from] BadName),
     /// Records contradict each other.
-    #[error("the checkpoint's records contradict each other: {0}")]
+    #[error("inconsistent checkpoint: {0}")]
     Inconsistent(&'static str),
 }
 
-/// A state that is being read back.
+/// A partially loaded state.
 #[derive(Default)]
-struct Loading {
-    office: PostOffice,
+struct Loader {
+    state: StateMachine,
     last_key: Option<Vec<u8>>,
     meta: bool,
-    /// A registration whose inbox comes next.
-    names: BTreeMap<Id, (Name, Nonce)>,
-    /// Where inboxes end.
+    /// Registrations whose inbox record has not been read yet.
+    names: BTreeMap<Id, (Name, RequestId)>,
+    /// The last offset of each inbox.
     ends: FxHashMap<Id, u64>,
     messages: FxHashMap<MessageId, u32>,
-    /// Every name that was met, so that all its uses share it.
+    /// Interned names.
     known_names: FxHashMap<Name, ()>,
 }
 
-impl PostOffice {
-    /// Reads a state back from the records of a checkpoint, keys ascending. The contents stay outside memory. No record
-    /// at all is a new state.
+impl StateMachine {
+    /// Loads a state from a checkpoint's records, which must be in key order. Contents are not kept in memory. An empty
+    /// checkpoint yields a new state.
     ///
     /// # Errors
-    /// [`LoadError`].
+    /// [`LoadError`] if a record is unreadable or the records are inconsistent.
     pub fn load(records: impl Iterator<Item = (Vec<u8>, Bytes)>) -> Result<Self, LoadError> {
-        let mut loading = Loading::default();
+        let mut loader = Loader::default();
         for (key, value) in records {
-            loading.record(key, &value)?;
+            loader.record(key, &value)?;
         }
-        loading.finish()
+        loader.finish()
     }
 }
 
-impl Loading {
+impl Loader {
     fn record(&mut self, key: Vec<u8>, value: &[u8]) -> Result<(), LoadError> {
         if self.last_key.as_ref().is_some_and(|last| *last >= key) {
-            return Err(LoadError::Inconsistent("keys do not ascend"));
+            return Err(LoadError::Inconsistent("keys are not in ascending order"));
         }
-        let (kind, ids) =
-            records::split_key(&key).map_err(|source| LoadError::Record { kind: "an unknown", source })?;
+        let (kind, ids) = records::split_key(&key).map_err(|source| LoadError::Record { kind: "unknown", source })?;
         if kind != Kind::Meta && !self.meta {
-            return Err(LoadError::Inconsistent("the first record, of the state as a whole, is missing"));
+            return Err(LoadError::Inconsistent("the metadata record is missing"));
         }
         let bad = |kind: &'static str| move |source| LoadError::Record { kind, source };
         match kind {
             Kind::Meta => {
                 let record = records::decode_all::<MetaRecord>(value).map_err(bad("state"))?;
                 self.meta = true;
-                self.office.applied = record.applied;
-                self.office.time = record.time;
-                self.office.quotas = record.quotas;
-                self.office.malformed = record.malformed;
+                self.state.applied = record.applied;
+                self.state.time = record.time;
+                self.state.quotas = record.quotas;
+                self.state.malformed = record.malformed;
             }
             Kind::Progress => {
                 let ProgressRecord { boot, last } = records::decode_all(value).map_err(bad("progress"))?;
                 let progress = Progress { boot, last, dirty: false };
-                self.office.servers.progress.insert(records::id_at(ids, 0), progress);
+                self.state.servers.progress.insert(records::id_at(ids, 0), progress);
             }
             Kind::Server => {
                 let record = records::decode_all::<ServerRecord<'_>>(value).map_err(bad("server"))?;
                 let name = Name::new(&String::from_utf8_lossy(ids))?;
-                let ServerRecord { address, incarnation, drained, .. } = record;
-                let listed = address.map(|address| Listed { address: address.to_owned(), incarnation, drained });
+                let ServerRecord { address, replica_id, drained, .. } = record;
+                let listed = address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained });
                 let (added_by, removed_by) = (record.added_by, record.removed_by);
                 let (drained_by, undrained_by) = (record.drained_by, record.undrained_by);
-                let named = Named { listed, added_by, removed_by, drained_by, undrained_by };
-                self.office.servers.names.insert(name, named);
+                let named = ServerHistory { entry: listed, added_by, removed_by, drained_by, undrained_by };
+                self.state.servers.names.insert(name, named);
             }
-            Kind::Retired => drop(self.office.servers.retired.insert(records::id_at(ids, 0))),
+            Kind::Retired => drop(self.state.servers.retired.insert(records::id_at(ids, 0))),
             Kind::Disk => {
-                let incarnation = records::decode_all::<Incarnation>(value).map_err(bad("disk"))?;
-                let disk = Nonce::from(records::id_at(ids, 0)) << 64 | Nonce::from(records::id_at(ids, 1));
-                self.office.servers.disks.insert(disk, incarnation);
+                let replica_id = records::decode_all::<ReplicaId>(value).map_err(bad("disk"))?;
+                let disk = RequestId::from(records::id_at(ids, 0)) << 64 | RequestId::from(records::id_at(ids, 1));
+                self.state.servers.disks.insert(disk, replica_id);
             }
             Kind::Registration => {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
                 let name = self.name(record.name)?;
-                if self.office.registry.key_of(&name).is_some() {
+                if self.state.registry.key_of(&name).is_some() {
                     return Err(LoadError::Inconsistent("a name is registered twice"));
                 }
-                let id = self.made(ids)?;
-                self.names.insert(id, (name, record.nonce));
+                let id = self.checked_id(ids)?;
+                self.names.insert(id, (name, record.request_id));
             }
             Kind::Inbox => {
                 let record = records::decode_all(value).map_err(bad("inbox"))?;
                 self.inbox(Id(records::id_at(ids, 0)), record)?;
             }
-            Kind::Stream => {
-                let record = records::decode_all(value).map_err(bad("stream"))?;
-                let id = self.made(ids)?;
-                self.stream(id, record)?;
+            Kind::Producer => {
+                let record = records::decode_all(value).map_err(bad("producer"))?;
+                let id = self.checked_id(ids)?;
+                self.producer(id, record)?;
             }
             Kind::Message => {
                 let (record, content) = records::decode::<MessageRecord<'_>>(value).map_err(bad("message"))?;
@@ -138,32 +137,32 @@ impl Loading {
                 if content.len() != expected {
                     return Err(bad("message")(BadRecord::Length { have: content.len(), expected }));
                 }
-                let id = self.made(ids)?;
+                let id = self.checked_id(ids)?;
                 self.message(id, record)?;
             }
             Kind::Slot => {
                 let message = records::decode_all::<MessageId>(value).map_err(bad("slot"))?;
                 self.slot(Id(records::id_at(ids, 0)), records::id_at(ids, 1), message)?;
             }
-            Kind::Channel => {
-                let record = records::decode_all::<ChannelRecord<'_>>(value).map_err(bad("channel"))?;
-                let id = self.made(ids)?;
+            Kind::Topic => {
+                let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
+                let id = self.checked_id(ids)?;
                 let name = self.name(record.name)?;
-                if self.office.channels.id_of(&name).is_some() {
-                    return Err(LoadError::Inconsistent("two channels have one name"));
+                if self.state.topics.id_of(&name).is_some() {
+                    return Err(LoadError::Inconsistent("two topics have the same name"));
                 }
-                let channel = Channel { name, nonce: record.nonce, members: Clients::new() };
-                self.office.channels.insert(id, channel);
+                let topic = Topic { name, request_id: record.request_id, subscribers: Clients::new() };
+                self.state.topics.insert(id, topic);
             }
-            Kind::Member => {
-                records::decode_all::<()>(value).map_err(bad("member"))?;
-                self.member(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)))?;
+            Kind::Subscriber => {
+                records::decode_all::<()>(value).map_err(bad("subscriber"))?;
+                self.subscriber(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)))?;
             }
             Kind::Subscription => {
                 records::decode_all::<()>(value).map_err(bad("subscription"))?;
-                let pattern = std::str::from_utf8(&ids[8..]).ok().filter(|pattern| is_pattern(pattern));
-                let pattern = pattern.ok_or(LoadError::Inconsistent("a subscription has no pattern"))?;
-                self.subscription(Id(records::id_at(ids, 0)), pattern)?;
+                let filter = std::str::from_utf8(&ids[8..]).ok().filter(|filter| is_filter(filter));
+                let filter = filter.ok_or(LoadError::Inconsistent("a subscription has an invalid filter"))?;
+                self.subscription(Id(records::id_at(ids, 0)), filter)?;
             }
             Kind::Tracked => {
                 let record = records::decode_all::<TrackedRecord>(value).map_err(bad("receipt"))?;
@@ -175,243 +174,249 @@ impl Loading {
             }
             Kind::Settings => {
                 let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
-                let key = self.office.registry.key(Id(records::id_at(ids, 0)));
+                let key = self.state.registry.key(Id(records::id_at(ids, 0)));
                 let key = key.ok_or(LoadError::Inconsistent("settings have no inbox"))?;
-                enlisted(&mut self.office, key)?.settings = settings;
+                config(&mut self.state, key)?.settings = settings;
             }
-            Kind::Kept => {
-                let record = records::decode_all::<KeptRecord>(value).map_err(bad("kept message"))?;
-                self.kept(Id(records::id_at(ids, 0)), records::id_at(ids, 1), record)?;
+            Kind::Retained => {
+                let record = records::decode_all::<RetainedRecord>(value).map_err(bad("retained message"))?;
+                self.retained(Id(records::id_at(ids, 0)), records::id_at(ids, 1), record)?;
             }
         }
         self.last_key = Some(key);
         Ok(())
     }
 
-    fn member(&mut self, id: Id, registration: Id) -> Result<(), LoadError> {
-        let office = &mut self.office;
-        let client = office.registry.key(registration);
-        let (Some(key), Some(channel)) = (client, office.channels.get_mut(id)) else {
-            return Err(LoadError::Inconsistent("somebody who is not there is in a channel that is, or the other way"));
+    fn subscriber(&mut self, id: Id, registration: Id) -> Result<(), LoadError> {
+        let state = &mut self.state;
+        let client = state.registry.key(registration);
+        let (Some(key), Some(topic)) = (client, state.topics.get_mut(id)) else {
+            return Err(LoadError::Inconsistent("a subscriber record refers to a missing client or topic"));
         };
-        channel.members.insert(registration, key);
-        enlisted(office, key)?.channels.insert(id);
+        topic.subscribers.insert(registration, key);
+        config(state, key)?.topics.insert(id);
         Ok(())
     }
 
-    fn subscription(&mut self, registration: Id, pattern: &str) -> Result<(), LoadError> {
-        let office = &mut self.office;
-        let key = office.registry.key(registration);
+    fn subscription(&mut self, registration: Id, filter: &str) -> Result<(), LoadError> {
+        let state = &mut self.state;
+        let key = state.registry.key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
-        let pattern: super::channels::Pattern = pattern.into();
-        enlisted(office, key)?.patterns.insert(pattern.clone());
-        office.channels.subscribe(pattern, registration, key);
+        let filter: super::channels::Filter = filter.into();
+        config(state, key)?.filters.insert(filter.clone());
+        state.topics.subscribe(filter, registration, key);
         Ok(())
     }
 
     fn tracked(&mut self, message: MessageId, record: TrackedRecord) -> Result<(), LoadError> {
-        let TrackedRecord { sender, stream, number, fate } = record;
+        let TrackedRecord { sender, producer, sequence, outcome } = record;
         let key = self.messages.get(&message).copied();
-        if !key.is_some_and(|key| self.office.messages.get(key).receipt()) {
-            return Err(LoadError::Inconsistent("a receipt is to come for no message that is to have one"));
+        if !key.is_some_and(|key| self.state.messages.get(key).wants_receipt()) {
+            return Err(LoadError::Inconsistent("a receipt is tracked for a message that did not request one"));
         }
-        if let Some(owner) = self.office.registry.key(sender) {
-            self.office.registry.get_mut(owner).inbox.reserved += 1;
+        if let Some(owner) = self.state.registry.key(sender) {
+            self.state.registry.get_mut(owner).inbox.reserved += 1;
         }
-        self.office.tracked.insert(message, Tracked { sender, stream, number, fate });
+        self.state.tracked.insert(message, Tracked { sender, producer, sequence, outcome });
         Ok(())
     }
 
     fn scheduled(&mut self, due: Time, message: MessageId, record: ScheduledRecord) -> Result<(), LoadError> {
         let ScheduledRecord { sender, to } = record;
         let Some(key) = self.messages.get(&message).copied() else {
-            return Err(LoadError::Inconsistent("a message that is to come later is not there"));
+            return Err(LoadError::Inconsistent("a delayed message is missing"));
         };
-        let office = &mut self.office;
-        let known = office.messages.get_mut(key);
-        if known.inboxes > 0 {
-            return Err(LoadError::Inconsistent("a message that is to come later waits in an inbox already"));
+        let state = &mut self.state;
+        let existing = state.messages.get_mut(key);
+        if existing.inboxes > 0 {
+            return Err(LoadError::Inconsistent("a delayed message is already in an inbox"));
         }
-        known.inboxes = 1;
-        known.extra.get_or_insert_default().due = Some(due);
-        let bytes = known.content_bytes;
-        if let Some(sender) = office.registry.key(sender) {
-            office.registry.get_mut(sender).scheduled += 1;
+        existing.inboxes = 1;
+        existing.extra.get_or_insert_default().due = Some(due);
+        let bytes = existing.content_bytes;
+        if let Some(sender) = state.registry.key(sender) {
+            state.registry.get_mut(sender).scheduled += 1;
         }
-        if let Addressees::Clients(registrations) = &to {
+        if let Destination::Clients(registrations) = &to {
             for registration in registrations {
-                if let Some(key) = office.registry.key(*registration) {
-                    office.registry.get_mut(key).inbox.reserve(bytes);
+                if let Some(key) = state.registry.key(*registration) {
+                    state.registry.get_mut(key).inbox.reserve(bytes);
                 }
             }
         }
-        office.scheduled.insert((due, message), Scheduled { key, sender, to });
+        state.scheduled.insert((due, message), Scheduled { key, sender, to });
         Ok(())
     }
 
-    fn kept(&mut self, registration: Id, position: u64, record: KeptRecord) -> Result<(), LoadError> {
-        let KeptRecord { message, until } = record;
-        let office = &mut self.office;
-        let (Some(client), Some(key)) = (office.registry.key(registration), self.messages.get(&message).copied())
-        else {
-            return Err(LoadError::Inconsistent("a message that is kept is not there, or its inbox is not"));
+    fn retained(&mut self, registration: Id, offset: u64, record: RetainedRecord) -> Result<(), LoadError> {
+        let RetainedRecord { message, until } = record;
+        let state = &mut self.state;
+        let (Some(client), Some(key)) = (state.registry.key(registration), self.messages.get(&message).copied()) else {
+            return Err(LoadError::Inconsistent("a retained message or its inbox is missing"));
         };
-        let known = office.messages.get_mut(key);
-        known.extra.get_or_insert_default().kept += 1;
-        let bytes = u64::from(known.content_bytes);
-        let kept = &mut enlisted(office, client)?.kept;
-        kept.messages.insert(position, KeptMessage { key, until });
-        kept.bytes += bytes;
+        let existing = state.messages.get_mut(key);
+        existing.extra.get_or_insert_default().retained += 1;
+        let bytes = u64::from(existing.content_bytes);
+        let retained = &mut config(state, client)?.retained;
+        retained.messages.insert(offset, RetainedMessage { key, until });
+        retained.bytes += bytes;
         if let Some(until) = until {
-            office.keeping.insert((until, registration, position));
+            state.retention_timers.insert((until, registration, offset));
         }
         Ok(())
     }
 
-    /// The id of something that an entry made. One that the log has yet to come to would be made a second time.
-    fn made(&self, ids: &[u8]) -> Result<Id, LoadError> {
+    /// Reads an id from a key. An id beyond the applied index is rejected, because the log would assign it again.
+    fn checked_id(&self, ids: &[u8]) -> Result<Id, LoadError> {
         let id = Id(records::id_at(ids, 0));
-        if id.index() > self.office.applied {
-            return Err(LoadError::Inconsistent("something was made by an entry behind the last one applied"));
+        if id.index() > self.state.applied {
+            return Err(LoadError::Inconsistent("an id is beyond the last applied entry"));
         }
         Ok(id)
     }
 
     fn inbox(&mut self, id: Id, record: InboxRecord<'_>) -> Result<(), LoadError> {
-        let (name, nonce) = self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
-        if self.office.registry.key_of(&name).is_some() {
+        let (name, request_id) =
+            self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
+        if self.state.registry.key_of(&name).is_some() {
             return Err(LoadError::Inconsistent("a name is registered twice"));
         }
-        let reader = match record.reader {
+        let consumer = match record.consumer {
             None => None,
-            Some(ReaderRecord { nonce, window, present, home }) => {
-                let home = home.map(|home| self.name(home)).transpose()?;
-                Some(Reader { nonce, window, present, home })
+            Some(ConsumerRecord { request_id, prefetch, connected: present, server }) => {
+                let server = server.map(|server| self.name(server)).transpose()?;
+                Some(Consumer { request_id, prefetch, connected: present, server })
             }
         };
-        let inbox = Inbox::restored(record.floor, record.epoch, reader, record.marked, record.exposed);
+        let inbox = Inbox::restored(
+            record.ack_floor,
+            record.epoch,
+            consumer,
+            record.redelivered_up_to,
+            record.possibly_seen_up_to,
+        );
         let client = Client {
             id,
             name,
-            nonce,
-            home: self.name(record.home)?,
+            request_id,
+            assigned_server: self.name(record.server)?,
             last_seen: record.last_seen,
-            streams: BTreeMap::new(),
+            producers: BTreeMap::new(),
             inbox,
-            enlisted: record.enlisted.map(|known| {
-                let (changes, changed_by) = (known.changes, known.changed_by);
-                Box::new(Enlisted { changes, changed_by, ..Enlisted::default() })
+            config: record.config.map(|existing| {
+                let (changes, changed_by) = (existing.revision, existing.changed_by);
+                Box::new(ClientConfig { revision: changes, changed_by, ..ClientConfig::default() })
             }),
             scheduled: 0,
             dirty: false,
         };
-        self.office.registry.insert(client);
+        self.state.registry.insert(client);
         self.ends.insert(id, record.end);
         Ok(())
     }
 
-    fn stream(&mut self, id: Id, record: OwnedStreamRecord) -> Result<(), LoadError> {
-        let OwnedStreamRecord { registration, nonce, confirmed, used, checked, .. } = record;
-        let OwnedStreamRecord { outcomes, unreached, collected, receipts, .. } = record;
-        let registry = &mut self.office.registry;
-        let owner = registry.key(registration).ok_or(LoadError::Inconsistent("a stream has no registration"))?;
+    fn producer(&mut self, id: Id, record: OwnedProducerRecord) -> Result<(), LoadError> {
+        let OwnedProducerRecord { registration, request_id, confirmed, last_used: used, last_checked: checked, .. } =
+            record;
+        let OwnedProducerRecord { outcomes, unreached, collected, receipts, .. } = record;
+        let registry = &mut self.state.registry;
+        let owner = registry.key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
         if collected > u64::MAX / 2 {
-            return Err(LoadError::Inconsistent("more receipts were collected than can be"));
+            return Err(LoadError::Inconsistent("the count of collected receipts is out of range"));
         }
         registry.get_mut(owner).inbox.reserved += receipts.len() as u64;
-        let stream = Stream {
+        let producer = Producer {
             id,
             owner,
             registration,
-            nonce,
+            request_id,
             confirmed,
             outcomes,
             unreached,
             collected,
             receipts,
-            used,
-            checked,
+            last_used: used,
+            last_checked: checked,
             dirty: false,
         };
-        let key = self.office.streams.insert(stream);
-        match registry.get_mut(owner).streams.insert(nonce, key) {
+        let key = self.state.producers.insert(producer);
+        match registry.get_mut(owner).producers.insert(request_id, key) {
             None => Ok(()),
-            Some(_) => Err(LoadError::Inconsistent("two streams were opened by one request")),
+            Some(_) => Err(LoadError::Inconsistent("two producers have the same request id")),
         }
     }
 
     fn message(&mut self, id: MessageId, record: MessageRecord<'_>) -> Result<(), LoadError> {
-        let channel = record.channel.map(|channel| self.name(channel)).transpose()?;
+        let topic = record.topic.map(|topic| self.name(topic)).transpose()?;
         let message = Message {
             id,
-            stream: record.stream,
-            number: record.number,
+            producer: record.producer,
+            sequence: record.sequence,
             time: record.time,
             from: self.name(record.from)?,
             digest: record.digest,
             content_bytes: record.content_bytes,
-            offset: 0,
+            content_start: 0,
             entry: NOT_HELD,
             inboxes: 0,
-            extra: (channel.is_some() || record.receipt || record.notice.is_some() || record.expires.is_some()).then(
-                || {
-                    let MessageRecord { receipt, notice, expires, .. } = record;
-                    Box::new(Extra { channel, receipt, notice, expires, ..Extra::default() })
-                },
-            ),
+            extra: (topic.is_some() || record.wants_receipt || record.receipt.is_some() || record.expires_at.is_some())
+                .then(|| {
+                    let MessageRecord { wants_receipt, receipt, expires_at, .. } = record;
+                    Box::new(Extra { topic, wants_receipt, receipt, expires_at, ..Extra::default() })
+                }),
         };
-        let key = self.office.messages.add(message);
+        let key = self.state.messages.add(message);
         self.messages.insert(id, key);
         Ok(())
     }
 
-    fn slot(&mut self, registration: Id, position: u64, message: MessageId) -> Result<(), LoadError> {
-        let office = &mut self.office;
-        let (Some(client), Some(end)) = (office.registry.key(registration), self.ends.get(&registration)) else {
+    fn slot(&mut self, registration: Id, offset: u64, message: MessageId) -> Result<(), LoadError> {
+        let state = &mut self.state;
+        let (Some(client), Some(end)) = (state.registry.key(registration), self.ends.get(&registration)) else {
             return Err(LoadError::Inconsistent("a slot has no inbox"));
         };
         let Some(key) = self.messages.get(&message) else {
             return Err(LoadError::Inconsistent("a slot has no message"));
         };
-        let message = office.messages.get_mut(*key);
+        let message = state.messages.get_mut(*key);
         message.inboxes += 1;
         let bytes = message.content_bytes;
-        if let Some(expires) = message.expires() {
-            let expiring = office.expiring.entry((expires, message.id)).or_default();
+        if let Some(expires_at) = message.expires_at() {
+            let expiring = state.expiring.entry((expires_at, message.id)).or_default();
             expiring.key = *key;
-            expiring.places.push((registration, position));
+            expiring.slots.push((registration, offset));
         }
-        office.waiting += 1;
-        office.waiting_bytes += u64::from(bytes);
-        if office.registry.get_mut(client).inbox.restore_slot(position, *end, *key, bytes) {
+        state.backlog += 1;
+        state.backlog_bytes += u64::from(bytes);
+        if state.registry.get_mut(client).inbox.restore_slot(offset, *end, *key, bytes) {
             Ok(())
         } else {
             Err(LoadError::Inconsistent("a slot lies outside its inbox"))
         }
     }
 
-    fn finish(mut self) -> Result<PostOffice, LoadError> {
+    fn finish(mut self) -> Result<StateMachine, LoadError> {
         if !self.names.is_empty() {
             return Err(LoadError::Inconsistent("a registration has no inbox"));
         }
-        if self.office.messages.iter().any(|message| message.inboxes == 0 && message.kept() == 0) {
-            return Err(LoadError::Inconsistent("a message waits in no inbox"));
+        if self.state.messages.iter().any(|message| message.inboxes == 0 && message.retained() == 0) {
+            return Err(LoadError::Inconsistent("a message is not referenced by any inbox"));
         }
-        let receipts = self.office.messages.iter().filter(|message| message.receipt() && message.inboxes > 0);
-        if receipts.count() != self.office.tracked.len() {
-            return Err(LoadError::Inconsistent("a message that is to have a receipt is not tracked"));
+        let receipts = self.state.messages.iter().filter(|message| message.wants_receipt() && message.inboxes > 0);
+        if receipts.count() != self.state.tracked.len() {
+            return Err(LoadError::Inconsistent("a message that requested a receipt is not tracked"));
         }
-        for client in self.office.registry.iter_mut() {
+        for client in self.state.registry.iter_mut() {
             let end = self.ends.get(&client.id).copied().unwrap_or_default();
             if !client.inbox.restore_end(end) {
-                return Err(LoadError::Inconsistent("an inbox does not begin with a message that waits"));
+                return Err(LoadError::Inconsistent("an inbox's ack floor or end does not match its slots"));
             }
         }
-        self.office.changes = Changes::stored(self.office.applied);
-        Ok(self.office)
+        self.state.changes = Changes::stored(self.state.applied);
+        Ok(self.state)
     }
 
-    /// The name, shared with all its other uses.
+    /// Validates and interns a name.
     fn name(&mut self, text: &str) -> Result<Name, BadName> {
         if let Some((name, ())) = self.known_names.get_key_value(text) {
             return Ok(name.clone());
@@ -422,8 +427,8 @@ impl Loading {
     }
 }
 
-/// What a client has joined: there is such a record if there is anything.
-fn enlisted(office: &mut PostOffice, key: u32) -> Result<&mut Enlisted, LoadError> {
-    let known = office.registry.get_mut(key).enlisted.as_deref_mut();
-    known.ok_or(LoadError::Inconsistent("a client has joined or set something and never changed anything"))
+/// A client's configuration, which must exist if any record refers to it.
+fn config(state: &mut StateMachine, key: u32) -> Result<&mut ClientConfig, LoadError> {
+    let existing = state.registry.get_mut(key).config.as_deref_mut();
+    existing.ok_or(LoadError::Inconsistent("a client has subscriptions or settings but no revision"))
 }

@@ -1,8 +1,7 @@
-//! Messages, apart from the inboxes they wait in, and the log entries whose bytes hold their contents.
+//! The message store.
 //!
-//! A content is never copied: it stays in the log entry that brought it. An entry is held as long as a message in it
-//! waits, and let go as a whole once the checkpoint has it, oldest first. So memory is counted by entries, which is
-//! what is really held, and a send costs no reference count of its own.
+//! Contents are never copied: they stay in the log entry that carried them. An entry is held while any of its messages
+//! is live, and can be evicted as a whole once it is checkpointed. Memory is therefore accounted per entry.
 
 use std::collections::VecDeque;
 
@@ -10,117 +9,114 @@ use bytes::Bytes;
 use slab::Slab;
 
 use super::describe::at_or_after;
-use restante_proto::sharing::Notice;
-use restante_proto::{MessageId, Name, Number, StreamId, Time};
+use restante_proto::sharing::DeliveryReceipt;
+use restante_proto::{MessageId, Name, ProducerId, Sequence, Time};
 
-/// The entry of a message whose content only the checkpoint has.
+/// The entry key of a message whose content is only in the checkpoint.
 pub(super) const NOT_HELD: u32 = u32::MAX;
-/// More messages than these would push each other out of the processor's cache again.
+/// Prefetching more messages than this would evict the first ones from the CPU cache.
 const PREFETCH_MAX: usize = 4096;
 
-/// A message that waits in at least one inbox.
+/// A pending, delayed or retained message.
 #[derive(Debug)]
 pub(super) struct Message {
     pub id: MessageId,
-    pub stream: StreamId,
-    pub number: Number,
+    pub producer: ProducerId,
+    pub sequence: Sequence,
     pub time: Time,
     pub from: Name,
     pub digest: u64,
     pub content_bytes: u32,
-    /// Where in its entry the content begins.
-    pub offset: u32,
+    /// Byte offset of the content within its entry.
+    pub content_start: u32,
     /// Key of the entry that holds the content, or [`NOT_HELD`].
     pub entry: u32,
-    /// In how many inboxes it waits.
+    /// Number of inboxes in which the message is pending.
     pub inboxes: u32,
-    /// What only some have.
     pub extra: Option<Box<Extra>>,
 }
 
-/// What a message has that is no plain one.
+/// Fields that most messages do not need.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Extra {
-    /// The channel that it was sent to.
-    pub channel: Option<Name>,
-    /// Its sender is to be told what becomes of it.
-    pub receipt: bool,
-    /// It is no message of anybody's, but tells what became of one.
-    pub notice: Option<Notice>,
-    /// From then on it waits nowhere any more.
-    pub expires: Option<Time>,
-    /// How many inboxes keep it that have acknowledged it.
-    pub kept: u32,
-    /// When it is to come into the inboxes, or has come, if that is later than it was accepted. Of one that has come, a state
-    /// that was read back knows it no more: it is for what is counted, and no part of the state.
+    /// The topic that the message was published to.
+    pub topic: Option<Name>,
+    /// Whether the sender requested a delivery receipt.
+    pub wants_receipt: bool,
+    /// Set if this message is itself a delivery receipt.
+    pub receipt: Option<DeliveryReceipt>,
+    /// When the TTL ends.
+    pub expires_at: Option<Time>,
+    /// Number of inboxes that retain the message.
+    pub retained: u32,
+    /// When the delay ends. For metrics only: it is not reloaded once the message is in the inboxes.
     pub due: Option<Time>,
 }
 
-/// A message waits in one inbox less, or one keeps it no more.
+/// The result of releasing one reference to a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Released {
     pub id: MessageId,
     pub bytes: u32,
-    /// In how many it still waits.
-    pub left: u32,
-    /// It waits in none any more.
-    pub gone: bool,
-    /// It is no more.
+    /// Number of inboxes in which the message is still pending.
+    pub remaining: u32,
+    /// The message is no longer pending anywhere.
+    pub drained: bool,
+    /// The message was removed from the store.
     pub removed: bool,
-    /// Its sender is to be told.
-    pub receipt: bool,
-    /// When it would have expired.
-    pub expires: Option<Time>,
+    /// Whether the sender requested a delivery receipt.
+    pub wants_receipt: bool,
+    pub expires_at: Option<Time>,
 }
 
 impl Message {
-    pub fn channel(&self) -> Option<&Name> {
-        self.extra.as_ref()?.channel.as_ref()
+    pub fn topic(&self) -> Option<&Name> {
+        self.extra.as_ref()?.topic.as_ref()
     }
 
-    pub fn notice(&self) -> Option<Notice> {
-        self.extra.as_ref()?.notice
+    pub fn receipt(&self) -> Option<DeliveryReceipt> {
+        self.extra.as_ref()?.receipt
     }
 
-    pub fn expires(&self) -> Option<Time> {
-        self.extra.as_ref()?.expires
+    pub fn expires_at(&self) -> Option<Time> {
+        self.extra.as_ref()?.expires_at
     }
 
-    pub fn receipt(&self) -> bool {
-        self.extra.as_ref().is_some_and(|extra| extra.receipt)
+    pub fn wants_receipt(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.wants_receipt)
     }
 
-    /// Since when it waits.
-    pub fn since(&self) -> Time {
+    /// When the message entered the inboxes.
+    pub fn visible_since(&self) -> Time {
         self.extra.as_ref().and_then(|extra| extra.due).unwrap_or(self.time)
     }
 
-    /// How many inboxes keep it that have acknowledged it.
-    pub fn kept(&self) -> u32 {
-        self.extra.as_ref().map_or(0, |extra| extra.kept)
+    /// Number of inboxes that retain the message.
+    pub fn retained(&self) -> u32 {
+        self.extra.as_ref().map_or(0, |extra| extra.retained)
     }
 }
 
 #[derive(Debug)]
 struct Entry {
     index: u64,
-    /// `None` once it was let go.
+    /// `None` after eviction.
     bytes: Option<Bytes>,
-    /// Messages in it that wait, and one more while it is being applied.
+    /// Number of live messages in the entry, plus one while it is being applied.
     messages: u32,
 }
 
-/// All messages that wait.
+/// All live messages.
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     messages: Slab<Message>,
     entries: Slab<Entry>,
-    /// Index and key of the entries, oldest first. Those that are gone stay until they are many.
+    /// Log index and key of each entry, oldest first. Stale items are removed lazily.
     order: VecDeque<(u64, u32)>,
-    /// The entry that is being applied, once something in it waits.
+    /// The entry being applied, once it has a message.
     open: Option<u32>,
     held_bytes: u64,
-    /// Bytes of all contents, wherever they are.
+    /// Total size of all contents, in memory or not.
     content_bytes: u64,
 }
 
@@ -133,12 +129,12 @@ impl Messages {
         &mut self.messages[key as usize]
     }
 
-    /// The message whose key is `place` or a little above, if there is one: see [`at_or_after`].
-    pub fn at_or_after(&self, place: usize) -> Option<(usize, Option<&Message>)> {
-        at_or_after(&self.messages, place)
+    /// Scans for a message from a slab index. See [`at_or_after`].
+    pub fn at_or_after(&self, index: usize) -> Option<(usize, Option<&Message>)> {
+        at_or_after(&self.messages, index)
     }
 
-    /// How many there are: that wait, are kept, or are for later.
+    /// Number of pending, retained and delayed messages.
     pub fn count(&self) -> u64 {
         self.messages.len() as u64
     }
@@ -147,12 +143,12 @@ impl Messages {
         self.messages.iter().map(|(_, message)| message)
     }
 
-    /// Bytes of the log entries that are held for contents.
+    /// Total size of the log entries held in memory.
     pub fn held_bytes(&self) -> u64 {
         self.held_bytes
     }
 
-    /// Bytes of the contents of all messages, each counted once, in memory or not.
+    /// Total size of all contents, each counted once.
     pub fn content_bytes(&self) -> u64 {
         self.content_bytes
     }
@@ -167,80 +163,82 @@ impl Messages {
         self.add(Message { entry: open, ..message })
     }
 
-    /// Adds a message as it is.
+    /// Adds a message without holding an entry for it.
     pub fn add(&mut self, message: Message) -> u32 {
         self.content_bytes += u64::from(message.content_bytes);
         let key = self.messages.insert(message);
-        assert!(key < u32::MAX as usize, "as many messages wait as can be counted");
+        assert!(key < u32::MAX as usize, "too many messages for a 32-bit key");
         key as u32
     }
 
-    /// The entry that was being applied is done.
+    /// Ends the entry being applied.
     pub fn close_entry(&mut self) {
         if let Some(open) = self.open.take() {
-            self.leave_entry(open);
+            self.release_entry(open);
         }
     }
 
-    /// Has the processor fetch messages that are about to be released. Those of one inbox lie far apart, and are long
-    /// gone from its cache: a loop that does nothing else waits for many of them at once, and not for each in turn.
+    /// Loads messages into the CPU cache before they are released. A tight loop lets the cache misses overlap.
     pub fn prefetch(&self, keys: impl Iterator<Item = u32>) {
         std::hint::black_box(keys.take(PREFETCH_MAX).fold(0, |seen, key| seen | self.get(key).inboxes));
     }
 
-    /// A message waits in one inbox less.
+    /// Releases one inbox's pending reference.
     pub fn release(&mut self, key: u32) -> Released {
         self.messages[key as usize].inboxes -= 1;
-        self.leave(key)
+        self.remove_if_unused(key)
     }
 
-    /// A message waits in one inbox less, which keeps it.
-    pub fn keep(&mut self, key: u32) -> Released {
+    /// Converts one inbox's pending reference into a retention reference.
+    pub fn retain(&mut self, key: u32) -> Released {
         let message = &mut self.messages[key as usize];
-        message.extra.get_or_insert_default().kept += 1;
+        message.extra.get_or_insert_default().retained += 1;
         message.inboxes -= 1;
-        self.leave(key)
+        self.remove_if_unused(key)
     }
 
-    /// One inbox less keeps a message.
-    pub fn unkeep(&mut self, key: u32) -> Released {
+    /// Releases one retention reference.
+    pub fn release_retained(&mut self, key: u32) -> Released {
         if let Some(extra) = &mut self.messages[key as usize].extra {
-            extra.kept -= 1;
+            extra.retained -= 1;
         }
-        self.leave(key)
+        self.remove_if_unused(key)
     }
 
-    /// Removes a message that waits nowhere and is kept nowhere.
-    fn leave(&mut self, key: u32) -> Released {
+    /// Removes the message if it is neither pending nor retained.
+    fn remove_if_unused(&mut self, key: u32) -> Released {
         let message = &self.messages[key as usize];
         let left = message.inboxes;
         let gone = left == 0;
-        let removed = gone && message.kept() == 0;
-        let (receipt, expires) = (message.receipt(), message.expires());
+        let removed = gone && message.retained() == 0;
+        let (wants_receipt, expires_at) = (message.wants_receipt(), message.expires_at());
         let (id, bytes) = (message.id, message.content_bytes);
-        let released = Released { id, bytes, left, gone, removed, receipt, expires };
+        let released = Released { id, bytes, remaining: left, drained: gone, removed, wants_receipt, expires_at };
         if removed {
             let message = self.messages.remove(key as usize);
             self.content_bytes -= u64::from(message.content_bytes);
             if message.entry != NOT_HELD {
-                self.leave_entry(message.entry);
+                self.release_entry(message.entry);
             }
         }
         released
     }
 
-    /// The content of a message, if it is held.
+    /// A message's content, if it is in memory.
     pub fn content(&self, message: &Message) -> Option<Bytes> {
         if message.content_bytes == 0 {
             return Some(Bytes::new());
         }
         let bytes = self.entries.get(message.entry as usize)?.bytes.as_ref()?;
-        Some(bytes.slice(message.offset as usize..message.offset as usize + message.content_bytes as usize))
+        Some(
+            bytes
+                .slice(message.content_start as usize..message.content_start as usize + message.content_bytes as usize),
+        )
     }
 
-    /// Lets go of entries up to index `up_to`, oldest first, until at most `keep_bytes` are held.
-    pub fn let_go(&mut self, keep_bytes: u64, up_to: u64) {
-        while self.held_bytes > keep_bytes
+    /// Evicts entries up to log index `up_to`, oldest first, until at most `max_bytes` are held.
+    pub fn evict(&mut self, max_bytes: u64, up_to: u64) {
+        while self.held_bytes > max_bytes
             && let Some((index, key)) = self.order.front().copied()
             && index <= up_to
         {
@@ -266,7 +264,7 @@ impl Messages {
         key
     }
 
-    fn leave_entry(&mut self, key: u32) {
+    fn release_entry(&mut self, key: u32) {
         let entry = &mut self.entries[key as usize];
         entry.messages -= 1;
         if entry.messages == 0 {
@@ -285,13 +283,13 @@ mod tests {
         let from = Name::new("a").expect("a name");
         Message {
             id: Id::at(index, 0),
-            stream: Id(1),
-            number: Number(1),
+            producer: Id(1),
+            sequence: Sequence(1),
             time: Time(0),
             from,
             digest: 0,
             content_bytes,
-            offset,
+            content_start: offset,
             entry: NOT_HELD,
             inboxes: 1,
             extra: None,
@@ -299,12 +297,12 @@ mod tests {
     }
 
     fn release(messages: &mut Messages, key: u32) -> (u32, Option<MessageId>) {
-        let Released { id, bytes, gone, .. } = messages.release(key);
+        let Released { id, bytes, drained: gone, .. } = messages.release(key);
         (bytes, gone.then_some(id))
     }
 
     #[test]
-    fn an_entry_is_held_while_a_message_in_it_waits() {
+    fn entry_is_held_while_it_has_pending_messages() {
         let mut messages = Messages::default();
         let entry = Bytes::from_static(b"0123456789");
         let first = messages.insert(&entry, message(1, 2, 3));
@@ -321,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_entries_go_first_and_only_durable_ones() {
+    fn eviction_takes_oldest_durable_entries_first() {
         let mut messages = Messages::default();
         let keys: Vec<u32> = (1..=3)
             .map(|index| {
@@ -331,9 +329,9 @@ mod tests {
             })
             .collect();
         let held = |m: &Messages| keys.iter().map(|k| m.content(m.get(*k)).is_some()).collect::<Vec<_>>();
-        messages.let_go(20, 3);
+        messages.evict(20, 3);
         assert_eq!(held(&messages), [false, true, true]);
-        messages.let_go(0, 2);
+        messages.evict(0, 2);
         assert_eq!(held(&messages), [false, false, true]);
         assert_eq!(messages.held_bytes(), 10);
         keys.iter().for_each(|key| {
@@ -343,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_in_two_inboxes_goes_with_the_second() {
+    fn shared_message_is_removed_on_last_release() {
         let mut messages = Messages::default();
         let key = messages.insert(&Bytes::from_static(b"x"), message(1, 0, 1));
         messages.close_entry();
@@ -353,20 +351,20 @@ mod tests {
     }
 
     #[test]
-    fn a_content_counts_once_as_long_as_anybody_has_or_keeps_it() {
+    fn content_counts_once_while_pending_or_retained() {
         let mut messages = Messages::default();
         let key = messages.insert(&Bytes::from_static(b"content"), message(1, 0, 7));
         messages.close_entry();
         messages.get_mut(key).inboxes += 1;
-        messages.keep(key);
+        messages.retain(key);
         messages.release(key);
-        assert_eq!((messages.content_bytes(), messages.count()), (7, 1), "one keeps it, and it waits nowhere");
-        messages.unkeep(key);
+        assert_eq!((messages.content_bytes(), messages.count()), (7, 1), "retained but no longer pending");
+        messages.release_retained(key);
         assert_eq!((messages.content_bytes(), messages.count()), (0, 0));
     }
 
     #[test]
-    fn the_order_does_not_grow_with_what_is_gone() {
+    fn eviction_order_is_compacted() {
         let mut messages = Messages::default();
         messages.insert(&Bytes::from_static(b"x"), message(1, 0, 1));
         messages.close_entry();

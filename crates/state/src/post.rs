@@ -1,250 +1,268 @@
-//! Sends to more than one client, or on terms of their own.
+//! Sends with several recipients or with options: recipient resolution and fan-out.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::PostOffice;
-use super::apply::{At, Tell};
-use super::checkpoint::Touched;
+use super::StateMachine;
+use super::apply::{CommandContext, EffectSink};
+use super::checkpoint::DirtyKey;
 use super::effect::Effect;
 use super::expiry::Expiring;
 use super::messages::{Extra, Message, NOT_HELD};
 use super::receipts::Tracked;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX};
-use restante_proto::sharing::{Fate, Target, Terms, Unreached};
+use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached};
 use restante_proto::{
-    MessageId, Name, Number, Position, Refusal, RegistrationId, SendOutcome, SendRefusal, StreamId, Time,
+    ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence, Time,
 };
 
-/// A post has another digest than a send of the same bytes.
-const SEED: u64 = 1;
+/// Makes these digests differ from that of a plain send with the same bytes.
+const DIGEST_SEED: u64 = 1;
 
-/// A numbered send as it stands in its frame.
-pub(super) struct Post<'a> {
-    pub stream: StreamId,
-    pub number: Number,
-    pub confirmed: Number,
+/// A `Command::SendWithOptions` with its content, borrowed from the frame.
+pub(super) struct SendWithOptions<'a> {
+    pub producer: ProducerId,
+    pub sequence: Sequence,
+    pub confirmed: Sequence,
     pub to: Target<'a>,
-    pub terms: Terms,
+    pub options: SendOptions,
     pub content: &'a [u8],
     /// The frame's payload.
     pub payload: &'a [u8],
 }
 
-/// A post that is the next one of its stream.
+/// A send that passed deduplication.
 #[derive(Clone, Copy)]
 pub(super) struct Admitted<'a> {
-    pub at: At<'a>,
-    pub post: &'a Post<'a>,
-    /// Key of its sender.
+    pub context: CommandContext<'a>,
+    pub send: &'a SendWithOptions<'a>,
+    /// The sender's client key.
     pub owner: u32,
     pub digest: u64,
 }
 
-/// Why a send is not carried out.
-enum Not {
-    /// For good.
-    Refused(SendRefusal),
-    /// For now.
+/// Why a send was not stored.
+enum NotSent {
+    /// Permanent: the rejection consumes the sequence.
+    Rejected(SendRejection),
+    /// Temporary: the entry's fan-out budget is used up, and the client must retry.
     Busy,
 }
 
-impl PostOffice {
-    pub(super) fn post(&mut self, at: At<'_>, post: &Post<'_>, tell: Tell<'_>) {
-        let (stream, number) = (post.stream, post.number);
-        let digest = xxh3_64_with_seed(behind_numbers(post.payload), SEED);
-        let Some((key, owner)) = self.admit(at, stream, number, post.confirmed, digest, tell) else { return };
-        let admitted = Admitted { at, post, owner, digest };
-        self.fan.clear();
-        let mut channel = None;
-        let outcome = match self.find_recipients(post, owner, &mut channel) {
-            Ok(_) if post.terms.delay_ms > 0 => self.schedule(admitted, channel, tell),
+impl StateMachine {
+    pub(super) fn send_with_options(
+        &mut self,
+        context: CommandContext<'_>,
+        send: &SendWithOptions<'_>,
+        emit: EffectSink<'_>,
+    ) {
+        let (producer, sequence) = (send.producer, send.sequence);
+        let digest = xxh3_64_with_seed(digest_input(send.payload), DIGEST_SEED);
+        let Some((key, owner)) = self.admit(context, producer, sequence, send.confirmed, digest, emit) else { return };
+        let admitted = Admitted { context, send, owner, digest };
+        self.recipients.clear();
+        let mut topic = None;
+        let outcome = match self.find_recipients(send, owner, &mut topic) {
+            Ok(_) if send.options.delay_ms > 0 => self.schedule(admitted, topic, emit),
             Ok(full) => {
-                let inboxes = self.fan.len() as u32;
-                self.put_into_inboxes(admitted, channel, tell);
-                match (&post.to, self.fan.first()) {
+                let inboxes = self.recipients.len() as u32;
+                self.fan_out(admitted, topic, emit);
+                match (&send.to, self.recipients.first()) {
                     (Target::Client(_), Some((_, key))) => {
-                        SendOutcome::Accepted(Position(self.registry.get(*key).inbox.end()))
+                        SendOutcome::Accepted(Offset(self.registry.get(*key).inbox.end()))
                     }
                     _ => SendOutcome::Reached { inboxes, full },
                 }
             }
-            Err(Not::Refused(refusal)) => {
-                self.fan.clear();
-                SendOutcome::Refused(refusal)
+            Err(NotSent::Rejected(rejection)) => {
+                self.recipients.clear();
+                SendOutcome::Rejected(rejection)
             }
-            Err(Not::Busy) => {
-                let result = Err(SendFailure::Unavailable(Refusal::Busy));
-                return tell(Effect::Sent { origin: at.origin, stream, number, result, repeated: false });
+            Err(NotSent::Busy) => {
+                let result = Err(SendFailure::Unavailable(ErrorCode::Busy));
+                return emit(Effect::Sent { origin: context.origin, producer, sequence, result, duplicate: false });
             }
         };
-        self.streams.get_mut(key).push(digest, outcome);
-        tell(Effect::Sent { origin: at.origin, stream, number, result: Ok(outcome), repeated: false });
-        for (registration, key) in &self.fan {
-            let position = Position(self.registry.get(*key).inbox.end());
-            tell(Effect::Arrived { registration: *registration, position });
+        self.producers.get_mut(key).push(digest, outcome);
+        emit(Effect::Sent { origin: context.origin, producer, sequence, result: Ok(outcome), duplicate: false });
+        for (registration, key) in &self.recipients {
+            let offset = Offset(self.registry.get(*key).inbox.end());
+            emit(Effect::Appended { registration: *registration, offset });
         }
-        if post.terms.receipt && self.fan.is_empty() && matches!(outcome, SendOutcome::Reached { .. }) {
-            // It reached nobody: that is what becomes of it.
+        if send.options.receipt && self.recipients.is_empty() && matches!(outcome, SendOutcome::Reached { .. }) {
+            // No copy will ever be released, so issue the empty receipt now.
             let sender = self.registry.get(owner).id;
-            self.conclude(at.id, Tracked { sender, stream, number, fate: Fate::default() }, tell);
+            self.issue_receipt(
+                context.id,
+                Tracked { sender, producer, sequence, outcome: DeliveryOutcome::default() },
+                emit,
+            );
         }
     }
 
-    /// Who is to get it, into `fan`, each once; and how many do without since their inbox is full.
-    fn find_recipients(&mut self, post: &Post<'_>, sender: u32, channel: &mut Option<Name>) -> Result<u32, Not> {
-        let bytes = post.content.len() as u32;
-        let receipt_to = post.terms.receipt.then_some(sender);
-        if post.terms.receipt {
+    /// Fills `self.recipients` with the distinct recipients. Returns how many were skipped because their inbox is full.
+    fn find_recipients(
+        &mut self,
+        send: &SendWithOptions<'_>,
+        sender: u32,
+        topic: &mut Option<Name>,
+    ) -> Result<u32, NotSent> {
+        let bytes = send.content.len() as u32;
+        let receipt_to = send.options.receipt.then_some(sender);
+        if send.options.receipt {
             let inbox = &self.registry.get(sender).inbox;
-            if inbox.taken() >= self.quotas.inbox_messages {
-                return Err(Not::Refused(SendRefusal::NoRoomForReceipt));
+            if inbox.used_slots() >= self.quotas.inbox_messages {
+                return Err(NotSent::Rejected(SendRejection::NoCapacityForReceipt));
             }
         }
-        match &post.to {
+        match &send.to {
             Target::Client(name) => {
-                let key = self.registry.key_of(name).ok_or(Not::Refused(SendRefusal::NoSuchClient))?;
-                self.fan.push((self.registry.get(key).id, key));
+                let key = self.registry.key_of(name).ok_or(NotSent::Rejected(SendRejection::NoSuchClient))?;
+                self.recipients.push((self.registry.get(key).id, key));
             }
             Target::Clients(names) => {
                 let mut unreached = Unreached::default();
-                for (place, name) in names.iter().enumerate() {
+                for (index, name) in names.iter().enumerate() {
                     match self.registry.key_of(name) {
-                        None => unreached.unknown |= 1 << place,
-                        Some(key) if self.is_full(key, bytes, receipt_to) => unreached.full |= 1 << place,
-                        Some(key) => self.fan.push((self.registry.get(key).id, key)),
+                        None => unreached.unknown |= 1 << index,
+                        Some(key) if self.is_full(key, bytes, receipt_to) => unreached.full |= 1 << index,
+                        Some(key) => self.recipients.push((self.registry.get(key).id, key)),
                     }
                 }
                 if !unreached.is_empty() {
-                    return Err(Not::Refused(SendRefusal::Recipients(unreached)));
+                    return Err(NotSent::Rejected(SendRejection::Recipients(unreached)));
                 }
-                self.fan.sort_unstable();
-                self.fan.dedup();
+                self.recipients.sort_unstable();
+                self.recipients.dedup();
             }
-            // To find them is work, too, also where nobody gets it.
-            Target::Channel(_) | Target::Everybody if self.looked_at >= FANOUT_ENTRY_MAX => return Err(Not::Busy),
-            Target::Channel(name) => {
-                let known = self.channels.id_of(name).and_then(|id| self.channels.get(id));
-                let known = known.ok_or(Not::Refused(SendRefusal::NoSuchChannel))?;
-                self.looked_at += self.channels.recipients(known, &mut self.fan);
-                *channel = Some(known.name.clone());
+            // Resolving recipients is budgeted separately, because it costs work even if nothing matches.
+            Target::Topic(_) | Target::Broadcast if self.entry_lookups >= FANOUT_ENTRY_MAX => {
+                return Err(NotSent::Busy);
             }
-            Target::Everybody => {
+            Target::Topic(name) => {
+                let existing = self.topics.id_of(name).and_then(|id| self.topics.get(id));
+                let existing = existing.ok_or(NotSent::Rejected(SendRejection::NoSuchTopic))?;
+                self.entry_lookups += self.topics.recipients(existing, &mut self.recipients);
+                *topic = Some(existing.name.clone());
+            }
+            Target::Broadcast => {
                 if self.registry.len() > FANOUT_MAX as u64 {
                     let inboxes = u32::try_from(self.registry.len()).unwrap_or(u32::MAX);
                     return Err(too_many(inboxes));
                 }
-                self.fan = self.registry.oldest(FANOUT_MAX);
-                self.looked_at += self.fan.len();
+                self.recipients = self.registry.oldest(FANOUT_MAX);
+                self.entry_lookups += self.recipients.len();
             }
         }
-        if self.fan.len() > FANOUT_MAX {
-            return Err(too_many(self.fan.len() as u32));
+        if self.recipients.len() > FANOUT_MAX {
+            return Err(too_many(self.recipients.len() as u32));
         }
-        if self.fanned > 0 && self.fanned + self.fan.len() > FANOUT_ENTRY_MAX {
-            return Err(Not::Busy);
+        if self.entry_fanout > 0 && self.entry_fanout + self.recipients.len() > FANOUT_ENTRY_MAX {
+            return Err(NotSent::Busy);
         }
-        if post.terms.delay_ms > 0 && !matches!(post.to, Target::Client(_) | Target::Clients(_)) {
-            // Who gets it shows when its time has come.
-            self.fan.clear();
+        if send.options.delay_ms > 0 && !matches!(send.to, Target::Client(_) | Target::Clients(_)) {
+            // The recipients of a delayed publish or broadcast are resolved when it is due.
+            self.recipients.clear();
             return Ok(0);
         }
-        let full = self.pass_over_full(bytes, receipt_to);
-        match post.to {
-            Target::Client(_) if full > 0 => Err(Not::Refused(SendRefusal::InboxFull)),
+        let full = self.skip_full_inboxes(bytes, receipt_to);
+        match send.to {
+            Target::Client(_) if full > 0 => Err(NotSent::Rejected(SendRejection::InboxFull)),
             _ => Ok(full),
         }
     }
 
-    /// Takes those whose inbox has no room for so many bytes out of `fan`, and gives their number.
-    pub(super) fn pass_over_full(&mut self, bytes: u32, receipt_to: Option<u32>) -> u32 {
-        let before = self.fan.len();
-        let mut fan = std::mem::take(&mut self.fan);
-        fan.retain(|(_, key)| !self.is_full(*key, bytes, receipt_to));
-        self.fan = fan;
-        (before - self.fan.len()) as u32
+    /// Removes the recipients whose inbox cannot take `bytes` more bytes, and returns their number.
+    pub(super) fn skip_full_inboxes(&mut self, bytes: u32, receipt_to: Option<u32>) -> u32 {
+        let before = self.recipients.len();
+        let mut recipients = std::mem::take(&mut self.recipients);
+        recipients.retain(|(_, key)| !self.is_full(*key, bytes, receipt_to));
+        self.recipients = recipients;
+        (before - self.recipients.len()) as u32
     }
 
-    /// Whether a client's inbox has no room for it and can make none, beside the receipt if that is to come into the same one.
+    /// Whether an inbox cannot take the message even by dropping older ones. The sender's own inbox also needs a slot
+    /// for the receipt.
     fn is_full(&self, key: u32, bytes: u32, receipt_to: Option<u32>) -> bool {
         let more = u64::from(receipt_to == Some(key));
-        self.lacks_room(key, bytes, more) && !self.can_make_room(key, bytes, more)
+        self.lacks_capacity(key, bytes, more) && !self.can_free_capacity(key, bytes, more)
     }
 
-    /// Puts the message into the inboxes of everybody in `fan`.
-    fn put_into_inboxes(&mut self, admitted: Admitted<'_>, channel: Option<Name>, tell: Tell<'_>) {
-        let Admitted { at, post, owner, .. } = admitted;
-        let inboxes = self.fan.len() as u32;
-        self.fanned += inboxes as usize;
+    /// Stores the message and appends it to every recipient's inbox.
+    fn fan_out(&mut self, admitted: Admitted<'_>, topic: Option<Name>, emit: EffectSink<'_>) {
+        let Admitted { context, send, owner, .. } = admitted;
+        let inboxes = self.recipients.len() as u32;
+        self.entry_fanout += inboxes as usize;
         if inboxes == 0 {
-            self.registry.get_mut(owner).inbox.reserved += u64::from(post.terms.receipt);
+            self.registry.get_mut(owner).inbox.reserved += u64::from(send.options.receipt);
             return;
         }
-        self.make_room_for_all(post.content.len() as u32, post.terms.receipt.then_some(owner), tell);
-        let message = self.new_message(admitted, channel, inboxes);
-        self.place(message, at.id);
+        self.free_capacity_for_recipients(send.content.len() as u32, send.options.receipt.then_some(owner), emit);
+        let message = self.new_message(admitted, topic, inboxes);
+        self.append_to_recipients(message, context.id);
     }
 
-    /// A message out of a post, which is tracked if its sender is to be told what becomes of it.
-    pub(super) fn new_message(&mut self, admitted: Admitted<'_>, channel: Option<Name>, inboxes: u32) -> u32 {
-        let Admitted { at, post, owner, digest } = admitted;
-        let receipt = post.terms.receipt;
-        let due = (post.terms.delay_ms > 0).then(|| self.due(post));
-        let comes = due.unwrap_or(self.time).0;
-        let expires = (post.terms.expires_ms > 0).then(|| Time(comes.saturating_add(post.terms.expires_ms)));
-        let special = receipt || channel.is_some() || expires.is_some() || due.is_some();
+    /// Stores the message, and reserves and tracks its delivery receipt if one was requested.
+    pub(super) fn new_message(&mut self, admitted: Admitted<'_>, topic: Option<Name>, inboxes: u32) -> u32 {
+        let Admitted { context, send, owner, digest } = admitted;
+        let wants_receipt = send.options.receipt;
+        let due = (send.options.delay_ms > 0).then(|| self.due(send));
+        let visible_at = due.unwrap_or(self.time).0;
+        let expires_at = (send.options.ttl_ms > 0).then(|| Time(visible_at.saturating_add(send.options.ttl_ms)));
+        let has_extra = wants_receipt || topic.is_some() || expires_at.is_some() || due.is_some();
         let sender = self.registry.get_mut(owner);
-        sender.inbox.reserved += u64::from(receipt);
+        sender.inbox.reserved += u64::from(wants_receipt);
         let message = Message {
-            id: at.id,
-            stream: post.stream,
-            number: post.number,
+            id: context.id,
+            producer: send.producer,
+            sequence: send.sequence,
             time: self.time,
             from: sender.name.clone(),
             digest,
-            content_bytes: post.content.len() as u32,
-            offset: (post.content.as_ptr() as usize - at.entry.as_ptr() as usize) as u32,
+            content_bytes: send.content.len() as u32,
+            content_start: (send.content.as_ptr() as usize - context.entry.as_ptr() as usize) as u32,
             entry: NOT_HELD,
             inboxes,
-            extra: special.then(|| Box::new(Extra { channel, receipt, expires, due, ..Extra::default() })),
+            extra: has_extra.then(|| Box::new(Extra { topic, wants_receipt, expires_at, due, ..Extra::default() })),
         };
-        if receipt {
-            let (sender, stream, number) = (sender.id, post.stream, post.number);
-            self.tracked.insert(at.id, Tracked { sender, stream, number, fate: Fate::default() });
-            self.changes.touch(Touched::Tracked(at.id));
+        if wants_receipt {
+            let (sender, producer, sequence) = (sender.id, send.producer, send.sequence);
+            self.tracked
+                .insert(context.id, Tracked { sender, producer, sequence, outcome: DeliveryOutcome::default() });
+            self.changes.touch(DirtyKey::Tracked(context.id));
         }
-        self.messages.insert(at.entry, message)
+        self.messages.insert(context.entry, message)
     }
 
-    /// Puts a message at the end of the inbox of everybody in `fan`.
-    pub(super) fn place(&mut self, message: u32, id: MessageId) {
-        let known = self.messages.get(message);
-        let (bytes, expires) = (known.content_bytes, known.expires());
-        let inboxes = self.fan.len() as u64;
-        self.changes.places += inboxes;
-        for place in 0..self.fan.len() {
-            let (_, key) = self.fan[place];
+    /// Appends a stored message to the inbox of each client in `self.recipients`.
+    pub(super) fn append_to_recipients(&mut self, message: u32, id: MessageId) {
+        let existing = self.messages.get(message);
+        let (bytes, expires_at) = (existing.content_bytes, existing.expires_at());
+        let inboxes = self.recipients.len() as u64;
+        self.changes.fanout_slots += inboxes;
+        for index in 0..self.recipients.len() {
+            let (_, key) = self.recipients[index];
             self.touch_client(key);
             self.registry.get_mut(key).inbox.push(message, bytes);
         }
-        if let Some(expires) = expires {
-            let place =
+        if let Some(expires_at) = expires_at {
+            let index =
                 |(registration, key): &(RegistrationId, u32)| (*registration, self.registry.get(*key).inbox.end());
-            let places = self.fan.iter().map(place).collect();
-            self.expiring.insert((expires, id), Expiring { key: message, places });
+            let slots = self.recipients.iter().map(index).collect();
+            self.expiring.insert((expires_at, id), Expiring { key: message, slots });
         }
-        self.waiting += inboxes;
-        self.waiting_bytes += inboxes * u64::from(bytes);
+        self.backlog += inboxes;
+        self.backlog_bytes += inboxes * u64::from(bytes);
     }
 }
 
-fn too_many(inboxes: u32) -> Not {
-    Not::Refused(SendRefusal::TooManyInboxes { inboxes, limit: FANOUT_MAX as u32 })
+fn too_many(inboxes: u32) -> NotSent {
+    NotSent::Rejected(SendRejection::TooManyInboxes { inboxes, limit: FANOUT_MAX as u32 })
 }
 
-/// What tells a post from another one: the payload behind the command's number, the stream, the number in it and what is
-/// confirmed, each of which ends with the first byte below 128.
-fn behind_numbers(payload: &[u8]) -> &[u8] {
+/// The bytes that deduplication compares: the frame's payload after its first four varints (command tag, producer,
+/// sequence and `confirmed`).
+fn digest_input(payload: &[u8]) -> &[u8] {
     let mut rest = payload;
     for _ in 0..4 {
         let end = rest.iter().position(|byte| *byte < 0x80).map_or(rest.len(), |end| end + 1);

@@ -1,62 +1,62 @@
-//! Who is there, and the telling of what changes of it.
+//! Client presence and the events that report its changes.
 
-use super::PostOffice;
-use super::apply::Tell;
+use super::StateMachine;
+use super::apply::EffectSink;
 use super::effect::Effect;
 use super::registry::Client;
 use restante_proto::Name;
-use restante_proto::client::{ClientRow, PresenceChange, PresenceEvent};
+use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent};
 
-/// Where a client is.
+/// A client's server and online status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Whereabouts {
-    home: Name,
+pub(super) struct Presence {
+    server: Name,
     online: bool,
 }
 
 impl Client {
-    /// Where it is.
-    pub fn whereabouts(&self) -> Whereabouts {
-        Whereabouts { home: self.current_home().clone(), online: self.inbox.session_at().is_some() }
+    pub fn presence(&self) -> Presence {
+        Presence { server: self.current_server().clone(), online: self.inbox.session_server().is_some() }
     }
 
-    /// Where its session reads, or else where it was last, or was registered or moved to.
-    pub fn current_home(&self) -> &Name {
-        self.inbox.session_at().unwrap_or(&self.home)
+    /// The server of the client's connected session, or else its assigned server.
+    pub fn current_server(&self) -> &Name {
+        self.inbox.session_server().unwrap_or(&self.assigned_server)
     }
 
-    /// As others are shown it.
-    pub fn row(&self) -> ClientRow {
-        ClientRow {
+    /// The client as shown in listings.
+    pub fn info(&self) -> ClientInfo {
+        ClientInfo {
             name: self.name.clone(),
             registration: self.id,
-            home: self.current_home().clone(),
-            online: self.inbox.session_at().is_some(),
+            server: self.current_server().clone(),
+            online: self.inbox.session_server().is_some(),
             last_seen: self.last_seen,
-            waiting: self.inbox.waiting(),
-            waiting_bytes: self.inbox.waiting_bytes(),
-            streams: self.streams.len() as u32,
+            backlog: self.inbox.backlog(),
+            backlog_bytes: self.inbox.backlog_bytes(),
+            producers: self.producers.len() as u32,
         }
     }
 }
 
-impl PostOffice {
-    /// Tells of a client what is otherwise than before. One that is seen at another home after it was gone has moved first.
-    pub(super) fn tell_whereabouts(&self, key: u32, before: Whereabouts, tell: Tell<'_>) {
-        let now = self.registry.get(key).whereabouts();
+impl StateMachine {
+    /// Emits an event for each difference from `before`. A client that reconnects on another server is reported as
+    /// moved before it is reported as online.
+    pub(super) fn emit_presence_changes(&self, key: u32, before: Presence, emit: EffectSink<'_>) {
+        let now = self.registry.get(key).presence();
         if before.online && !now.online {
-            self.tell_presence(key, PresenceChange::Offline, tell);
+            self.emit_presence(key, PresenceChange::Offline, emit);
         }
-        if before.home != now.home {
-            self.tell_presence(key, PresenceChange::Moved { from: before.home }, tell);
+        if before.server != now.server {
+            self.emit_presence(key, PresenceChange::Moved { from: before.server }, emit);
         }
         if !before.online && now.online {
-            self.tell_presence(key, PresenceChange::Online, tell);
+            self.emit_presence(key, PresenceChange::Online, emit);
         }
     }
 
-    pub(super) fn tell_presence(&self, key: u32, change: PresenceChange, tell: Tell<'_>) {
-        let client = self.registry.get(key).row();
-        tell(Effect::Presence(Box::new(PresenceEvent { index: self.applied, change, client })));
+    pub(super) fn emit_presence(&self, key: u32, change: PresenceChange, emit: EffectSink<'_>) {
+        let client = self.registry.get(key).info();
+        emit(Effect::Presence(Box::new(PresenceEvent { index: self.applied, change, client })));
     }
 }

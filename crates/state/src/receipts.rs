@@ -1,151 +1,170 @@
-//! Delivered receipts: what becomes of a message at its recipients, told to its sender durably and once.
+//! Delivery receipts, which tell a sender durably and exactly once what happened to a message.
 //!
-//! A message that was sent with a receipt is **tracked** while it waits anywhere. When it waits nowhere any more, its
-//! [`Fate`] is told to the stream that sent it, which keeps it until its client has collected it. If the stream is closed
-//! by then, or is before the client has, it becomes a **notice**: a message in the sender's own inbox. So it survives the
-//! sender's process, and its being offline for however long.
+//! A message that requested a receipt is **tracked** while any copy is pending. After the last copy is released, its
+//! [`DeliveryOutcome`] is stored on the producer until the client collects it. If the producer closes first, the
+//! receipt becomes a message in the sender's inbox, so it survives the sender's process.
 //!
-//! Room for the notice is reserved in the sender's inbox from the moment at which the send is accepted: an
-//! acknowledgement is never held up, and no receipt is lost for want of room.
+//! A slot in the sender's inbox is reserved when the send is accepted. An ack therefore never blocks, and a receipt is
+//! never lost to a full inbox.
 
-use super::PostOffice;
-use super::apply::{At, Tell};
-use super::checkpoint::Touched;
+use super::StateMachine;
+use super::apply::{CommandContext, EffectSink};
+use super::checkpoint::DirtyKey;
 use super::effect::Effect;
 use super::messages::{Extra, Message, NOT_HELD, Released};
-use super::streams::Concluded;
+use super::streams::PendingReceipt;
 use restante_proto::client::SendFailure;
-use restante_proto::limits::RECEIPTS_TOLD_MAX;
-use restante_proto::sharing::{Fate, Notice};
-use restante_proto::{Id, MessageId, Number, RegistrationId, StreamId};
+use restante_proto::limits::RECEIPTS_RESENT_MAX;
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
+use restante_proto::{Id, MessageId, ProducerId, RegistrationId, Sequence};
 
-/// Receipts that one entry tells again to all who ask for theirs, so that its work is bounded: a question is small, and
-/// may come again and again. Whoever gets none, and waits for one, asks once more.
-const TOLD_MAX: usize = 16 * RECEIPTS_TOLD_MAX;
+/// Maximum number of receipts that one entry resends in total, since a tiny request can trigger thousands. A client
+/// that gets none asks again.
+const RESENT_PER_ENTRY_MAX: usize = 16 * RECEIPTS_RESENT_MAX;
 
-/// A message whose sender is to be told what becomes of it.
+/// A pending message whose sender requested a delivery receipt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tracked {
     pub sender: RegistrationId,
-    pub stream: StreamId,
-    pub number: Number,
-    /// What became of its copies so far.
-    pub fate: Fate,
+    pub producer: ProducerId,
+    pub sequence: Sequence,
+    /// The outcomes of the copies released so far.
+    pub outcome: DeliveryOutcome,
 }
 
-/// What became of one copy.
+/// Why a copy of a message left its inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
-    Acknowledged,
-    Ended,
+pub(super) enum ReleaseReason {
+    Acked,
+    Deregistered,
     Expired,
     Dropped,
 }
 
-/// The id of the notice about a message. Commands of an entry are fewer than half of what an id has room for, so that no
-/// other thing has it.
-pub(super) fn notice_id(message: MessageId) -> MessageId {
+/// The message id of the receipt for `message`. Command ordinals stay below 2^15, so setting that bit gives an unused
+/// id.
+pub(super) fn receipt_message_id(message: MessageId) -> MessageId {
     Id(message.0 | 1 << 15)
 }
 
-impl PostOffice {
-    /// Notes what became of a copy of a message, for [`Self::settle_receipts`].
-    pub(super) fn note_end(ends: &mut Vec<Released>, released: Released) {
-        if released.receipt || released.expires.is_some() {
-            ends.push(released);
+impl StateMachine {
+    /// Queues a released copy for [`Self::settle_receipts`] if it has a receipt or a TTL.
+    pub(super) fn record_release(released_copies: &mut Vec<Released>, released: Released) {
+        if released.wants_receipt || released.expires_at.is_some() {
+            released_copies.push(released);
         }
     }
 
-    /// Tells of those messages that wait nowhere any more, of all whose copies came to this end.
-    pub(super) fn settle_receipts(&mut self, end: End, tell: Tell<'_>) {
-        if self.ends.is_empty() {
+    /// Counts the queued copies under `reason`, updates the expiry index, and issues receipts for messages that are no
+    /// longer pending anywhere.
+    pub(super) fn settle_receipts(&mut self, reason: ReleaseReason, emit: EffectSink<'_>) {
+        if self.released.is_empty() {
             return;
         }
-        let mut ends = std::mem::take(&mut self.ends);
-        for Released { id, left, gone, expires, .. } in ends.drain(..) {
-            if let Some(expires) = expires.filter(|_| gone) {
-                self.expiring.remove(&(expires, id));
+        let mut released_copies = std::mem::take(&mut self.released);
+        for Released { id, remaining: left, drained: gone, expires_at, .. } in released_copies.drain(..) {
+            if let Some(expires_at) = expires_at.filter(|_| gone) {
+                self.expiring.remove(&(expires_at, id));
             }
-            // Each time that half of those who had it have it no more.
-            if let Some(expires) = expires.filter(|_| left.is_power_of_two()) {
-                self.forget_places(expires, id);
+            // Prune each time the number of pending copies halves, which amortizes the cost.
+            if let Some(expires_at) = expires_at.filter(|_| left.is_power_of_two()) {
+                self.prune_expiry_slots(expires_at, id);
             }
             let Some(tracked) = self.tracked.get_mut(&id) else { continue };
-            match end {
-                End::Acknowledged => tracked.fate.acknowledged = tracked.fate.acknowledged.saturating_add(1),
-                End::Expired => tracked.fate.expired = tracked.fate.expired.saturating_add(1),
-                End::Dropped => tracked.fate.dropped = tracked.fate.dropped.saturating_add(1),
-                End::Ended => tracked.fate.ended = tracked.fate.ended.saturating_add(1),
+            match reason {
+                ReleaseReason::Acked => tracked.outcome.acked = tracked.outcome.acked.saturating_add(1),
+                ReleaseReason::Expired => tracked.outcome.expired = tracked.outcome.expired.saturating_add(1),
+                ReleaseReason::Dropped => tracked.outcome.dropped = tracked.outcome.dropped.saturating_add(1),
+                ReleaseReason::Deregistered => tracked.outcome.ended = tracked.outcome.ended.saturating_add(1),
             }
             let tracked = *tracked;
-            self.changes.touch(Touched::Tracked(id));
+            self.changes.touch(DirtyKey::Tracked(id));
             if gone {
                 self.tracked.remove(&id);
-                self.conclude(id, tracked, tell);
+                self.issue_receipt(id, tracked, emit);
             }
         }
-        self.ends = ends;
+        self.released = released_copies;
     }
 
-    /// A message waits nowhere any more.
-    pub(super) fn conclude(&mut self, message: MessageId, tracked: Tracked, tell: Tell<'_>) {
-        let Tracked { sender, stream, number, fate } = tracked;
-        // A receipt for a registration that has ended is nobody's.
+    /// Issues the receipt for a message that is no longer pending anywhere.
+    pub(super) fn issue_receipt(&mut self, message: MessageId, tracked: Tracked, emit: EffectSink<'_>) {
+        let Tracked { sender, producer, sequence, outcome } = tracked;
+        // Drop the receipt if the sender has deregistered.
         let Some(owner) = self.registry.key(sender) else { return };
-        match self.streams.key(stream) {
+        match self.producers.key(producer) {
             Some(key) => {
-                let open = self.streams.get_mut(key);
-                open.receipts.push_back(Concluded { message, number, fate });
-                let sequence = open.collected + open.receipts.len() as u64;
-                super::checkpoint::touch_stream(&mut self.changes, key, open);
-                tell(Effect::Delivered { stream, sequence, number, fate });
+                let open = self.producers.get_mut(key);
+                open.receipts.push_back(PendingReceipt { message, sequence, outcome });
+                let receipt_index = open.collected + open.receipts.len() as u64;
+                super::checkpoint::touch_producer(&mut self.changes, key, open);
+                emit(Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome });
             }
-            None => self.put_notice(owner, message, Notice { stream, number, fate }, tell),
+            None => self.enqueue_receipt(owner, message, DeliveryReceipt { producer, sequence, outcome }, emit),
         }
     }
 
-    /// The client of a stream has its receipts up to `up_to`: the next ones are told again, of which it says so in turn. Of a stream
-    /// that is closed none will come any more, and whoever waits for them learns so.
-    pub(super) fn collect_receipts(&mut self, at: At<'_>, stream: StreamId, up_to: u64, tell: Tell<'_>) {
-        let Some(key) = self.streams.key(stream) else {
-            let result = Err(SendFailure::StreamClosed);
-            return tell(Effect::Sent { origin: at.origin, stream, number: Number(0), result, repeated: false });
+    /// Discards a producer's receipts up to index `up_to` and resends the next ones. A closed producer is reported as a
+    /// failed send, so that the client stops waiting.
+    pub(super) fn collect_receipts(
+        &mut self,
+        context: CommandContext<'_>,
+        producer: ProducerId,
+        up_to: u64,
+        emit: EffectSink<'_>,
+    ) {
+        let Some(key) = self.producers.key(producer) else {
+            let result = Err(SendFailure::ProducerClosed);
+            return emit(Effect::Sent {
+                origin: context.origin,
+                producer,
+                sequence: Sequence(0),
+                result,
+                duplicate: false,
+            });
         };
-        self.use_stream(key);
-        let open = self.streams.get_mut(key);
-        let has = up_to.saturating_sub(open.collected).min(open.receipts.len() as u64);
-        open.receipts.drain(..has as usize);
-        open.collected += has;
-        self.registry.get_mut(open.owner).inbox.reserved -= has;
-        // All that there are, each time that the client has taken some, would be more than it can take.
-        let next = open.receipts.iter().take(RECEIPTS_TOLD_MAX.min(TOLD_MAX - self.told));
-        self.told += next.len();
-        for (sequence, Concluded { number, fate, .. }) in (open.collected + 1..).zip(next) {
-            tell(Effect::Delivered { stream, sequence, number: *number, fate: *fate });
+        self.touch_producer(key);
+        let open = self.producers.get_mut(key);
+        let newly_collected = up_to.saturating_sub(open.collected).min(open.receipts.len() as u64);
+        open.receipts.drain(..newly_collected as usize);
+        open.collected += newly_collected;
+        self.registry.get_mut(open.owner).inbox.reserved -= newly_collected;
+        // Resend one page only: repeating the whole backlog on every collection would overwhelm the client.
+        let next =
+            open.receipts.iter().take(RECEIPTS_RESENT_MAX.min(RESENT_PER_ENTRY_MAX - self.entry_receipts_resent));
+        self.entry_receipts_resent += next.len();
+        for (receipt_index, PendingReceipt { sequence, outcome, .. }) in (open.collected + 1..).zip(next) {
+            emit(Effect::DeliveryReceipt { producer, receipt_index, sequence: *sequence, outcome: *outcome });
         }
     }
 
-    /// Puts a receipt into its sender's inbox, where room is reserved for it.
-    pub(super) fn put_notice(&mut self, owner: u32, message: MessageId, notice: Notice, tell: Tell<'_>) {
+    /// Appends a receipt to the sender's inbox, using its reserved slot.
+    pub(super) fn enqueue_receipt(
+        &mut self,
+        owner: u32,
+        message: MessageId,
+        receipt: DeliveryReceipt,
+        emit: EffectSink<'_>,
+    ) {
         let client = self.registry.get_mut(owner);
         let message = self.messages.add(Message {
-            id: notice_id(message),
-            stream: notice.stream,
-            number: notice.number,
+            id: receipt_message_id(message),
+            producer: receipt.producer,
+            sequence: receipt.sequence,
             time: self.time,
             from: client.name.clone(),
             digest: 0,
             content_bytes: 0,
-            offset: 0,
+            content_start: 0,
             entry: NOT_HELD,
             inboxes: 1,
-            extra: Some(Box::new(Extra { notice: Some(notice), ..Extra::default() })),
+            extra: Some(Box::new(Extra { receipt: Some(receipt), ..Extra::default() })),
         });
         client.inbox.reserved -= 1;
-        let position = client.inbox.push(message, 0);
+        let offset = client.inbox.push(message, 0);
         let registration = client.id;
-        self.waiting += 1;
+        self.backlog += 1;
         self.touch_client(owner);
-        tell(Effect::Arrived { registration, position });
+        emit(Effect::Appended { registration, offset });
     }
 }

@@ -1,24 +1,24 @@
-//! The records of the checkpoint: their keys and their values.
+//! The keys and values of checkpoint records.
 //!
-//! A key is `shard (u16) | kind (u8) | ids`, all big-endian, so that keys sort as the state is read back: a record
-//! comes after those it refers to. A value is `version (u8) | postcard`, and a message's content is raw behind that.
+//! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
+//! `version (u8) | postcard`, followed by the raw content for a message.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::scheduled::Addressees;
-use super::streams::{Concluded, Outcome};
-use restante_proto::sharing::{Fate, Notice, Unreached};
-use restante_proto::{Epoch, MessageId, Nonce, Number, Quotas, RegistrationId, ShardId, StreamId, Time};
+use super::scheduled::Destination;
+use super::streams::{PackedOutcome, PendingReceipt};
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, Unreached};
+use restante_proto::{Epoch, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Time};
 
-/// The version of every record that is written now.
+/// The version of the record format.
 pub const RECORDS_VERSION: u8 = 1;
-/// The one shard there is.
+/// The only shard.
 const SHARD: ShardId = 0;
 
-/// What a record is about; the third byte of its key. Ascending as records refer to each other.
+/// The type of a record: the third byte of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -27,18 +27,18 @@ pub(super) enum Kind {
     Disk = 4,
     Registration = 5,
     Inbox = 6,
-    Stream = 7,
+    Producer = 7,
     Message = 8,
     Slot = 9,
     Server = 10,
     Retired = 11,
-    Channel = 12,
-    Member = 13,
+    Topic = 12,
+    Subscriber = 13,
     Subscription = 14,
     Tracked = 15,
     Scheduled = 16,
     Settings = 17,
-    Kept = 18,
+    Retained = 18,
 }
 
 impl Kind {
@@ -48,52 +48,52 @@ impl Kind {
         Self::Disk,
         Self::Registration,
         Self::Inbox,
-        Self::Stream,
+        Self::Producer,
         Self::Message,
         Self::Slot,
         Self::Server,
         Self::Retired,
-        Self::Channel,
-        Self::Member,
+        Self::Topic,
+        Self::Subscriber,
         Self::Subscription,
         Self::Tracked,
         Self::Scheduled,
         Self::Settings,
-        Self::Kept,
+        Self::Retained,
     ];
 }
 
 /// A record that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
-    /// The key is of no kind that this version knows.
-    #[error("no record of this version has the key {key}")]
+    /// The key has an unknown kind, shard or length.
+    #[error("unknown record key {key}")]
     Key {
         /// The key in hexadecimal.
         key: String,
     },
-    /// A newer version wrote it.
-    #[error("it has version {found}, and this program reads up to {known}: use the newer program")]
+    /// The record has an unsupported version.
+    #[error("the record has version {found}, but this build supports up to {known}; use a newer build")]
     Newer {
-        /// The version it has.
+        /// The record's version.
         found: u8,
-        /// The newest version known here.
+        /// The newest supported version.
         known: u8,
     },
-    /// The value does not decode.
-    #[error("its value does not decode: {0}")]
+    /// The value cannot be decoded.
+    #[error("cannot decode the value: {0}")]
     Value(#[from] postcard::Error),
-    /// The value is longer or shorter than it says.
-    #[error("its value has {have} bytes of content where {expected} belong")]
+    /// The content has the wrong length.
+    #[error("expected {expected} bytes of content, found {have}")]
     Length {
-        /// The bytes there are.
+        /// Actual length, in bytes.
         have: usize,
-        /// The bytes that belong there.
+        /// Expected length, in bytes.
         expected: usize,
     },
 }
 
-/// Where the state stands.
+/// The state's global fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MetaRecord {
     pub applied: u64,
@@ -108,118 +108,118 @@ pub(super) struct ProgressRecord {
     pub last: u64,
 }
 
-/// A server that belongs to the cluster, or did so once.
+/// A current or former member of the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ServerRecord<'a> {
-    /// None if it was removed.
+    /// `None` if the server was removed.
     pub address: Option<&'a str>,
-    pub incarnation: Option<u64>,
-    pub added_by: Nonce,
-    pub removed_by: Nonce,
+    pub replica_id: Option<u64>,
+    pub added_by: RequestId,
+    pub removed_by: RequestId,
     pub drained: bool,
-    pub drained_by: Nonce,
-    pub undrained_by: Nonce,
+    pub drained_by: RequestId,
+    pub undrained_by: RequestId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RegistrationRecord<'a> {
     pub name: &'a str,
-    pub nonce: Nonce,
+    pub request_id: RequestId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct InboxRecord<'a> {
-    pub home: &'a str,
+    pub server: &'a str,
     pub last_seen: Time,
-    pub floor: u64,
+    pub ack_floor: u64,
     pub end: u64,
     pub epoch: Epoch,
     #[serde(borrow)]
-    pub reader: Option<ReaderRecord<'a>>,
-    pub marked: u64,
-    pub exposed: u64,
-    pub enlisted: Option<EnlistedRecord>,
+    pub consumer: Option<ConsumerRecord<'a>>,
+    pub redelivered_up_to: u64,
+    pub possibly_seen_up_to: u64,
+    pub config: Option<ClientConfigRecord>,
 }
 
-/// How often what a client has joined was changed; what it has joined are records of their own.
+/// The revision of a client's configuration. Subscriptions and settings have their own records.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct EnlistedRecord {
-    pub changes: u64,
-    pub changed_by: Nonce,
+pub(super) struct ClientConfigRecord {
+    pub revision: u64,
+    pub changed_by: RequestId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ChannelRecord<'a> {
+pub(super) struct TopicRecord<'a> {
     pub name: &'a str,
-    pub nonce: Nonce,
+    pub request_id: RequestId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct TrackedRecord {
     pub sender: RegistrationId,
-    pub stream: StreamId,
-    pub number: Number,
-    pub fate: Fate,
+    pub producer: ProducerId,
+    pub sequence: Sequence,
+    pub outcome: DeliveryOutcome,
 }
 
-/// A message that is to be delivered later; its time is in the key.
+/// A delayed message. Its due time is in the key.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ScheduledRecord {
     pub sender: RegistrationId,
-    pub to: Addressees,
+    pub to: Destination,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ReaderRecord<'a> {
-    pub nonce: Nonce,
-    pub window: u32,
-    pub present: bool,
-    pub home: Option<&'a str>,
+pub(super) struct ConsumerRecord<'a> {
+    pub request_id: RequestId,
+    pub prefetch: u32,
+    pub connected: bool,
+    pub server: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct StreamRecord<'a> {
+pub(super) struct ProducerRecord<'a> {
     pub registration: RegistrationId,
-    pub nonce: Nonce,
+    pub request_id: RequestId,
     pub confirmed: u64,
-    pub used: Time,
-    pub checked: Time,
-    pub outcomes: &'a VecDeque<Outcome>,
+    pub last_used: Time,
+    pub last_checked: Time,
+    pub outcomes: &'a VecDeque<PackedOutcome>,
     pub unreached: &'a BTreeMap<u64, Unreached>,
     pub collected: u64,
-    pub receipts: &'a VecDeque<Concluded>,
+    pub receipts: &'a VecDeque<PendingReceipt>,
 }
 
-/// [`StreamRecord`] as it is read.
+/// The owned form of [`ProducerRecord`], for decoding.
 #[derive(Debug, Deserialize)]
-pub(super) struct OwnedStreamRecord {
+pub(super) struct OwnedProducerRecord {
     pub registration: RegistrationId,
-    pub nonce: Nonce,
+    pub request_id: RequestId,
     pub confirmed: u64,
-    pub used: Time,
-    pub checked: Time,
-    pub outcomes: VecDeque<Outcome>,
+    pub last_used: Time,
+    pub last_checked: Time,
+    pub outcomes: VecDeque<PackedOutcome>,
     pub unreached: BTreeMap<u64, Unreached>,
     pub collected: u64,
-    pub receipts: VecDeque<Concluded>,
+    pub receipts: VecDeque<PendingReceipt>,
 }
 
-/// Everything a delivery needs but the content, which stands behind it.
+/// A message's metadata. The content follows it in the same value.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MessageRecord<'a> {
-    pub stream: StreamId,
-    pub number: Number,
+    pub producer: ProducerId,
+    pub sequence: Sequence,
     pub time: Time,
     pub from: &'a str,
     pub digest: u64,
     pub content_bytes: u32,
-    pub channel: Option<&'a str>,
-    pub receipt: bool,
-    pub notice: Option<Notice>,
-    pub expires: Option<Time>,
+    pub topic: Option<&'a str>,
+    pub wants_receipt: bool,
+    pub receipt: Option<DeliveryReceipt>,
+    pub expires_at: Option<Time>,
 }
 
-/// The key of a record of this kind.
+/// Builds a key from a kind and numeric ids.
 pub(super) fn key(kind: Kind, ids: &[u64]) -> Vec<u8> {
     let mut key = Vec::new();
     put_key(&mut key, kind, ids);
@@ -232,7 +232,7 @@ pub(super) fn put_key(buffer: &mut Vec<u8>, kind: Kind, ids: &[u64]) {
     ids.iter().for_each(|id| buffer.extend_from_slice(&id.to_be_bytes()));
 }
 
-/// Appends the key of a record that is found by something else than numbers.
+/// Appends a key whose id is a byte string.
 pub(super) fn put_key_of_bytes(buffer: &mut Vec<u8>, kind: Kind, bytes: &[u8]) {
     put_key_prefix(buffer, kind, bytes.len());
     buffer.extend_from_slice(bytes);
@@ -244,25 +244,25 @@ fn put_key_prefix(buffer: &mut Vec<u8>, kind: Kind, more: usize) {
     buffer.push(kind as u8);
 }
 
-/// Kind and ids of a key.
+/// Splits a key into its kind and ids, and validates its length.
 pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let bad = || BadRecord::Key { key: key.iter().map(|b| format!("{b:02x}")).collect() };
     let ([a, b, kind], ids) = key.split_first_chunk::<3>().ok_or_else(bad)?;
-    let kind = Kind::ALL.into_iter().find(|known| *known as u8 == *kind).ok_or_else(bad)?;
+    let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
         Kind::Meta => 0,
         Kind::Server => ids.len(),
-        Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Stream | Kind::Message | Kind::Retired => 8,
-        Kind::Channel | Kind::Tracked | Kind::Settings => 8,
-        Kind::Disk | Kind::Slot | Kind::Member | Kind::Scheduled | Kind::Kept => 16,
+        Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Message | Kind::Retired => 8,
+        Kind::Topic | Kind::Tracked | Kind::Settings => 8,
+        Kind::Disk | Kind::Slot | Kind::Subscriber | Kind::Scheduled | Kind::Retained => 16,
         Kind::Subscription => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
 }
 
-/// The number at place `place` of a key's ids, which [`split_key`] has measured.
-pub(super) fn id_at(ids: &[u8], place: usize) -> u64 {
-    ids[place * 8..].first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+/// The `index`-th id of a key that [`split_key`] has validated.
+pub(super) fn id_at(ids: &[u8], index: usize) -> u64 {
+    ids[index * 8..].first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// The key of the record that holds a message's content.
@@ -270,10 +270,10 @@ pub fn content_key(message: MessageId) -> Vec<u8> {
     key(Kind::Message, &[message.0])
 }
 
-/// Cuts the content out of the value of the record at [`content_key`].
+/// Extracts the content from the value stored at [`content_key`].
 ///
 /// # Errors
-/// [`BadRecord`] if the value is none of a message.
+/// [`BadRecord`] if the value is not a valid message record.
 pub fn content_of(value: &Bytes) -> Result<Bytes, BadRecord> {
     let (record, content) = decode::<MessageRecord<'_>>(value)?;
     let expected = record.content_bytes as usize;
@@ -283,21 +283,21 @@ pub fn content_of(value: &Bytes) -> Result<Bytes, BadRecord> {
     Ok(value.slice(value.len() - expected..))
 }
 
-/// A record's value, apart from a content.
+/// Encodes a record's value, without any content.
 pub(super) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
     let mut value = Vec::new();
     put(&mut value, record);
     value
 }
 
-/// Appends what [`encode`] makes.
+/// Appends a record's value, without any content.
 pub(super) fn put<T: Serialize>(buffer: &mut Vec<u8>, record: &T) {
     buffer.push(RECORDS_VERSION);
-    // Our own records have known lengths and a vector cannot run out: there is nothing that could fail.
+    // Encoding cannot fail: all records have known lengths and the vector grows as needed.
     *buffer = postcard::to_extend(record, std::mem::take(buffer)).expect("a record encodes");
 }
 
-/// A record and what stands behind it.
+/// Decodes a record and returns it with the trailing bytes.
 pub(super) fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a [u8]), BadRecord> {
     match value.split_first() {
         Some((&RECORDS_VERSION, rest)) => Ok(postcard::take_from_bytes(rest)?),
@@ -306,7 +306,7 @@ pub(super) fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a 
     }
 }
 
-/// A record with nothing behind it.
+/// Decodes a record that must have no trailing bytes.
 pub(super) fn decode_all<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, BadRecord> {
     match decode(value)? {
         (record, []) => Ok(record),
@@ -320,11 +320,11 @@ mod tests {
     use restante_proto::Id;
 
     #[test]
-    fn keys_sort_by_kind_and_then_by_number() {
+    fn keys_sort_by_kind_then_id() {
         let keys = [
             key(Kind::Meta, &[]),
-            key(Kind::Stream, &[255]),
-            key(Kind::Stream, &[256]),
+            key(Kind::Producer, &[255]),
+            key(Kind::Producer, &[256]),
             content_key(Id(1)),
             key(Kind::Slot, &[1, 2]),
             key(Kind::Slot, &[1, 300]),
@@ -341,18 +341,18 @@ mod tests {
     }
 
     #[test]
-    fn a_content_is_cut_out_of_its_record() {
+    fn content_is_extracted_from_its_record() {
         let record = MessageRecord {
-            stream: Id(1),
-            number: Number(2),
+            producer: Id(1),
+            sequence: Sequence(2),
             time: Time(3),
             from: "a",
             digest: u64::MAX,
             content_bytes: 5,
-            channel: None,
-            receipt: false,
-            notice: None,
-            expires: None,
+            topic: None,
+            wants_receipt: false,
+            receipt: None,
+            expires_at: None,
         };
         let mut value = encode(&record);
         value.extend_from_slice(b"hello");

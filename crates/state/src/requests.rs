@@ -1,324 +1,342 @@
-//! Commands that are answered by nonce: registering, streams, readers, servers.
+//! Commands that manage registrations, producers, consumers and servers.
 
-use super::PostOffice;
-use super::apply::{At, Tell};
-use super::effect::{Answer, Effect};
-use super::inbox::{Inbox, Reader};
-use super::limits::MOVED_CLIENTS_MAX;
-use super::receipts::End;
+use super::StateMachine;
+use super::apply::{CommandContext, EffectSink};
+use super::effect::{Effect, Response};
+use super::inbox::{Consumer, Inbox};
+use super::limits::REASSIGNED_CLIENTS_MAX;
+use super::receipts::ReleaseReason;
 use super::registry::Client;
-use super::streams::Stream;
+use super::streams::Producer;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::{Epoch, Incarnation, Name, Nonce, Position, Quotas, Refusal, RegistrationId, StreamId, Time};
+use restante_proto::{Epoch, ErrorCode, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time};
 
-impl PostOffice {
-    /// Carries out a command that has a nonce, and answers it.
-    pub(super) fn answer(&mut self, at: At<'_>, command: Command<'_>, tell: Tell<'_>) {
-        let Some(nonce) = command.nonce() else { return };
-        let answer = match command {
-            Command::Register { nonce, name, home } => self.register(at, nonce, name, home, tell),
-            Command::Deregister { name, registration, .. } => self.deregister(name, registration, tell),
-            Command::OpenStream { nonce, name } => self.open_stream(at, nonce, name),
-            Command::CloseStream { stream, .. } => Ok(self.close_stream_by_id(stream, tell)),
-            Command::Attach { nonce, name, home, expected, resumes, window } => {
-                self.attach_session(nonce, name, home, expected, resumes, window, tell)
+impl StateMachine {
+    /// Applies a command that has a request id and emits its response.
+    pub(super) fn apply_request(&mut self, context: CommandContext<'_>, command: Command<'_>, emit: EffectSink<'_>) {
+        let Some(request_id) = command.request_id() else { return };
+        let response = match command {
+            Command::Register { request_id, name, server: home } => {
+                self.register(context, request_id, name, home, emit)
             }
-            Command::Detach { registration, epoch, delivered, .. } => self.detach(registration, epoch, delivered, tell),
-            Command::Enroll { server, address, disk } => self.enroll(at, server, address, disk),
-            Command::AddServer { nonce, server, address } => self.add_server(nonce, server, address),
-            Command::RemoveServer { nonce, server } => self.remove_server(nonce, server),
-            Command::SetHome { name, home, instead_of, .. } => self.set_home(name, home, instead_of, tell),
-            Command::AttachApart { nonce, name, registration, expected, window } => {
-                self.attach_apart(nonce, name, registration, expected, window, tell)
+            Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit),
+            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name),
+            Command::CloseProducer { producer, .. } => Ok(self.close_producer_by_id(producer, emit)),
+            Command::Attach { request_id, name, server: home, expected, resumes, prefetch } => {
+                self.attach_session(request_id, name, home, expected, resumes, prefetch, emit)
             }
-            Command::AcknowledgeApart { name, registration, epoch, up_to, ranges, .. } => {
-                self.acknowledge_apart(name, registration, epoch, up_to, &ranges, tell)
+            Command::Detach { registration, epoch, delivered, .. } => self.detach(registration, epoch, delivered, emit),
+            Command::Join { server, address, disk } => self.join(context, server, address, disk),
+            Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address),
+            Command::RemoveServer { request_id, server } => self.remove_server(request_id, server),
+            Command::AssignServer { name, server: home, instead_of, .. } => {
+                self.assign_server(name, home, instead_of, emit)
             }
-            Command::SetDrained { nonce, server, drained } => {
-                self.servers.set_drained(nonce, server, drained).map(|()| Answer::ServerDrained)
+            Command::AttachSessionless { request_id, name, registration, expected, prefetch } => {
+                self.attach_sessionless(request_id, name, registration, expected, prefetch, emit)
             }
-            Command::CreateChannel { nonce, channel } => self.create_channel(at, nonce, channel),
-            Command::DeleteChannel { channel, .. } => self.delete_channel(channel),
-            Command::Enlist { nonce, name, expected, change } => self.enlist(nonce, name, expected, change),
+            Command::AckSessionless { name, registration, epoch, up_to, ranges, .. } => {
+                self.ack_sessionless(name, registration, epoch, up_to, &ranges, emit)
+            }
+            Command::SetDrained { request_id, server, drained } => {
+                self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)
+            }
+            Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic),
+            Command::DeleteTopic { topic, .. } => self.delete_topic(topic),
+            Command::UpdateClient { request_id, name, expected, change } => {
+                self.update_client(request_id, name, expected, change)
+            }
             Command::Send { .. }
-            | Command::Post { .. }
+            | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
-            | Command::Acknowledge { .. }
+            | Command::Ack { .. }
             | Command::Confirm { .. }
             | Command::SetQuotas(_)
             | Command::Tick
-            | Command::Vanished { .. }
-            | Command::MoveClients { .. } => return,
+            | Command::ConsumerLost { .. }
+            | Command::ReassignClients { .. } => return,
         };
-        let answer = answer.unwrap_or_else(Answer::Refused);
-        tell(Effect::Answered { origin: at.origin, nonce, answer });
+        let response = response.unwrap_or_else(Response::Rejected);
+        emit(Effect::Responded { origin: context.origin, request_id, response });
     }
 
     fn register(
         &mut self,
-        at: At<'_>,
-        nonce: Nonce,
+        context: CommandContext<'_>,
+        request_id: RequestId,
         name: &str,
-        home: &str,
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
-        let (name, home) = (checked_name(name)?, checked_name(home)?);
+        server: &str,
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let (name, server) = (checked_name(name)?, checked_name(server)?);
         if let Some(key) = self.registry.key_of(&name) {
             let client = self.registry.get(key);
             let registration = client.id;
-            return if client.nonce == nonce {
-                Ok(Answer::Registered { registration })
+            return if client.request_id == request_id {
+                Ok(Response::Registered { registration })
             } else {
-                Err(Refusal::AlreadyRegistered { registration })
+                Err(ErrorCode::AlreadyRegistered { registration })
             };
         }
         let quota = self.quotas.clients;
         if self.registry.len() >= quota {
-            return Err(Refusal::TooManyClients { quota });
+            return Err(ErrorCode::TooManyClients { quota });
         }
         let client = Client {
-            id: at.id,
+            id: context.id,
             name,
-            nonce,
-            home,
+            request_id,
+            assigned_server: server,
             last_seen: self.time,
-            streams: Default::default(),
+            producers: Default::default(),
             inbox: Inbox::default(),
             scheduled: 0,
-            enlisted: None,
+            config: None,
             dirty: false,
         };
         let key = self.registry.insert(client);
         self.touch_client(key);
-        self.tell_presence(key, PresenceChange::Registered, tell);
-        Ok(Answer::Registered { registration: at.id })
+        self.emit_presence(key, PresenceChange::Registered, emit);
+        Ok(Response::Registered { registration: context.id })
     }
 
     fn deregister(
         &mut self,
         name: &str,
         registration: Option<RegistrationId>,
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
         let key = match registration {
-            None => self.registry.key_of(name).ok_or(Refusal::NotRegistered)?,
+            None => self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?,
             Some(registration) => match self.registry.key(registration) {
-                // It ended before: this is a repeat, or comes to the same.
-                None => return Ok(Answer::Deregistered),
+                // The registration has already ended, so deregistering is idempotent.
+                None => return Ok(Response::Deregistered),
                 Some(key) if &*self.registry.get(key).name == name => key,
-                Some(_) => return Err(Refusal::Malformed("that registration is another name's".into())),
+                Some(_) => return Err(ErrorCode::Malformed("the registration belongs to a different name".into())),
             },
         };
-        let mut streams: Vec<(StreamId, u32)> =
-            self.registry.get(key).streams.values().map(|stream| (self.streams.get(*stream).id, *stream)).collect();
-        streams.sort_unstable();
-        for (_, stream) in streams {
-            self.close_stream(stream, tell);
+        let mut producers: Vec<(ProducerId, u32)> = self
+            .registry
+            .get(key)
+            .producers
+            .values()
+            .map(|producer| (self.producers.get(*producer).id, *producer))
+            .collect();
+        producers.sort_unstable();
+        for (_, producer) in producers {
+            self.close_producer(producer, emit);
         }
-        self.leave_all(key);
-        self.tell_presence(key, PresenceChange::Deregistered, tell);
+        self.clear_client_config(key);
+        self.emit_presence(key, PresenceChange::Deregistered, emit);
         let client = self.registry.remove(key);
         for (_, message) in client.inbox.messages_from(0) {
             let released = self.messages.release(message);
-            self.changes.message_gone(released);
-            Self::note_end(&mut self.ends, released);
-            self.waiting -= 1;
-            self.waiting_bytes -= u64::from(released.bytes);
+            self.changes.message_removed(released);
+            Self::record_release(&mut self.released, released);
+            self.backlog -= 1;
+            self.backlog_bytes -= u64::from(released.bytes);
         }
-        self.changes.registration_gone(client.id);
-        tell(Effect::Fenced { registration: client.id, epoch: client.inbox.epoch(), by: None });
-        self.settle_receipts(End::Ended, tell);
-        Ok(Answer::Deregistered)
+        self.changes.registration_removed(client.id);
+        emit(Effect::Fenced { registration: client.id, epoch: client.inbox.epoch(), by: None });
+        self.settle_receipts(ReleaseReason::Deregistered, emit);
+        Ok(Response::Deregistered)
     }
 
-    fn open_stream(&mut self, at: At<'_>, nonce: Nonce, name: &str) -> Result<Answer, Refusal> {
-        let owner = self.registry.key_of(name).ok_or(Refusal::NotRegistered)?;
+    fn open_producer(
+        &mut self,
+        context: CommandContext<'_>,
+        request_id: RequestId,
+        name: &str,
+    ) -> Result<Response, ErrorCode> {
+        let owner = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get_mut(owner);
         let registration = client.id;
-        if let Some(stream) = client.streams.get(&nonce) {
-            return Ok(Answer::StreamOpened { stream: self.streams.get(*stream).id, registration });
+        if let Some(producer) = client.producers.get(&request_id) {
+            return Ok(Response::ProducerOpened { producer: self.producers.get(*producer).id, registration });
         }
-        let quota = self.quotas.streams_per_client;
-        if client.streams.len() as u64 >= u64::from(quota) {
-            return Err(Refusal::TooManyStreams { quota });
+        let quota = self.quotas.producers_per_client;
+        if client.producers.len() as u64 >= u64::from(quota) {
+            return Err(ErrorCode::TooManyProducers { quota });
         }
-        let key = self.streams.insert(Stream::new(at.id, owner, registration, nonce, self.time));
-        client.streams.insert(nonce, key);
-        super::checkpoint::touch_stream(&mut self.changes, key, self.streams.get_mut(key));
-        Ok(Answer::StreamOpened { stream: at.id, registration })
+        let key = self.producers.insert(Producer::new(context.id, owner, registration, request_id, self.time));
+        client.producers.insert(request_id, key);
+        super::checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
+        Ok(Response::ProducerOpened { producer: context.id, registration })
     }
 
-    /// A stream that is not open is closed, which is what was asked for.
-    fn close_stream_by_id(&mut self, stream: StreamId, tell: Tell<'_>) -> Answer {
-        if let Some(key) = self.streams.key(stream) {
-            self.close_stream(key, tell);
+    /// Closes a producer. Succeeds if it is already closed.
+    fn close_producer_by_id(&mut self, producer: ProducerId, emit: EffectSink<'_>) -> Response {
+        if let Some(key) = self.producers.key(producer) {
+            self.close_producer(key, emit);
         }
-        Answer::StreamClosed
+        Response::ProducerClosed
     }
 
-    #[expect(clippy::too_many_arguments, reason = "they are the command's")]
+    #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
     fn attach_session(
         &mut self,
-        nonce: Nonce,
+        request_id: RequestId,
         name: &str,
-        home: &str,
+        server: &str,
         expected: Epoch,
         resumes: Option<RegistrationId>,
-        window: u32,
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
-        let home = checked_name(home)?;
-        let reader = Reader { nonce, window, present: true, home: Some(home.clone()) };
-        let before = self.registry.key_of(name).map(|key| self.registry.get(key).whereabouts());
-        let (key, answer) = self.attach(reader, name, resumes, expected, resumes.is_some(), tell)?;
-        self.registry.set_home(key, home);
-        before.into_iter().for_each(|before| self.tell_whereabouts(key, before, tell));
-        Ok(answer)
+        prefetch: u32,
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let server = checked_name(server)?;
+        let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()) };
+        let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
+        let (key, response) = self.attach(consumer, name, resumes, expected, resumes.is_some(), emit)?;
+        self.registry.assign_server(key, server);
+        before.into_iter().for_each(|before| self.emit_presence_changes(key, before, emit));
+        Ok(response)
     }
 
-    fn attach_apart(
+    fn attach_sessionless(
         &mut self,
-        nonce: Nonce,
+        request_id: RequestId,
         name: &str,
         registration: Option<RegistrationId>,
         expected: Epoch,
-        window: u32,
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
-        let reader = Reader { nonce, window, present: true, home: None };
-        let before = self.registry.key_of(name).map(|key| self.registry.get(key).whereabouts());
-        let (key, answer) = self.attach(reader, name, registration, expected, false, tell)?;
-        before.into_iter().for_each(|before| self.tell_whereabouts(key, before, tell));
-        Ok(answer)
+        prefetch: u32,
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let consumer = Consumer { request_id, prefetch, connected: true, server: None };
+        let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
+        let (key, response) = self.attach(consumer, name, registration, expected, false, emit)?;
+        before.into_iter().for_each(|before| self.emit_presence_changes(key, before, emit));
+        Ok(response)
     }
 
-    /// Makes somebody the reader, in `registration` only if that is given. Says whose inbox it is.
+    /// Attaches a consumer to the inbox of `name`, which must have `registration` if one is given. Returns the client's
+    /// key and the response.
     fn attach(
         &mut self,
-        reader: Reader,
+        consumer: Consumer,
         name: &str,
         registration: Option<RegistrationId>,
         expected: Epoch,
         resumes: bool,
-        tell: Tell<'_>,
-    ) -> Result<(u32, Answer), Refusal> {
-        let key = self.registry.key_of(name).ok_or(Refusal::NotRegistered)?;
+        emit: EffectSink<'_>,
+    ) -> Result<(u32, Response), ErrorCode> {
+        let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get_mut(key);
         let id = client.id;
-        // Epochs begin anew with each registration: those of an earlier one say nothing about this one's.
+        // Epochs restart with each registration, so an epoch from an earlier one must not match.
         if registration.is_some_and(|earlier| earlier != id) {
-            return Err(Refusal::RegistrationEnded);
+            return Err(ErrorCode::RegistrationEnded);
         }
         let current = client.inbox.epoch();
-        let repeat = client.inbox.reader().is_some_and(|known| known.nonce == reader.nonce);
-        if repeat {
-            // It may come through another server, after the first one died before it could answer, and after that one has
-            // given the reader up.
-            if let Some(before) = client.inbox.return_reader(reader.home) {
-                tell(Effect::Left { registration: id, epoch: current, home: before });
+        let is_retry = client.inbox.consumer().is_some_and(|existing| existing.request_id == consumer.request_id);
+        if is_retry {
+            // A retry may arrive through another server, even after the first one has reported the consumer lost.
+            if let Some(before) = client.inbox.reconnect_consumer(consumer.server) {
+                emit(Effect::ConsumerLost { registration: id, epoch: current, server: before });
             }
         } else {
             if expected != current {
-                return Err(Refusal::EpochMoved { current });
+                return Err(ErrorCode::EpochMismatch { current });
             }
-            let by = client.inbox.attach(reader, resumes);
+            let by = client.inbox.attach(consumer, resumes);
             if current > Epoch(0) {
-                tell(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
+                emit(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
             }
         }
         client.last_seen = self.time;
-        let (epoch, acknowledged) = (client.inbox.epoch(), client.inbox.floor());
+        let (epoch, acked) = (client.inbox.epoch(), client.inbox.ack_floor());
         self.touch_client(key);
-        Ok((key, Answer::Attached { registration: id, epoch, acknowledged }))
+        Ok((key, Response::Attached { registration: id, epoch, acked }))
     }
 
-    /// Acknowledges for somebody without a session. A session's reader does so itself; of an inbox that has no reader,
-    /// whoever knows its epoch may.
-    fn acknowledge_apart(
+    /// Applies a sessionless ack. Requires the current epoch and that no session is consuming the inbox.
+    fn ack_sessionless(
         &mut self,
         name: &str,
         registration: RegistrationId,
         epoch: Epoch,
-        up_to: Position,
-        ranges: &[(Position, Position)],
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
-        let key = self.registry.key(registration).ok_or(Refusal::RegistrationEnded)?;
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let key = self.registry.key(registration).ok_or(ErrorCode::RegistrationEnded)?;
         let client = self.registry.get(key);
         if &*client.name != name {
-            return Err(Refusal::RegistrationEnded);
+            return Err(ErrorCode::RegistrationEnded);
         }
         let current = client.inbox.epoch();
         if current != epoch {
-            return Err(Refusal::EpochMoved { current });
+            return Err(ErrorCode::EpochMismatch { current });
         }
-        if client.inbox.reader().is_some_and(|reader| reader.home.is_some()) {
-            return Err(Refusal::ReadBySession);
+        if client.inbox.consumer().is_some_and(|consumer| consumer.server.is_some()) {
+            return Err(ErrorCode::AttachedBySession);
         }
-        self.take_acknowledgement(key, epoch, up_to, ranges, tell);
-        Ok(Answer::Acknowledged { registration, epoch, up_to: self.registry.get(key).inbox.floor() })
+        self.apply_ack(key, epoch, up_to, ranges, emit);
+        Ok(Response::Acked { registration, epoch, up_to: self.registry.get(key).inbox.ack_floor() })
     }
 
-    fn set_home(
+    fn assign_server(
         &mut self,
         name: &str,
-        home: &str,
+        server: &str,
         instead_of: Option<&str>,
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
-        let home = checked_name(home)?;
-        let key = self.registry.key_of(name).ok_or(Refusal::NotRegistered)?;
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let server = checked_name(server)?;
+        let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get(key);
         let registration = client.id;
-        let current = client.inbox.session_at().unwrap_or(&client.home);
-        if instead_of.is_some_and(|expected| expected != &**current) && *current != home {
-            return Err(Refusal::HomeMoved { home: current.clone() });
+        let current = client.inbox.session_server().unwrap_or(&client.assigned_server);
+        if instead_of.is_some_and(|expected| expected != &**current) && *current != server {
+            return Err(ErrorCode::ServerMismatch { server: current.clone() });
         }
-        let before = client.whereabouts();
+        let before = client.presence();
         if let Some(down) = instead_of {
-            self.lose_session(key, down, tell);
+            self.lose_session(key, down, emit);
         }
-        // A session is at home where it reads. Listed elsewhere, nobody would find it there once that server is down.
-        if self.registry.get(key).inbox.session_at().is_none() {
-            self.registry.set_home(key, home);
+        // A connected consumer stays assigned to its session's server. Otherwise reassignment would miss it when that
+        // server fails.
+        if self.registry.get(key).inbox.session_server().is_none() {
+            self.registry.assign_server(key, server);
         }
         self.touch_client(key);
-        self.tell_whereabouts(key, before, tell);
-        Ok(Answer::HomeSet { registration })
+        self.emit_presence_changes(key, before, emit);
+        Ok(Response::ServerAssigned { registration })
     }
 
-    /// A client's session counts as gone if it is at that server.
-    fn lose_session(&mut self, key: u32, home: &str, tell: Tell<'_>) -> bool {
+    /// Marks a client's consumer as disconnected if its session is on `server`. Returns whether it was.
+    fn lose_session(&mut self, key: u32, server: &str, emit: EffectSink<'_>) -> bool {
         let time = self.time;
         let client = self.registry.get_mut(key);
-        let Some(home) = client.inbox.session_at().filter(|at| &***at == home).cloned() else { return false };
-        client.inbox.lose_reader();
-        // It was there until now, however long it had nothing to say.
+        let Some(server) = client.inbox.session_server().filter(|context| &***context == server).cloned() else {
+            return false;
+        };
+        client.inbox.lose_consumer();
+        // The client was online until now, even if it was idle.
         client.last_seen = time;
-        tell(Effect::Left { registration: client.id, epoch: client.inbox.epoch(), home });
+        emit(Effect::ConsumerLost { registration: client.id, epoch: client.inbox.epoch(), server });
         true
     }
 
-    /// Moves clients away from a server that is down, in turn to those that are up.
-    pub(super) fn move_clients(&mut self, from: &str, to: &[&str], until: Time, tell: Tell<'_>) {
+    /// Spreads a bounded number of a failed server's clients over the servers in `to`.
+    pub(super) fn reassign_clients(&mut self, from: &str, to: &[&str], until: Time, emit: EffectSink<'_>) {
         if self.time > until {
             return;
         }
-        let homes: Vec<Name> =
-            to.iter().filter(|home| **home != from).filter_map(|home| Name::new(home).ok()).collect();
-        if homes.is_empty() {
+        let servers: Vec<Name> =
+            to.iter().filter(|server| **server != from).filter_map(|server| Name::new(server).ok()).collect();
+        if servers.is_empty() {
             return;
         }
-        for registration in self.registry.at_home(from, MOVED_CLIENTS_MAX) {
+        for registration in self.registry.assigned_to(from, REASSIGNED_CLIENTS_MAX) {
             let Some(key) = self.registry.key(registration) else { continue };
-            let before = self.registry.get(key).whereabouts();
-            self.lose_session(key, from, tell);
-            let place = (registration.0 ^ registration.index()) % homes.len() as u64;
-            self.registry.set_home(key, homes[place as usize].clone());
+            let before = self.registry.get(key).presence();
+            self.lose_session(key, from, emit);
+            let index = (registration.0 ^ registration.index()) % servers.len() as u64;
+            self.registry.assign_server(key, servers[index as usize].clone());
             self.touch_client(key);
-            self.tell_whereabouts(key, before, tell);
+            self.emit_presence_changes(key, before, emit);
         }
     }
 
@@ -326,59 +344,76 @@ impl PostOffice {
         &mut self,
         registration: RegistrationId,
         epoch: Epoch,
-        delivered: Option<Position>,
-        tell: Tell<'_>,
-    ) -> Result<Answer, Refusal> {
-        let key = self.registry.key(registration).ok_or(Refusal::RegistrationEnded)?;
+        delivered: Option<Offset>,
+        emit: EffectSink<'_>,
+    ) -> Result<Response, ErrorCode> {
+        let key = self.registry.key(registration).ok_or(ErrorCode::RegistrationEnded)?;
         let client = self.registry.get_mut(key);
         let current = client.inbox.epoch();
         if epoch != current || epoch == Epoch(0) {
-            return Err(Refusal::EpochMoved { current });
+            return Err(ErrorCode::EpochMismatch { current });
         }
-        let before = client.whereabouts();
+        let before = client.presence();
         client.inbox.detach(delivered);
         client.last_seen = self.time;
         self.touch_client(key);
-        self.tell_whereabouts(key, before, tell);
-        Ok(Answer::Detached)
+        self.emit_presence_changes(key, before, emit);
+        Ok(Response::Detached)
     }
 
-    /// A reader's connection is gone. Its nonce stays known: it may be on its way to another server.
-    pub(super) fn vanished(&mut self, registration: RegistrationId, epoch: Epoch, home: &str, tell: Tell<'_>) {
+    /// Marks a consumer as disconnected. Its request id is remembered, because it may be reconnecting through another
+    /// server.
+    pub(super) fn consumer_lost(
+        &mut self,
+        registration: RegistrationId,
+        epoch: Epoch,
+        server: &str,
+        emit: EffectSink<'_>,
+    ) {
         let Some(key) = self.registry.key(registration) else { return };
-        let before = self.registry.get(key).whereabouts();
-        if self.registry.get(key).inbox.epoch() == epoch && self.lose_session(key, home, tell) {
+        let before = self.registry.get(key).presence();
+        if self.registry.get(key).inbox.epoch() == epoch && self.lose_session(key, server, emit) {
             self.touch_client(key);
-            self.tell_whereabouts(key, before, tell);
+            self.emit_presence_changes(key, before, emit);
         }
     }
 
-    fn enroll(&mut self, at: At<'_>, server: &str, address: &str, disk: Nonce) -> Result<Answer, Refusal> {
+    fn join(
+        &mut self,
+        context: CommandContext<'_>,
+        server: &str,
+        address: &str,
+        disk: RequestId,
+    ) -> Result<Response, ErrorCode> {
         let server = checked_name(server)?;
         check_address(address)?;
-        // What a disk said of itself before another one took its place may come late, and must not drive that one out.
-        if self.is_retired(at.origin.incarnation) {
-            return Err(Refusal::NoLeader);
+        // A delayed join from a retired disk must not displace its replacement.
+        if self.is_retired(context.origin.replica_id) {
+            return Err(ErrorCode::NoLeader);
         }
-        // A server that says itself where it is has its incarnation, also if it is a founder, whose disk was never enrolled.
-        let new = if self.servers.has(&server, at.origin.incarnation) { at.origin.incarnation } else { at.id.0 };
-        self.servers.enroll(&server, address, disk, new).map(|incarnation| Answer::Enrolled { incarnation })
+        // A member that announces its own address keeps its replica id. That includes initial members, whose disk ids
+        // are not on record.
+        let new = if self.servers.is_current_replica(&server, context.origin.replica_id) {
+            context.origin.replica_id
+        } else {
+            context.id.0
+        };
+        self.servers.join(&server, address, disk, new).map(|replica_id| Response::Joined { replica_id })
     }
 
-    fn add_server(&mut self, nonce: Nonce, server: &str, address: &str) -> Result<Answer, Refusal> {
+    fn add_server(&mut self, request_id: RequestId, server: &str, address: &str) -> Result<Response, ErrorCode> {
         let server = checked_name(server)?;
         check_address(address)?;
-        self.servers.add(nonce, server, address).map(|()| Answer::ServerAdded)
+        self.servers.add(request_id, server, address).map(|()| Response::ServerAdded)
     }
 
-    fn remove_server(&mut self, nonce: Nonce, server: &str) -> Result<Answer, Refusal> {
-        self.servers.remove(nonce, server).map(|()| Answer::ServerRemoved)
+    fn remove_server(&mut self, request_id: RequestId, server: &str) -> Result<Response, ErrorCode> {
+        self.servers.remove(request_id, server).map(|()| Response::ServerRemoved)
     }
 
-    /// Consensus began with these members and quotas: they are the cluster's first servers. Without effect once there are
-    /// any.
-    pub fn founded_by(&mut self, members: impl Iterator<Item = (Incarnation, Name, String)>, quotas: Option<Quotas>) {
-        if self.servers.found(members)
+    /// Records the cluster's initial members and quotas. Does nothing if any server is already known.
+    pub fn bootstrap(&mut self, members: impl Iterator<Item = (ReplicaId, Name, String)>, quotas: Option<Quotas>) {
+        if self.servers.bootstrap(members)
             && let Some(quotas) = quotas
         {
             self.quotas = quotas;
@@ -386,13 +421,13 @@ impl PostOffice {
     }
 }
 
-fn check_address(text: &str) -> Result<(), Refusal> {
+fn check_address(text: &str) -> Result<(), ErrorCode> {
     if text.is_empty() || text.len() > limits::ADDRESS_BYTES_MAX {
-        return Err(Refusal::Malformed(format!("an address has 1 to {} bytes", limits::ADDRESS_BYTES_MAX)));
+        return Err(ErrorCode::Malformed(format!("an address must have 1 to {} bytes", limits::ADDRESS_BYTES_MAX)));
     }
     Ok(())
 }
 
-fn checked_name(text: &str) -> Result<Name, Refusal> {
-    Name::new(text).map_err(|bad| Refusal::Malformed(bad.to_string()))
+fn checked_name(text: &str) -> Result<Name, ErrorCode> {
+    Name::new(text).map_err(|bad| ErrorCode::Malformed(bad.to_string()))
 }

@@ -1,47 +1,46 @@
-//! The records of a state that another cluster goes on with.
+//! Rewrites checkpoint records when a backup is restored into a new cluster.
 
 use bytes::Bytes;
 
 use super::checkpoint::Change;
-use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedStreamRecord, StreamRecord};
+use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use restante_proto::{Epoch, Time};
 
-/// By how much epochs jump: no inbox had so many readers since the state was taken.
-const EPOCHS_SKIPPED: u64 = 1 << 32;
-/// By how much the places of delivered receipts jump: no stream had so many since then.
-const RECEIPTS_SKIPPED: u64 = 1 << 32;
+/// Added to every epoch on restore. Larger than any plausible number of attachments since the backup.
+const EPOCH_JUMP: u64 = 1 << 32;
+/// Added to every receipt index on restore. Larger than any plausible number of receipts since the backup.
+const RECEIPT_INDEX_JUMP: u64 = 1 << 32;
 
-/// Where a state stands.
+/// The log index and time of a stored state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
-    /// The last log entry that was applied to it, apart from those of Raft's own.
+pub struct AppliedState {
+    /// The last applied log index, not counting Raft's own entries.
     pub applied: u64,
-    /// The cluster's time as of then.
+    /// Cluster time at that index.
     pub time: Time,
 }
 
-/// The key of the record that says where the state stands.
-pub fn standing_key() -> Vec<u8> {
+/// The key of the record that holds the [`AppliedState`].
+pub fn applied_state_key() -> Vec<u8> {
     records::key(Kind::Meta, &[])
 }
 
-/// What the record at [`standing_key`] says.
+/// Decodes the value stored at [`applied_state_key`].
 ///
 /// # Errors
-/// [`BadRecord`] if the value is none of such a record.
-pub fn standing_of(value: &[u8]) -> Result<Standing, BadRecord> {
+/// [`BadRecord`] if the value is not a valid metadata record.
+pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
     let record = records::decode_all::<MetaRecord>(value)?;
-    Ok(Standing { applied: record.applied, time: record.time })
+    Ok(AppliedState { applied: record.applied, time: record.time })
 }
 
-/// A record as it is to be in a cluster that begins with this state, behind log index `applied`; `None` if it stays
-/// behind.
+/// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.
 ///
-/// The servers are others, and so are their disks and batches. No reader is there, and no earlier one is believed: since
-/// the state was taken, it may have read what in this cluster is something else. What waits may have been delivered since.
+/// Server, disk and batch records are dropped. All consumers are fenced, because offsets they saw after the backup may
+/// now name other messages. All pending messages are marked as redelivered.
 ///
 /// # Errors
-/// [`BadRecord`].
+/// [`BadRecord`] if the key or value cannot be decoded.
 pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option<Change>, BadRecord> {
     let (kind, _) = records::split_key(key)?;
     let head = match kind {
@@ -50,37 +49,43 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let record = records::decode_all::<MetaRecord>(value)?;
             records::encode(&MetaRecord { applied, ..record })
         }
-        // Whoever has collected more since then would have those forgotten that come now, unseen.
-        Kind::Stream => {
-            let record = records::decode_all::<OwnedStreamRecord>(value)?;
-            records::encode(&StreamRecord {
+        // Skip ahead, or a client that collected more receipts after the backup would discard new ones unseen.
+        Kind::Producer => {
+            let record = records::decode_all::<OwnedProducerRecord>(value)?;
+            records::encode(&ProducerRecord {
                 registration: record.registration,
-                nonce: record.nonce,
+                request_id: record.request_id,
                 confirmed: record.confirmed,
-                used: record.used,
-                checked: record.checked,
+                last_used: record.last_used,
+                last_checked: record.last_checked,
                 outcomes: &record.outcomes,
                 unreached: &record.unreached,
-                // A state with more than that is refused.
-                collected: record.collected.saturating_add(RECEIPTS_SKIPPED).min(u64::MAX / 2),
+                // The loader rejects larger counts.
+                collected: record.collected.saturating_add(RECEIPT_INDEX_JUMP).min(u64::MAX / 2),
                 receipts: &record.receipts,
             })
         }
         Kind::Inbox => {
             let record = records::decode_all::<InboxRecord<'_>>(value)?;
-            let epoch = Epoch(record.epoch.0.saturating_add(EPOCHS_SKIPPED));
-            records::encode(&InboxRecord { epoch, reader: None, marked: record.end, exposed: 0, ..record })
+            let epoch = Epoch(record.epoch.0.saturating_add(EPOCH_JUMP));
+            records::encode(&InboxRecord {
+                epoch,
+                consumer: None,
+                redelivered_up_to: record.end,
+                possibly_seen_up_to: 0,
+                ..record
+            })
         }
         Kind::Registration
         | Kind::Message
         | Kind::Slot
-        | Kind::Channel
-        | Kind::Member
+        | Kind::Topic
+        | Kind::Subscriber
         | Kind::Subscription
         | Kind::Tracked
         | Kind::Scheduled
         | Kind::Settings
-        | Kind::Kept => {
+        | Kind::Retained => {
             return Ok(Some(Change::Put { key: key.to_vec(), head: Vec::new(), content: value.clone() }));
         }
     };

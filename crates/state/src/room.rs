@@ -1,46 +1,46 @@
-//! Room in inboxes, and those that drop their oldest messages to make some.
+//! Inbox capacity checks and the drop-oldest overflow policy.
 
-use super::PostOffice;
-use super::apply::Tell;
+use super::StateMachine;
+use super::apply::EffectSink;
 use super::limits;
-use super::receipts::End;
+use super::receipts::ReleaseReason;
 use restante_proto::sharing::{InboxSettings, Overflow};
 
-impl PostOffice {
-    /// Whether a client's inbox lacks room for a message of so many bytes, and `more` places.
-    pub(super) fn lacks_room(&self, key: u32, bytes: u32, more: u64) -> bool {
+impl StateMachine {
+    /// Whether an inbox lacks capacity for a message of `bytes` bytes plus `extra_slots` slots.
+    pub(super) fn lacks_capacity(&self, key: u32, bytes: u32, extra_slots: u64) -> bool {
         let inbox = &self.registry.get(key).inbox;
-        limits::inbox_is_full(&self.quotas, inbox.taken() + more, inbox.taken_bytes(), bytes)
+        limits::inbox_is_full(&self.quotas, inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
     }
 
-    /// Whether there would be room if everything that waits were dropped, in an inbox that may do so.
-    pub(super) fn can_make_room(&self, key: u32, bytes: u32, more: u64) -> bool {
+    /// Whether the inbox's policy is drop-oldest and dropping all pending messages would free enough capacity.
+    pub(super) fn can_free_capacity(&self, key: u32, bytes: u32, extra_slots: u64) -> bool {
         let inbox = &self.registry.get(key).inbox;
         self.inbox_settings(key).overflow == Overflow::DropOldest
-            && !limits::inbox_is_full(&self.quotas, inbox.reserved + more, inbox.reserved_bytes, bytes)
+            && !limits::inbox_is_full(&self.quotas, inbox.reserved + extra_slots, inbox.reserved_bytes, bytes)
     }
 
-    /// What the owner of an inbox has set for it.
+    /// A client's inbox settings, or the defaults.
     pub(super) fn inbox_settings(&self, key: u32) -> InboxSettings {
-        self.registry.get(key).enlisted.as_ref().map_or_else(InboxSettings::default, |enlisted| enlisted.settings)
+        self.registry.get(key).config.as_ref().map_or_else(InboxSettings::default, |config| config.settings)
     }
 
-    /// Makes room for a message in the inboxes of everybody in `fan`, and beside it for a receipt in that one's. All of them
-    /// have room or can make some.
-    pub(super) fn make_room_for_all(&mut self, bytes: u32, receipt_to: Option<u32>, tell: Tell<'_>) {
-        for place in 0..self.fan.len() {
-            let (_, key) = self.fan[place];
-            self.make_room(key, bytes, u64::from(receipt_to == Some(key)), tell);
+    /// Frees capacity for a message in every recipient's inbox, plus a receipt slot in that of `receipt_to`. The caller
+    /// has checked that this is possible.
+    pub(super) fn free_capacity_for_recipients(&mut self, bytes: u32, receipt_to: Option<u32>, emit: EffectSink<'_>) {
+        for index in 0..self.recipients.len() {
+            let (_, key) = self.recipients[index];
+            self.free_capacity(key, bytes, u64::from(receipt_to == Some(key)), emit);
         }
     }
 
-    /// Drops the oldest messages that wait there until there is room.
-    pub(super) fn make_room(&mut self, key: u32, bytes: u32, more: u64, tell: Tell<'_>) {
-        while self.lacks_room(key, bytes, more) {
+    /// Drops an inbox's oldest pending messages until the new one fits.
+    pub(super) fn free_capacity(&mut self, key: u32, bytes: u32, extra_slots: u64, emit: EffectSink<'_>) {
+        while self.lacks_capacity(key, bytes, extra_slots) {
             let client = self.registry.get(key);
-            let Some((position, message)) = client.inbox.messages_from(0).next() else { break };
-            self.clear_place(client.id, position.0, message, End::Dropped, tell);
-            self.settle_receipts(End::Dropped, tell);
+            let Some((offset, message)) = client.inbox.messages_from(0).next() else { break };
+            self.withdraw(client.id, offset.0, message, ReleaseReason::Dropped, emit);
+            self.settle_receipts(ReleaseReason::Dropped, emit);
         }
     }
 }

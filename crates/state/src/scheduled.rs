@@ -1,163 +1,167 @@
-//! Messages that wait for the time at which they are to be delivered.
+//! Delayed messages.
 //!
-//! They are accepted like any other: durable, numbered, once. Whoever is named has a place kept in its inbox from then on, so
-//! that an accepted message always comes; who a channel's message goes to is found when its time has come, among those who
-//! are members by then; of more than a message may go to, it is those that have been registered for longest. The time is the
-//! cluster's, which is that of the entries: what is due comes before anything else of an entry, earliest first and in the order of
-//! acceptance where two have one time.
+//! A delayed message is deduplicated and made durable like any other. Named recipients get capacity reserved at once,
+//! so an accepted message always arrives. The recipients of a publish or broadcast are resolved when it is due, and
+//! truncated to the oldest registrations if they exceed the fan-out limit by then.
+//!
+//! Due messages are delivered before an entry's commands, ordered by due time and then by acceptance.
 
 use serde::{Deserialize, Serialize};
 
-use super::PostOffice;
-use super::apply::Tell;
-use super::channels::ChannelId;
-use super::checkpoint::Touched;
+use super::StateMachine;
+use super::apply::EffectSink;
+use super::channels::TopicId;
+use super::checkpoint::DirtyKey;
 use super::effect::Effect;
-use super::post::{Admitted, Post};
+use super::post::{Admitted, SendWithOptions};
 use restante_proto::limits::{FANOUT_MAX, SCHEDULED_MAX};
 use restante_proto::sharing::Target;
-use restante_proto::{MessageId, Name, Position, RegistrationId, SendOutcome, SendRefusal, Time};
+use restante_proto::{MessageId, Name, Offset, RegistrationId, SendOutcome, SendRejection, Time};
 
-/// Places in inboxes that one entry fills with messages whose time has come, about, so that its work is bounded. If more are
-/// due, the next entry goes on.
-const PLACED_MAX: usize = 65_536;
+/// Approximate limit on the inbox slots that one entry fills with due messages. The next entry continues with the rest.
+const DELIVERED_PER_ENTRY_MAX: usize = 65_536;
 
-/// The latest time there is: an outcome has room for no later one.
-const LATEST: u64 = (1 << 56) - 1;
+/// The latest due time that fits the 56 bits of a packed outcome.
+const DUE_TIME_MAX: u64 = (1 << 56) - 1;
 
-/// A message that waits for its time.
+/// A delayed message that is not due yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Scheduled {
     pub key: u32,
     pub sender: RegistrationId,
-    pub to: Addressees,
+    pub to: Destination,
 }
 
-/// Who a scheduled message goes to.
+/// The recipients of a delayed message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Addressees {
-    /// Those who were named; each has a place kept in its inbox. Whoever ends its registration gets nothing.
+pub(super) enum Destination {
+    /// Named recipients, each with reserved capacity. Those that deregister are skipped.
     Clients(Vec<RegistrationId>),
-    /// Whoever is in the channel by then.
-    Channel(ChannelId),
-    /// Whoever is registered by then.
-    Everybody,
+    /// The topic's subscribers at the due time.
+    Topic(TopicId),
+    /// All clients registered at the due time.
+    Broadcast,
 }
 
-impl PostOffice {
-    /// When a post comes into the inboxes.
-    pub(super) fn due(&self, post: &Post<'_>) -> Time {
-        match post.terms.delay_ms {
+impl StateMachine {
+    /// When a send's message enters the inboxes.
+    pub(super) fn due(&self, send: &SendWithOptions<'_>) -> Time {
+        match send.options.delay_ms {
             0 => self.time,
-            delay => Time(self.time.0.saturating_add(delay).min(LATEST)),
+            delay => Time(self.time.0.saturating_add(delay).min(DUE_TIME_MAX)),
         }
     }
 
-    /// Takes a post for later. Those in `fan` are who it is for, if they are named.
-    pub(super) fn schedule(&mut self, admitted: Admitted<'_>, channel: Option<Name>, tell: Tell<'_>) -> SendOutcome {
-        let Admitted { at, post, owner, .. } = admitted;
+    /// Stores a delayed message. For named recipients, `self.recipients` must already be resolved.
+    pub(super) fn schedule(
+        &mut self,
+        admitted: Admitted<'_>,
+        topic: Option<Name>,
+        emit: EffectSink<'_>,
+    ) -> SendOutcome {
+        let Admitted { context, send, owner, .. } = admitted;
         let sender = self.registry.get(owner);
         if sender.scheduled >= SCHEDULED_MAX {
-            self.fan.clear();
-            return SendOutcome::Refused(SendRefusal::TooManyScheduled { limit: SCHEDULED_MAX });
+            self.recipients.clear();
+            return SendOutcome::Rejected(SendRejection::TooManyScheduled { limit: SCHEDULED_MAX });
         }
-        let due = self.due(post);
+        let due = self.due(send);
         let sender = sender.id;
-        let to = match &post.to {
+        let to = match &send.to {
             Target::Client(_) | Target::Clients(_) => {
-                let receipt_to = post.terms.receipt.then_some(owner);
-                self.make_room_for_all(post.content.len() as u32, receipt_to, tell);
-                for place in 0..self.fan.len() {
-                    self.registry.get_mut(self.fan[place].1).inbox.reserve(post.content.len() as u32);
+                let receipt_to = send.options.receipt.then_some(owner);
+                self.free_capacity_for_recipients(send.content.len() as u32, receipt_to, emit);
+                for index in 0..self.recipients.len() {
+                    self.registry.get_mut(self.recipients[index].1).inbox.reserve(send.content.len() as u32);
                 }
-                Addressees::Clients(self.fan.iter().map(|(registration, _)| *registration).collect())
+                Destination::Clients(self.recipients.iter().map(|(registration, _)| *registration).collect())
             }
-            Target::Channel(name) => {
-                Addressees::Channel(self.channels.id_of(name).expect("it was found when the recipients were"))
+            Target::Topic(name) => {
+                Destination::Topic(self.topics.id_of(name).expect("the topic was resolved with the recipients"))
             }
-            Target::Everybody => Addressees::Everybody,
+            Target::Broadcast => Destination::Broadcast,
         };
-        self.fan.clear();
-        // It counts as waiting in one place until it is in the inboxes.
-        let key = self.new_message(admitted, channel, 1);
+        self.recipients.clear();
+        // The schedule holds one pending reference until the message enters the inboxes.
+        let key = self.new_message(admitted, topic, 1);
         self.registry.get_mut(owner).scheduled += 1;
-        self.scheduled.insert((due, at.id), Scheduled { key, sender, to });
-        self.changes.touch(Touched::Scheduled(due, at.id));
+        self.scheduled.insert((due, context.id), Scheduled { key, sender, to });
+        self.changes.touch(DirtyKey::Scheduled(due, context.id));
         SendOutcome::Scheduled(due)
     }
 
-    /// Puts the messages whose time has come into the inboxes.
-    pub(super) fn deliver_due(&mut self, tell: Tell<'_>) {
-        let mut placed = 0;
-        while placed < PLACED_MAX
+    /// Moves the delayed messages that are due into their inboxes.
+    pub(super) fn deliver_due(&mut self, emit: EffectSink<'_>) {
+        let mut work = 0;
+        while work < DELIVERED_PER_ENTRY_MAX
             && let Some(first) = self.scheduled.first_entry()
             && first.key().0 <= self.time
         {
             let ((due, id), scheduled) = first.remove_entry();
-            self.changes.touch(Touched::Scheduled(due, id));
-            placed += 1 + self.come_due(id, scheduled, tell);
+            self.changes.touch(DirtyKey::Scheduled(due, id));
+            work += 1 + self.deliver_scheduled(id, scheduled, emit);
         }
     }
 
-    /// Gives how much work it was: the inboxes that it has come into, or what was looked at to find them, if that is
-    /// more.
-    fn come_due(&mut self, id: MessageId, scheduled: Scheduled, tell: Tell<'_>) -> usize {
+    /// Delivers one delayed message. Returns the work done: the larger of inboxes filled and lookups made.
+    fn deliver_scheduled(&mut self, id: MessageId, scheduled: Scheduled, emit: EffectSink<'_>) -> usize {
         let Scheduled { key: message, sender, to } = scheduled;
         if let Some(sender) = self.registry.key(sender) {
             self.registry.get_mut(sender).scheduled -= 1;
         }
         let bytes = self.messages.get(message).content_bytes;
-        let (mut ended, mut looked_at) = (0, 0);
-        self.fan.clear();
+        let (mut ended, mut lookups) = (0, 0);
+        self.recipients.clear();
         match to {
-            Addressees::Clients(registrations) => {
+            Destination::Clients(registrations) => {
                 for registration in registrations {
                     let Some(key) = self.registry.key(registration) else {
                         ended += 1;
                         continue;
                     };
                     self.registry.get_mut(key).inbox.unreserve(bytes);
-                    self.fan.push((registration, key));
+                    self.recipients.push((registration, key));
                 }
             }
-            Addressees::Channel(id) => {
-                if let Some(channel) = self.channels.get(id) {
-                    looked_at = self.channels.recipients(channel, &mut self.fan);
+            Destination::Topic(id) => {
+                if let Some(topic) = self.topics.get(id) {
+                    lookups = self.topics.recipients(topic, &mut self.recipients);
                 }
-                // There may be more by now than a message may go to. It was accepted, so that it comes to as many as may be.
-                self.fan.truncate(FANOUT_MAX);
-                self.pass_over_full(bytes, None);
-                self.make_room_for_all(bytes, None, tell);
+                // The topic may have outgrown the fan-out limit. The message is already accepted, so truncate instead
+                // of rejecting.
+                self.recipients.truncate(FANOUT_MAX);
+                self.skip_full_inboxes(bytes, None);
+                self.free_capacity_for_recipients(bytes, None, emit);
             }
-            Addressees::Everybody => {
-                self.fan = self.registry.oldest(FANOUT_MAX);
-                looked_at = self.fan.len();
-                self.pass_over_full(bytes, None);
-                self.make_room_for_all(bytes, None, tell);
+            Destination::Broadcast => {
+                self.recipients = self.registry.oldest(FANOUT_MAX);
+                lookups = self.recipients.len();
+                self.skip_full_inboxes(bytes, None);
+                self.free_capacity_for_recipients(bytes, None, emit);
             }
         }
         if ended > 0
             && let Some(tracked) = self.tracked.get_mut(&id)
         {
-            tracked.fate.ended = tracked.fate.ended.saturating_add(ended);
-            self.changes.touch(Touched::Tracked(id));
+            tracked.outcome.ended = tracked.outcome.ended.saturating_add(ended);
+            self.changes.touch(DirtyKey::Tracked(id));
         }
-        let inboxes = self.fan.len();
+        let inboxes = self.recipients.len();
         if inboxes == 0 {
             let released = self.messages.release(message);
-            self.changes.message_gone(released);
+            self.changes.message_removed(released);
             if let Some(tracked) = self.tracked.remove(&id) {
-                self.changes.touch(Touched::Tracked(id));
-                self.conclude(id, tracked, tell);
+                self.changes.touch(DirtyKey::Tracked(id));
+                self.issue_receipt(id, tracked, emit);
             }
-            return looked_at;
+            return lookups;
         }
         self.messages.get_mut(message).inboxes = inboxes as u32;
-        self.place(message, id);
-        for (registration, key) in &self.fan {
-            let position = Position(self.registry.get(*key).inbox.end());
-            tell(Effect::Arrived { registration: *registration, position });
+        self.append_to_recipients(message, id);
+        for (registration, key) in &self.recipients {
+            let offset = Offset(self.registry.get(*key).inbox.end());
+            emit(Effect::Appended { registration: *registration, offset });
         }
-        inboxes.max(looked_at)
+        inboxes.max(lookups)
     }
 }

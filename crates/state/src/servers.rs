@@ -1,13 +1,12 @@
-//! What the state knows of servers: how far each one's batches were applied, who belongs to the cluster, and which disk
-//! has which Raft id.
+//! Cluster members, the replica ids of their disks, and per-server batch deduplication.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::effect::BatchVerdict;
+use super::effect::BatchOutcome;
 use restante_proto::limits;
-use restante_proto::{Incarnation, Name, Nonce, Origin, Refusal};
+use restante_proto::{ErrorCode, Name, Origin, ReplicaId, RequestId};
 
-/// How far the batches of an incarnation's latest boot were applied.
+/// The last applied batch of a replica's latest boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Progress {
     pub boot: u64,
@@ -15,188 +14,188 @@ pub(super) struct Progress {
     pub dirty: bool,
 }
 
-/// A server that belongs to the cluster.
+/// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
-    /// Where others reach it.
+pub struct ServerEntry {
+    /// The address at which peers reach the server.
     pub address: String,
-    /// The Raft id of its disk; none until a disk was enrolled for it.
-    pub incarnation: Option<Incarnation>,
-    /// It serves no clients and does not lead. A property of the server and not of its disk or process: it stays so when
-    /// it is started again, or gets another disk.
+    /// The replica id of the server's disk; `None` until a disk has joined.
+    pub replica_id: Option<ReplicaId>,
+    /// Whether the server is drained, and so serves no clients and does not lead. Survives restarts and disk
+    /// replacement.
     pub drained: bool,
 }
 
-/// A name that a server of the cluster has or once had. The last requests that changed it are remembered, since a late
-/// copy of one must change nothing.
+/// A current or former member, with the last request of each kind that changed it, so that delayed copies are ignored.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Named {
-    /// None if it was removed.
-    pub listed: Option<Listed>,
-    pub added_by: Nonce,
-    pub removed_by: Nonce,
-    pub drained_by: Nonce,
-    pub undrained_by: Nonce,
+pub(super) struct ServerHistory {
+    /// `None` if the server was removed.
+    pub entry: Option<ServerEntry>,
+    pub added_by: RequestId,
+    pub removed_by: RequestId,
+    pub drained_by: RequestId,
+    pub undrained_by: RequestId,
 }
 
-/// Who belongs to the cluster. There are few of them, ever: a record each per name and per incarnation.
+/// All current and former members. Records are never deleted, since there are few.
 #[derive(Debug, Default)]
 pub(super) struct Servers {
-    pub progress: BTreeMap<Incarnation, Progress>,
-    /// The servers that belong to it, and those that once did. Raft's membership is made to follow this.
-    pub names: BTreeMap<Name, Named>,
-    /// Every disk that was ever enrolled: a late copy of an old request must not make an old disk new again.
-    pub disks: BTreeMap<Nonce, Incarnation>,
-    /// Disks that were replaced or removed: they never count again.
-    pub retired: BTreeSet<Incarnation>,
-    /// Anything but progress changed since the last checkpoint.
+    pub progress: BTreeMap<ReplicaId, Progress>,
+    /// Members by name. The leader adjusts the Raft membership to match.
+    pub names: BTreeMap<Name, ServerHistory>,
+    /// Every disk that ever joined, so that a delayed request cannot make an old disk join again.
+    pub disks: BTreeMap<RequestId, ReplicaId>,
+    /// Replica ids of replaced or removed disks.
+    pub retired: BTreeSet<ReplicaId>,
+    /// Whether anything other than `progress` changed since the last checkpoint.
     pub dirty: bool,
-    /// Counts changes of the list since this copy of the state was opened.
+    /// Number of membership changes since this instance was loaded. Not replicated.
     pub changes: u64,
 }
 
 impl Servers {
-    /// Judges a batch, and counts it if it is to be applied.
-    pub fn judge(&mut self, origin: Origin, sequence: u64) -> BatchVerdict {
-        let known = self.progress.get_mut(&origin.incarnation);
-        let last = match &known {
-            Some(progress) if progress.boot > origin.boot => return BatchVerdict::Repeat,
+    /// Deduplicates a batch, and records its sequence if it is the next one.
+    pub fn admit_batch(&mut self, origin: Origin, sequence: u64) -> BatchOutcome {
+        let existing = self.progress.get_mut(&origin.replica_id);
+        let last = match &existing {
+            Some(progress) if progress.boot > origin.boot => return BatchOutcome::Duplicate,
             Some(progress) if progress.boot == origin.boot => progress.last,
             _ => 0,
         };
         if sequence <= last {
-            return BatchVerdict::Repeat;
+            return BatchOutcome::Duplicate;
         }
         if sequence > last + 1 {
-            return BatchVerdict::Gap { expected: last + 1 };
+            return BatchOutcome::Gap { expected: last + 1 };
         }
         let now = Progress { boot: origin.boot, last: sequence, dirty: true };
-        match known {
+        match existing {
             Some(progress) => *progress = now,
-            None => drop(self.progress.insert(origin.incarnation, now)),
+            None => drop(self.progress.insert(origin.replica_id, now)),
         }
-        BatchVerdict::Applied
+        BatchOutcome::Applied
     }
 
-    /// The last sequence that was applied of this very boot; 0 if none was.
+    /// The last applied batch sequence of this boot, or 0.
     pub fn last_sequence(&self, origin: Origin) -> u64 {
-        self.progress.get(&origin.incarnation).filter(|p| p.boot == origin.boot).map_or(0, |p| p.last)
+        self.progress.get(&origin.replica_id).filter(|p| p.boot == origin.boot).map_or(0, |p| p.last)
     }
 
-    /// Whether a batch of that disk was applied that its server has yet to send, whose next one is number `next`.
+    /// Whether the state holds a batch from this replica that the running process has not sent, given that its next
+    /// sequence is `next`. That means its disk was rolled back or cloned.
     pub fn is_ahead_of(&self, origin: Origin, next: u64) -> bool {
-        let known = self.progress.get(&origin.incarnation);
-        known.is_some_and(|known| (known.boot, known.last) >= (origin.boot, next))
+        let existing = self.progress.get(&origin.replica_id);
+        existing.is_some_and(|existing| (existing.boot, existing.last) >= (origin.boot, next))
     }
 
-    /// The servers that belong to the cluster, names ascending.
-    pub fn listed(&self) -> impl Iterator<Item = (&Name, &Listed)> {
-        self.names.iter().filter_map(|(name, named)| Some((name, named.listed.as_ref()?)))
+    /// The current members, in name order.
+    pub fn members(&self) -> impl Iterator<Item = (&Name, &ServerEntry)> {
+        self.names.iter().filter_map(|(name, history)| Some((name, history.entry.as_ref()?)))
     }
 
-    /// Lists the founders, unless anybody was listed before. Whether it did.
-    pub fn found(&mut self, members: impl Iterator<Item = (Incarnation, Name, String)>) -> bool {
+    /// Records the initial members unless any server is already known. Returns whether it did.
+    pub fn bootstrap(&mut self, members: impl Iterator<Item = (ReplicaId, Name, String)>) -> bool {
         if !self.names.is_empty() {
             return false;
         }
-        // Of a name with two disks the later one counts.
-        for (incarnation, name, address) in members {
+        // If a name appears twice, the later replica wins.
+        for (replica_id, name, address) in members {
             (self.dirty, self.changes) = (true, self.changes + 1);
-            let listed = Some(Listed { address, incarnation: Some(incarnation), drained: false });
-            self.names.insert(name, Named { listed, ..Named::default() });
+            let entry = Some(ServerEntry { address, replica_id: Some(replica_id), drained: false });
+            self.names.insert(name, ServerHistory { entry, ..ServerHistory::default() });
         }
         true
     }
 
-    /// Lists a server. Listing it again changes nothing.
-    pub fn add(&mut self, nonce: Nonce, name: Name, address: &str) -> Result<(), Refusal> {
-        let known = self.names.get(&name);
-        if known.is_some_and(|known| known.added_by == nonce) {
+    /// Adds a member. Idempotent.
+    pub fn add(&mut self, request_id: RequestId, name: Name, address: &str) -> Result<(), ErrorCode> {
+        let existing = self.names.get(&name);
+        if existing.is_some_and(|existing| existing.added_by == request_id) {
             return Ok(());
         }
-        if let Some(listed) = known.and_then(|known| known.listed.as_ref()) {
-            let elsewhere = || Refusal::ServerElsewhere { address: listed.address.clone() };
-            return if listed.address == address { Ok(()) } else { Err(elsewhere()) };
+        if let Some(entry) = existing.and_then(|existing| existing.entry.as_ref()) {
+            let elsewhere = || ErrorCode::AddressMismatch { address: entry.address.clone() };
+            return if entry.address == address { Ok(()) } else { Err(elsewhere()) };
         }
-        if let Some((server, _)) = self.listed().find(|(_, other)| other.address == address) {
-            return Err(Refusal::AddressTaken { server: server.clone() });
+        if let Some((server, _)) = self.members().find(|(_, other)| other.address == address) {
+            return Err(ErrorCode::AddressTaken { server: server.clone() });
         }
-        if self.listed().count() >= limits::SERVERS_MAX {
-            return Err(Refusal::TooManyServers { limit: limits::SERVERS_MAX as u64 });
+        if self.members().count() >= limits::SERVERS_MAX {
+            return Err(ErrorCode::TooManyServers { limit: limits::SERVERS_MAX as u64 });
         }
         (self.dirty, self.changes) = (true, self.changes + 1);
-        let named = self.names.entry(name).or_default();
-        named.listed = Some(Listed { address: address.to_owned(), incarnation: None, drained: false });
-        named.added_by = nonce;
+        let history = self.names.entry(name).or_default();
+        history.entry = Some(ServerEntry { address: address.to_owned(), replica_id: None, drained: false });
+        history.added_by = request_id;
         Ok(())
     }
 
-    /// Takes a server off the list, and its disk counts no more. Removing it again changes nothing.
-    pub fn remove(&mut self, nonce: Nonce, name: &str) -> Result<(), Refusal> {
-        let (others, idle) = self.others_than(name);
-        let named = self.names.get(name).ok_or(Refusal::NoSuchServer)?;
-        if named.listed.is_none() || named.removed_by == nonce {
+    /// Removes a member and retires its disk. Idempotent.
+    pub fn remove(&mut self, request_id: RequestId, name: &str) -> Result<(), ErrorCode> {
+        let (others, drained_others) = self.count_others(name);
+        let history = self.names.get(name).ok_or(ErrorCode::NoSuchServer)?;
+        if history.entry.is_none() || history.removed_by == request_id {
             return Ok(());
         }
         if others == 0 {
-            return Err(Refusal::LastServer);
+            return Err(ErrorCode::LastServer);
         }
-        if others == idle {
-            return Err(Refusal::NobodyElseServes { others, drained: idle, ready: 0 });
+        if others == drained_others {
+            return Err(ErrorCode::NoOtherServer { others, drained: drained_others, ready: 0 });
         }
-        let Some(named) = self.names.get_mut(name) else { return Ok(()) };
+        let Some(history) = self.names.get_mut(name) else { return Ok(()) };
         (self.dirty, self.changes) = (true, self.changes + 1);
-        named.removed_by = nonce;
-        self.retired.extend(named.listed.take().and_then(|listed| listed.incarnation));
+        history.removed_by = request_id;
+        self.retired.extend(history.entry.take().and_then(|entry| entry.replica_id));
         Ok(())
     }
 
-    /// How many servers there are besides that one, and how many of them are drained.
-    fn others_than(&self, name: &str) -> (u64, u64) {
-        let others = self.listed().filter(|(other, _)| other.as_str() != name);
+    /// The number of other members, and how many of them are drained.
+    fn count_others(&self, name: &str) -> (u64, u64) {
+        let others = self.members().filter(|(other, _)| other.as_str() != name);
         others.fold((0, 0), |(all, drained), (_, other)| (all + 1, drained + u64::from(other.drained)))
     }
 
-    /// Drains a server, or lets it serve again. Asking again changes nothing. One at least is left that is not drained.
-    pub fn set_drained(&mut self, nonce: Nonce, name: &str, drained: bool) -> Result<(), Refusal> {
-        let (others, idle) = self.others_than(name);
-        let named = self.names.get_mut(name).ok_or(Refusal::NoSuchServer)?;
-        let listed = named.listed.as_mut().ok_or(Refusal::NoSuchServer)?;
-        let known = if drained { &mut named.drained_by } else { &mut named.undrained_by };
-        if *known == nonce || listed.drained == drained {
+    /// Drains or undrains a member. Idempotent. At least one member must stay undrained.
+    pub fn set_drained(&mut self, request_id: RequestId, name: &str, drained: bool) -> Result<(), ErrorCode> {
+        let (others, drained_others) = self.count_others(name);
+        let history = self.names.get_mut(name).ok_or(ErrorCode::NoSuchServer)?;
+        let entry = history.entry.as_mut().ok_or(ErrorCode::NoSuchServer)?;
+        let existing = if drained { &mut history.drained_by } else { &mut history.undrained_by };
+        if *existing == request_id || entry.drained == drained {
             return Ok(());
         }
-        if drained && idle == others {
-            return Err(Refusal::NobodyElseServes { others, drained: idle, ready: 0 });
+        if drained && drained_others == others {
+            return Err(ErrorCode::NoOtherServer { others, drained: drained_others, ready: 0 });
         }
         (self.dirty, self.changes) = (true, self.changes + 1);
-        *known = nonce;
-        listed.drained = drained;
+        *existing = request_id;
+        entry.drained = drained;
         Ok(())
     }
 
-    /// Whether that is the disk of a listed server that counts.
-    pub fn has(&self, name: &str, incarnation: Incarnation) -> bool {
-        let listed = self.names.get(name).and_then(|named| named.listed.as_ref());
-        listed.is_some_and(|listed| listed.incarnation == Some(incarnation))
+    /// Whether `replica_id` is the current disk of the member `name`.
+    pub fn is_current_replica(&self, name: &str, replica_id: ReplicaId) -> bool {
+        let entry = self.names.get(name).and_then(|history| history.entry.as_ref());
+        entry.is_some_and(|entry| entry.replica_id == Some(replica_id))
     }
 
-    /// Gives a disk of a listed server an incarnation, `new` if it has none yet. The disk before it counts no more.
-    pub fn enroll(&mut self, name: &str, address: &str, disk: Nonce, new: Incarnation) -> Result<Incarnation, Refusal> {
-        let named = self.names.get_mut(name).and_then(|named| named.listed.as_mut());
-        let server = named.ok_or(Refusal::NoSuchServer)?;
-        let incarnation = match self.disks.get(&disk) {
+    /// Returns the replica id of a member's disk, assigning `new` to an unknown disk and retiring its predecessor.
+    pub fn join(&mut self, name: &str, address: &str, disk: RequestId, new: ReplicaId) -> Result<ReplicaId, ErrorCode> {
+        let history = self.names.get_mut(name).and_then(|history| history.entry.as_mut());
+        let server = history.ok_or(ErrorCode::NoSuchServer)?;
+        let replica_id = match self.disks.get(&disk) {
             None => new,
-            Some(known) if server.incarnation == Some(*known) => *known,
-            Some(_) => return Err(Refusal::DiskRetired),
+            Some(existing) if server.replica_id == Some(*existing) => *existing,
+            Some(_) => return Err(ErrorCode::DiskRetired),
         };
         (self.dirty, self.changes) = (true, self.changes + 1);
         address.clone_into(&mut server.address);
-        if server.incarnation != Some(incarnation) {
-            self.retired.extend(server.incarnation.replace(incarnation));
-            self.disks.insert(disk, incarnation);
+        if server.replica_id != Some(replica_id) {
+            self.retired.extend(server.replica_id.replace(replica_id));
+            self.disks.insert(disk, replica_id);
         }
-        Ok(incarnation)
+        Ok(replica_id)
     }
 }
 
@@ -204,45 +203,45 @@ impl Servers {
 mod tests {
     use super::*;
 
-    fn origin(incarnation: u64, boot: u64) -> Origin {
-        Origin { incarnation, boot }
+    fn origin(replica_id: u64, boot: u64) -> Origin {
+        Origin { replica_id, boot }
     }
 
     #[test]
     fn batches_are_applied_in_order_and_once() {
         let mut servers = Servers::default();
         let a = origin(1, 10);
-        assert_eq!(servers.judge(a, 2), BatchVerdict::Gap { expected: 1 });
-        assert_eq!(servers.judge(a, 1), BatchVerdict::Applied);
-        assert_eq!(servers.judge(a, 1), BatchVerdict::Repeat);
-        assert_eq!(servers.judge(a, 3), BatchVerdict::Gap { expected: 2 });
-        assert_eq!(servers.judge(origin(2, 10), 1), BatchVerdict::Applied, "another server counts on its own");
-        assert_eq!(servers.judge(a, 2), BatchVerdict::Applied);
+        assert_eq!(servers.admit_batch(a, 2), BatchOutcome::Gap { expected: 1 });
+        assert_eq!(servers.admit_batch(a, 1), BatchOutcome::Applied);
+        assert_eq!(servers.admit_batch(a, 1), BatchOutcome::Duplicate);
+        assert_eq!(servers.admit_batch(a, 3), BatchOutcome::Gap { expected: 2 });
+        assert_eq!(servers.admit_batch(origin(2, 10), 1), BatchOutcome::Applied, "each origin has its own sequence");
+        assert_eq!(servers.admit_batch(a, 2), BatchOutcome::Applied);
         assert_eq!(servers.last_sequence(a), 2);
     }
 
     #[test]
-    fn a_newer_boot_begins_again_and_an_older_one_is_over() {
+    fn newer_boot_restarts_the_sequence_and_fences_older_ones() {
         let mut servers = Servers::default();
-        servers.judge(origin(1, 10), 1);
-        servers.judge(origin(1, 10), 2);
-        assert_eq!(servers.judge(origin(1, 11), 3), BatchVerdict::Gap { expected: 1 });
-        assert_eq!(servers.judge(origin(1, 10), 3), BatchVerdict::Applied, "a gap begins no boot");
-        assert_eq!(servers.judge(origin(1, 11), 1), BatchVerdict::Applied);
-        assert_eq!(servers.judge(origin(1, 10), 4), BatchVerdict::Repeat);
+        servers.admit_batch(origin(1, 10), 1);
+        servers.admit_batch(origin(1, 10), 2);
+        assert_eq!(servers.admit_batch(origin(1, 11), 3), BatchOutcome::Gap { expected: 1 });
+        assert_eq!(servers.admit_batch(origin(1, 10), 3), BatchOutcome::Applied, "a gap does not start a new boot");
+        assert_eq!(servers.admit_batch(origin(1, 11), 1), BatchOutcome::Applied);
+        assert_eq!(servers.admit_batch(origin(1, 10), 4), BatchOutcome::Duplicate);
         assert_eq!(servers.last_sequence(origin(1, 10)), 0);
         assert_eq!(servers.last_sequence(origin(1, 11)), 1);
     }
 
     #[test]
-    fn a_disk_that_has_gone_back_in_time_is_told_by_its_batches() {
+    fn rolled_back_disk_is_detected_by_batch_progress() {
         let mut servers = Servers::default();
-        assert!(!servers.is_ahead_of(origin(1, 10), 1), "it has sent nothing yet");
-        servers.judge(origin(1, 10), 1);
-        servers.judge(origin(1, 10), 2);
-        assert!(!servers.is_ahead_of(origin(1, 10), 3), "it has sent both");
-        assert!(servers.is_ahead_of(origin(1, 10), 2), "somebody else has sent the second");
-        assert!(servers.is_ahead_of(origin(1, 9), 99), "it had a later life");
+        assert!(!servers.is_ahead_of(origin(1, 10), 1), "nothing was sent yet");
+        servers.admit_batch(origin(1, 10), 1);
+        servers.admit_batch(origin(1, 10), 2);
+        assert!(!servers.is_ahead_of(origin(1, 10), 3), "this process sent both batches");
+        assert!(servers.is_ahead_of(origin(1, 10), 2), "another process sent the second batch");
+        assert!(servers.is_ahead_of(origin(1, 9), 99), "the disk had a later boot");
         assert!(!servers.is_ahead_of(origin(1, 11), 1) && !servers.is_ahead_of(origin(2, 1), 1));
     }
 
@@ -250,87 +249,87 @@ mod tests {
         Name::new(text).expect("a name")
     }
 
-    fn founded(names: &[&str]) -> Servers {
+    fn bootstrapped(names: &[&str]) -> Servers {
         let mut servers = Servers::default();
-        servers.found((1..).zip(names).map(|(incarnation, n)| (incarnation, name(n), format!("{n}:1"))));
+        servers.bootstrap((1..).zip(names).map(|(replica_id, n)| (replica_id, name(n), format!("{n}:1"))));
         servers
     }
 
-    fn listed(servers: &Servers, name: &str) -> Listed {
-        servers.names[name].listed.clone().expect("it is listed")
+    fn entry(servers: &Servers, name: &str) -> ServerEntry {
+        servers.names[name].entry.clone().expect("it is listed")
     }
 
     #[test]
-    fn a_disk_has_one_incarnation_and_counts_until_there_is_a_newer_one() {
-        let mut servers = founded(&["a", "b"]);
-        assert_eq!(servers.enroll("a", "x:1", 7, 100), Ok(100));
-        assert_eq!(servers.enroll("a", "x:2", 7, 101), Ok(100));
-        assert_eq!(listed(&servers, "a").address, "x:2", "a server may move with its disk");
-        assert_eq!(servers.enroll("a", "x:3", 8, 102), Ok(102));
-        assert_eq!(servers.enroll("a", "x:1", 7, 103), Err(Refusal::DiskRetired), "a late copy of the old disk's");
-        assert_eq!(listed(&servers, "a"), Listed { incarnation: Some(102), address: "x:3".into(), drained: false });
+    fn disk_keeps_its_replica_id_until_replaced() {
+        let mut servers = bootstrapped(&["a", "b"]);
+        assert_eq!(servers.join("a", "x:1", 7, 100), Ok(100));
+        assert_eq!(servers.join("a", "x:2", 7, 101), Ok(100));
+        assert_eq!(entry(&servers, "a").address, "x:2", "a server may move with its disk");
+        assert_eq!(servers.join("a", "x:3", 8, 102), Ok(102));
+        assert_eq!(servers.join("a", "x:1", 7, 103), Err(ErrorCode::DiskRetired), "a delayed join from the old disk");
+        assert_eq!(entry(&servers, "a"), ServerEntry { replica_id: Some(102), address: "x:3".into(), drained: false });
         assert_eq!(servers.retired, BTreeSet::from([1, 100]));
-        assert_eq!(servers.enroll("c", "c:1", 9, 104), Err(Refusal::NoSuchServer), "nobody added it");
+        assert_eq!(servers.join("c", "c:1", 9, 104), Err(ErrorCode::NoSuchServer), "the server was never added");
     }
 
     #[test]
-    fn adding_and_removing_may_be_repeated() {
-        let mut servers = founded(&["a"]);
-        servers.found([(9, name("z"), "z:1".into())].into_iter());
-        assert_eq!(servers.names.len(), 1, "a cluster is founded once");
-        assert_eq!(servers.remove(1, "a"), Err(Refusal::LastServer));
-        assert_eq!(servers.remove(2, "b"), Err(Refusal::NoSuchServer));
+    fn add_and_remove_are_idempotent() {
+        let mut servers = bootstrapped(&["a"]);
+        servers.bootstrap([(9, name("z"), "z:1".into())].into_iter());
+        assert_eq!(servers.names.len(), 1, "a cluster is bootstrapped once");
+        assert_eq!(servers.remove(1, "a"), Err(ErrorCode::LastServer));
+        assert_eq!(servers.remove(2, "b"), Err(ErrorCode::NoSuchServer));
         assert_eq!(servers.add(3, name("b"), "b:1"), Ok(()));
         assert_eq!(servers.add(4, name("b"), "b:1"), Ok(()));
-        assert_eq!(servers.add(5, name("b"), "b:2"), Err(Refusal::ServerElsewhere { address: "b:1".into() }));
-        assert_eq!(servers.add(6, name("c"), "b:1"), Err(Refusal::AddressTaken { server: name("b") }));
-        assert_eq!(servers.enroll("b", "b:1", 7, 100), Ok(100));
+        assert_eq!(servers.add(5, name("b"), "b:2"), Err(ErrorCode::AddressMismatch { address: "b:1".into() }));
+        assert_eq!(servers.add(6, name("c"), "b:1"), Err(ErrorCode::AddressTaken { server: name("b") }));
+        assert_eq!(servers.join("b", "b:1", 7, 100), Ok(100));
         assert_eq!(servers.remove(7, "b"), Ok(()));
         assert_eq!(servers.remove(8, "b"), Ok(()));
         assert_eq!(servers.add(3, name("b"), "b:1"), Ok(()));
-        assert!(servers.names["b"].listed.is_none(), "a late copy of the request that added it brings it not back");
+        assert!(servers.names["b"].entry.is_none(), "a delayed add must not bring the server back");
         assert_eq!(servers.add(9, name("b"), "b:2"), Ok(()));
         assert_eq!(servers.remove(7, "b"), Ok(()));
-        assert_eq!(listed(&servers, "b").address, "b:2", "nor does one of the request that removed it remove it again");
-        assert_eq!(servers.enroll("b", "b:2", 7, 101), Err(Refusal::DiskRetired), "it was removed");
-        assert_eq!(servers.enroll("b", "b:2", 8, 102), Ok(102));
+        assert_eq!(entry(&servers, "b").address, "b:2", "a delayed remove must not remove the server again");
+        assert_eq!(servers.join("b", "b:2", 7, 101), Err(ErrorCode::DiskRetired), "it was removed");
+        assert_eq!(servers.join("b", "b:2", 8, 102), Ok(102));
         assert_eq!(servers.retired, BTreeSet::from([100]));
     }
 
     #[test]
-    fn draining_may_be_repeated_and_leaves_one_that_serves() {
-        let mut servers = founded(&["a", "b", "c"]);
-        let drained = |servers: &Servers, name| listed(servers, name).drained;
-        assert_eq!(servers.set_drained(1, "x", true), Err(Refusal::NoSuchServer));
+    fn drain_is_idempotent_and_leaves_one_active_server() {
+        let mut servers = bootstrapped(&["a", "b", "c"]);
+        let drained = |servers: &Servers, name| entry(servers, name).drained;
+        assert_eq!(servers.set_drained(1, "x", true), Err(ErrorCode::NoSuchServer));
         assert_eq!(servers.set_drained(2, "a", true), Ok(()));
         assert_eq!(servers.set_drained(3, "a", true), Ok(()));
         assert_eq!(servers.set_drained(4, "b", true), Ok(()));
-        let nobody = Err(Refusal::NobodyElseServes { others: 2, drained: 2, ready: 0 });
-        assert_eq!(servers.set_drained(5, "c", true), nobody);
+        let no_other_server = Err(ErrorCode::NoOtherServer { others: 2, drained: 2, ready: 0 });
+        assert_eq!(servers.set_drained(5, "c", true), no_other_server);
         assert!(drained(&servers, "a") && drained(&servers, "b") && !drained(&servers, "c"));
         assert_eq!(servers.set_drained(6, "a", false), Ok(()));
         assert_eq!(servers.set_drained(2, "a", true), Ok(()));
-        assert!(!drained(&servers, "a"), "a late copy of the request that drained it drains it not again");
+        assert!(!drained(&servers, "a"), "a delayed drain must not drain the server again");
         assert_eq!(servers.set_drained(7, "a", true), Ok(()));
         assert_eq!(servers.set_drained(6, "a", false), Ok(()));
-        assert!(drained(&servers, "a"), "nor does one of the request that undrained it undrain it");
-        assert_eq!(servers.enroll("a", "a:1", 7, 100), Ok(100));
-        assert!(drained(&servers, "a"), "another disk is no reason to serve");
-        let nobody = Err(Refusal::NobodyElseServes { others: 2, drained: 2, ready: 0 });
-        assert_eq!(servers.remove(11, "c"), nobody, "those that would be left are drained");
+        assert!(drained(&servers, "a"), "a delayed undrain must not undrain the server");
+        assert_eq!(servers.join("a", "a:1", 7, 100), Ok(100));
+        assert!(drained(&servers, "a"), "replacing the disk does not undrain the server");
+        let no_other_server = Err(ErrorCode::NoOtherServer { others: 2, drained: 2, ready: 0 });
+        assert_eq!(servers.remove(11, "c"), no_other_server, "all remaining servers are drained");
         assert_eq!(servers.remove(8, "a"), Ok(()));
-        assert_eq!(servers.set_drained(9, "a", false), Err(Refusal::NoSuchServer));
+        assert_eq!(servers.set_drained(9, "a", false), Err(ErrorCode::NoSuchServer));
         assert_eq!(servers.add(10, name("a"), "a:1"), Ok(()));
-        assert!(!drained(&servers, "a"), "one that is added anew is to serve");
+        assert!(!drained(&servers, "a"), "a re-added server is not drained");
     }
 
     #[test]
-    fn there_are_no_more_servers_than_allowed() {
-        let mut servers = founded(&["a"]);
+    fn server_count_is_limited() {
+        let mut servers = bootstrapped(&["a"]);
         for n in 1..limits::SERVERS_MAX {
             assert_eq!(servers.add(n as u128, name(&format!("s{n}")), &format!("s{n}:1")), Ok(()));
         }
         let limit = limits::SERVERS_MAX as u64;
-        assert_eq!(servers.add(0xffff, name("more"), "more:1"), Err(Refusal::TooManyServers { limit }));
+        assert_eq!(servers.add(0xffff, name("more"), "more:1"), Err(ErrorCode::TooManyServers { limit }));
     }
 }

@@ -1,40 +1,37 @@
-//! Which message waits at which position of an inbox.
+//! Maps an inbox's offsets to pending messages.
 //!
-//! Most inboxes are a queue: what waits stands close together, behind everything that was acknowledged. So it is kept in a row, with
-//! a hole for each position that was cleared out of turn. A message that waits for long while others come, expire or are
-//! acknowledged behind it would keep their holes for as long; where they become too many, those before them are kept apart.
+//! Messages normally sit in a dense deque, with a gap for each offset cleared out of order. When gaps dominate, the
+//! messages before them move to a sparse map, so one old message cannot pin unbounded memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
-/// No message: the position was cleared.
-const HOLE: u32 = u32::MAX;
-/// So many holes are no matter.
-const FEW: usize = 64;
-/// The row has at most so many places for each message in it.
-const SPARSE: usize = 4;
-/// What is cleared at once leaves a gap of at most so many places in the row. A longer one would be passed again each
-/// time that somebody repeats his acknowledgement, or looks for what is behind it.
-const LONG: usize = 4 * FEW;
+/// Marks a cleared offset.
+const GAP: u32 = u32::MAX;
+/// Number of gaps that never triggers compaction.
+const GAPS_TOLERATED: usize = 64;
+/// Maximum ratio of dense slots to messages.
+const SLOTS_PER_MESSAGE_MAX: usize = 4;
+/// Longest run of gaps that one clear may leave in the deque. A longer run would be rescanned by every repeated ack.
+const GAP_RUN_MAX: usize = 4 * GAPS_TOLERATED;
 
-/// See the module. Positions are counted from 1, and each is given once.
+/// The pending messages of an inbox. Offsets start at 1 and are never reused.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
-    /// The row begins after this position. If it has anything, then with a message.
+    /// The offset before the first dense slot, which is never a gap.
     base: u64,
-    row: VecDeque<u32>,
-    /// Messages in the row.
-    in_row: usize,
-    /// Only where there is or was a hole.
+    dense: VecDeque<u32>,
+    /// Number of messages in `dense`.
+    dense_len: usize,
+    /// Allocated when the first gap appears.
     gaps: Option<Box<Gaps>>,
 }
 
 #[derive(Debug, Default)]
 struct Gaps {
-    /// The messages that were left behind, all of them before the row.
-    behind: BTreeMap<u64, u32>,
-    /// How many messages wait up to a position: whoever reads asks for one after the other. There are two, since
-    /// somebody else may follow what comes at the other end, with millions between them.
+    /// Messages at offsets up to `base`.
+    sparse: BTreeMap<u64, u32>,
+    /// Cached prefix counts. There are two, because a consumer and a peek at the tail can be millions of offsets apart.
     counted: Cell<[Counted; 2]>,
 }
 
@@ -45,125 +42,125 @@ struct Counted {
 }
 
 impl Slots {
-    /// None, after a position.
-    pub fn after(position: u64) -> Self {
-        Self { base: position, ..Self::default() }
+    /// An empty map whose next offset is `offset + 1`.
+    pub fn after(offset: u64) -> Self {
+        Self { base: offset, ..Self::default() }
     }
 
-    /// The last position that was given.
+    /// The last assigned offset.
     pub fn end(&self) -> u64 {
-        self.base + self.row.len() as u64
+        self.base + self.dense.len() as u64
     }
 
-    /// Nothing waits up to here, and something does at the next position, if there is one.
-    pub fn floor(&self) -> u64 {
-        let behind = self.gaps.as_ref().and_then(|gaps| gaps.behind.first_key_value());
+    /// The highest offset up to which nothing is pending.
+    pub fn ack_floor(&self) -> u64 {
+        let behind = self.gaps.as_ref().and_then(|gaps| gaps.sparse.first_key_value());
         behind.map_or(self.base, |(first, _)| first - 1)
     }
 
-    /// How many messages wait.
+    /// Number of pending messages.
     pub fn len(&self) -> u64 {
-        (self.gaps.as_ref().map_or(0, |gaps| gaps.behind.len()) + self.in_row) as u64
+        (self.gaps.as_ref().map_or(0, |gaps| gaps.sparse.len()) + self.dense_len) as u64
     }
 
-    /// Puts a message at the next position.
+    /// Appends a message at the next offset.
     pub fn push(&mut self, message: u32) {
-        debug_assert!(message != HOLE);
-        self.row.push_back(message);
-        self.in_row += 1;
+        debug_assert!(message != GAP);
+        self.dense.push_back(message);
+        self.dense_len += 1;
     }
 
-    /// Gives all positions up to `end` to nobody.
+    /// Skips all offsets up to `end`.
     pub fn skip_to(&mut self, end: u64) {
-        let holes = end.saturating_sub(self.end());
-        if self.in_row == 0 {
-            self.base = self.end() + holes;
-        } else if holes <= FEW as u64 {
+        let ack_gaps = end.saturating_sub(self.end());
+        if self.dense_len == 0 {
+            self.base = self.end() + ack_gaps;
+        } else if ack_gaps <= GAPS_TOLERATED as u64 {
             self.gaps.get_or_insert_default();
-            self.row.resize(self.row.len() + holes as usize, HOLE);
+            self.dense.resize(self.dense.len() + ack_gaps as usize, GAP);
         } else {
-            self.leave_behind(self.row.len());
+            self.move_to_sparse(self.dense.len());
             self.base = end;
         }
     }
 
-    /// The message that waits at a position.
-    pub fn get(&self, position: u64) -> Option<u32> {
-        match position.checked_sub(self.base + 1) {
-            Some(place) => self.row.get(usize::try_from(place).ok()?).copied().filter(|slot| *slot != HOLE),
-            None => self.gaps.as_ref()?.behind.get(&position).copied(),
+    /// The pending message at `offset`.
+    pub fn get(&self, offset: u64) -> Option<u32> {
+        match offset.checked_sub(self.base + 1) {
+            Some(index) => self.dense.get(usize::try_from(index).ok()?).copied().filter(|slot| *slot != GAP),
+            None => self.gaps.as_ref()?.sparse.get(&offset).copied(),
         }
     }
 
-    /// The messages from a position on, with theirs, ascending.
-    pub fn from(&self, position: u64) -> impl Iterator<Item = (u64, u32)> {
-        let behind = self.gaps.iter().flat_map(move |gaps| gaps.behind.range(position..));
-        let behind = behind.map(|(position, message)| (*position, *message));
-        let first = self.place(position);
-        let row = self.row.range(first..).enumerate().filter(|(_, slot)| **slot != HOLE);
+    /// The pending messages from `offset`, in order.
+    pub fn from(&self, offset: u64) -> impl Iterator<Item = (u64, u32)> {
+        let behind = self.gaps.iter().flat_map(move |gaps| gaps.sparse.range(offset..));
+        let behind = behind.map(|(offset, message)| (*offset, *message));
+        let first = self.dense_index(offset);
+        let row = self.dense.range(first..).enumerate().filter(|(_, slot)| **slot != GAP);
         behind.chain(row.map(move |(at, message)| (self.base + 1 + (first + at) as u64, *message)))
     }
 
-    /// How many messages wait up to a position, that one included. What was counted before is not counted again.
-    pub fn count_up_to(&self, position: u64) -> u64 {
-        let position = position.min(self.end());
-        // Who asks for a part asks for what is before it last, which is mostly nothing: the count of the rest is to stay.
-        if position <= self.floor() {
+    /// Number of pending messages up to and including `offset`, counted from the nearest cached result.
+    pub fn count_up_to(&self, offset: u64) -> u64 {
+        let offset = offset.min(self.end());
+        // Range counts usually start at the ack floor. Return early so that they do not displace a cached count.
+        if offset <= self.ack_floor() {
             return 0;
         }
-        let Some(gaps) = self.gaps.as_ref().filter(|_| self.len() < self.end() - self.floor()) else {
-            return position.saturating_sub(self.base);
+        let Some(gaps) = self.gaps.as_ref().filter(|_| self.len() < self.end() - self.ack_floor()) else {
+            return offset.saturating_sub(self.base);
         };
         let mut counted = gaps.counted.get();
-        let floor = self.floor();
-        let [first, other] = counted.map(|counted| position.abs_diff(counted.up_to.max(floor)));
+        let ack_floor = self.ack_floor();
+        let [first, other] = counted.map(|counted| offset.abs_diff(counted.up_to.max(ack_floor)));
         let nearer = &mut counted[usize::from(other < first)];
         let Counted { up_to, messages } = *nearer;
-        let messages = if position < up_to {
-            messages - self.count_between(gaps, position, up_to)
+        let messages = if offset < up_to {
+            messages - self.count_between(gaps, offset, up_to)
         } else {
-            messages + self.count_between(gaps, up_to, position)
+            messages + self.count_between(gaps, up_to, offset)
         };
-        *nearer = Counted { up_to: position, messages };
+        *nearer = Counted { up_to: offset, messages };
         gaps.counted.set(counted);
         messages
     }
 
-    /// Those behind `after`, up to `to`.
+    /// Number of pending messages in `after + 1..=to`.
     fn count_between(&self, gaps: &Gaps, after: u64, to: u64) -> u64 {
         if after >= to {
             return 0;
         }
-        let behind = gaps.behind.range(after + 1..=to).count();
-        let row = self.row.range(self.place(after + 1)..self.place(to + 1));
-        (behind + row.filter(|slot| **slot != HOLE).count()) as u64
+        let behind = gaps.sparse.range(after + 1..=to).count();
+        let row = self.dense.range(self.dense_index(after + 1)..self.dense_index(to + 1));
+        (behind + row.filter(|slot| **slot != GAP).count()) as u64
     }
 
-    /// Clears positions, both ends included, and shows the messages that waited there.
+    /// Clears the offsets `from..=to` and calls `cleared` for each message removed.
     pub fn clear(&mut self, from: u64, to: u64, mut cleared: impl FnMut(u64, u32)) {
-        let places = self.place(from)..self.place(to.saturating_add(1));
-        if places.start > 0 && !places.is_empty() {
+        let indexes = self.dense_index(from)..self.dense_index(to.saturating_add(1));
+        if indexes.start > 0 && !indexes.is_empty() {
             self.gaps.get_or_insert_default();
         }
-        let is_long = places.start > 0 && places.len() > LONG;
-        let Self { base, row, in_row, gaps } = self;
+        let is_long = indexes.start > 0 && indexes.len() > GAP_RUN_MAX;
+        let Self { base, dense: row, dense_len: in_row, gaps } = self;
         let mut counted = gaps.as_ref().map(|gaps| gaps.counted.get()).unwrap_or_default();
-        let mut clear = |position: u64, message: u32| {
+        let mut clear = |offset: u64, message: u32| {
             for counted in &mut counted {
-                counted.messages -= u64::from(position <= counted.up_to);
+                counted.messages -= u64::from(offset <= counted.up_to);
             }
-            cleared(position, message);
+            cleared(offset, message);
         };
         if let Some(gaps) = gaps
             && from <= to.min(*base)
         {
-            gaps.behind.extract_if(from..=to, |_, _| true).for_each(|(position, message)| clear(position, message));
+            gaps.sparse.extract_if(from..=to, |_, _| true).for_each(|(offset, message)| clear(offset, message));
         }
-        for place in places {
-            let message = std::mem::replace(&mut row[place], HOLE);
-            if message != HOLE {
+        for index in indexes {
+            let message = std::mem::replace(&mut row[index], GAP);
+            if message != GAP {
                 *in_row -= 1;
-                clear(*base + 1 + place as u64, message);
+                clear(*base + 1 + index as u64, message);
             }
         }
         if let Some(gaps) = gaps {
@@ -171,47 +168,47 @@ impl Slots {
         }
         self.trim();
         if is_long {
-            self.leave_behind(self.place(to.saturating_add(1)));
+            self.move_to_sparse(self.dense_index(to.saturating_add(1)));
         }
-        if self.row.len() > self.in_row * SPARSE + FEW {
-            let holes = self.row.len() - self.in_row;
+        if self.dense.len() > self.dense_len * SLOTS_PER_MESSAGE_MAX + GAPS_TOLERATED {
+            let ack_gaps = self.dense.len() - self.dense_len;
             let mut passed = 0;
-            let sparse = self.row.iter().take_while(|slot| {
-                passed += usize::from(**slot == HOLE);
-                passed <= holes / 2
+            let sparse = self.dense.iter().take_while(|slot| {
+                passed += usize::from(**slot == GAP);
+                passed <= ack_gaps / 2
             });
             let sparse = sparse.count();
-            self.leave_behind(sparse);
+            self.move_to_sparse(sparse);
         }
-        if self.row.capacity() > 4096 && self.row.len() < self.row.capacity() / 8 {
-            self.row.shrink_to(self.row.len() * 2);
+        if self.dense.capacity() > 4096 && self.dense.len() < self.dense.capacity() / 8 {
+            self.dense.shrink_to(self.dense.len() * 2);
         }
     }
 
-    /// Takes the first places out of the row, and keeps their messages apart.
-    fn leave_behind(&mut self, places: usize) {
-        let behind = &mut self.gaps.get_or_insert_default().behind;
-        for message in self.row.drain(..places) {
+    /// Moves the leading dense slots into the sparse map.
+    fn move_to_sparse(&mut self, indexes: usize) {
+        let behind = &mut self.gaps.get_or_insert_default().sparse;
+        for message in self.dense.drain(..indexes) {
             self.base += 1;
-            if message != HOLE {
-                self.in_row -= 1;
+            if message != GAP {
+                self.dense_len -= 1;
                 behind.insert(self.base, message);
             }
         }
         self.trim();
     }
 
-    /// The row begins with a message.
+    /// Drops leading gaps.
     fn trim(&mut self) {
-        while self.row.front() == Some(&HOLE) {
-            self.row.pop_front();
+        while self.dense.front() == Some(&GAP) {
+            self.dense.pop_front();
             self.base += 1;
         }
     }
 
-    /// The place in the row of a position, or the one that is nearest to it.
-    fn place(&self, position: u64) -> usize {
-        position.saturating_sub(self.base + 1).min(self.row.len() as u64) as usize
+    /// The dense index of `offset`, clamped to the deque's bounds.
+    fn dense_index(&self, offset: u64) -> usize {
+        offset.saturating_sub(self.base + 1).min(self.dense.len() as u64) as usize
     }
 }
 
@@ -222,47 +219,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_expires_behind_a_message_that_waits_leaves_nothing() {
+    fn gaps_behind_a_pending_message_are_compacted() {
         let mut slots = Slots::default();
         slots.push(7);
-        for position in 2..=1_000_000 {
+        for offset in 2..=1_000_000 {
             slots.push(1);
-            if position > 300 {
-                slots.clear(position - 299, position - 299, |_, _| {});
+            if offset > 300 {
+                slots.clear(offset - 299, offset - 299, |_, _| {});
             }
         }
-        assert_eq!((slots.floor(), slots.end(), slots.len()), (0, 1_000_000, 300));
-        assert!(slots.row.len() < 2000, "{}", slots.row.len());
+        assert_eq!((slots.ack_floor(), slots.end(), slots.len()), (0, 1_000_000, 300));
+        assert!(slots.dense.len() < 2000, "{}", slots.dense.len());
         assert_eq!(slots.get(1), Some(7));
     }
 
     #[test]
-    fn a_long_gap_is_passed_once() {
+    fn long_gap_is_scanned_once() {
         let mut slots = Slots::default();
         (0..10_000).for_each(|_| slots.push(1));
         for _ in 0..2 {
             slots.clear(2, 6000, |_, _| {});
-            assert_eq!((slots.row.len(), slots.len(), slots.floor()), (4000, 4001, 0));
+            assert_eq!((slots.dense.len(), slots.len(), slots.ack_floor()), (4000, 4001, 0));
             assert_eq!((slots.count_up_to(6001), slots.get(1), slots.from(2).next()), (2, Some(1), Some((6001, 1))));
         }
     }
 
-    /// As long as the row is dense, nothing is kept apart: that costs more.
+    /// The sparse map is slower, so it must stay empty while there are few gaps.
     #[test]
-    fn a_queue_stays_in_its_row() {
+    fn fifo_use_stays_dense() {
         let mut slots = Slots::default();
         for _ in 0..10_000 {
             slots.push(1);
         }
-        for position in (1..=10_000).step_by(3) {
-            slots.clear(position + 1, position + 1, |_, _| {});
-            slots.clear(position, position, |_, _| {});
+        for offset in (1..=10_000).step_by(3) {
+            slots.clear(offset + 1, offset + 1, |_, _| {});
+            slots.clear(offset, offset, |_, _| {});
         }
-        assert!(slots.gaps.is_none_or(|gaps| gaps.behind.is_empty()));
+        assert!(slots.gaps.is_none_or(|gaps| gaps.sparse.is_empty()));
     }
 
     #[test]
-    fn who_reads_and_who_follows_what_comes_do_not_count_each_others_way() {
+    fn head_and_tail_counts_are_cached_separately() {
         let mut slots = Slots::default();
         (0..10_000).for_each(|_| slots.push(1));
         slots.clear(5, 5, |_, _| {});
@@ -270,7 +267,7 @@ mod tests {
             assert_eq!(slots.count_up_to(9000 + step), 8999 + step);
             assert_eq!(slots.count_up_to(100 + step), 99 + step);
         }
-        let counted = slots.gaps.expect("there is a hole").counted.get();
+        let counted = slots.gaps.expect("there is a gap").counted.get();
         assert_eq!(counted.map(|counted| counted.up_to), [9002, 102]);
     }
 
@@ -295,36 +292,36 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_are_a_map_from_positions_to_messages(steps in steps()) {
+        fn slots_behave_like_a_map(steps in steps()) {
             let mut slots = Slots::default();
-            let (mut known, mut end) = (BTreeMap::new(), 0);
-            for (number, step) in steps.into_iter().enumerate() {
+            let (mut existing, mut end) = (BTreeMap::new(), 0);
+            for (step_index, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Push => {
                         end += 1;
-                        slots.push(number as u32);
-                        known.insert(end, number as u32);
+                        slots.push(step_index as u32);
+                        existing.insert(end, step_index as u32);
                     }
-                    Step::Skip(holes) => {
-                        end += holes;
+                    Step::Skip(ack_gaps) => {
+                        end += ack_gaps;
                         slots.skip_to(end);
                     }
                     Step::Clear(from, to) => {
                         let mut cleared = Vec::new();
-                        slots.clear(from, to, |position, message| cleared.push((position, message)));
-                        prop_assert_eq!(cleared, known.extract_if(from..=to, |_, _| true).collect::<Vec<_>>());
+                        slots.clear(from, to, |offset, message| cleared.push((offset, message)));
+                        prop_assert_eq!(cleared, existing.extract_if(from..=to, |_, _| true).collect::<Vec<_>>());
                     }
-                    Step::Count(to) => prop_assert_eq!(slots.count_up_to(to), known.range(..=to).count() as u64),
+                    Step::Count(to) => prop_assert_eq!(slots.count_up_to(to), existing.range(..=to).count() as u64),
                 }
                 prop_assert_eq!(slots.end(), end);
-                prop_assert_eq!(slots.len(), known.len() as u64);
-                prop_assert_eq!(slots.floor(), known.first_key_value().map_or(end, |(first, _)| first - 1));
-                prop_assert!(slots.row.front() != Some(&HOLE));
+                prop_assert_eq!(slots.len(), existing.len() as u64);
+                prop_assert_eq!(slots.ack_floor(), existing.first_key_value().map_or(end, |(first, _)| first - 1));
+                prop_assert!(slots.dense.front() != Some(&GAP));
             }
             for from in [0, 1, 50, end / 2, end, end + 1] {
                 let found: Vec<_> = slots.from(from).collect();
-                prop_assert_eq!(found, known.range(from..).map(|(p, m)| (*p, *m)).collect::<Vec<_>>());
-                prop_assert_eq!(slots.get(from), known.get(&from).copied());
+                prop_assert_eq!(found, existing.range(from..).map(|(p, m)| (*p, *m)).collect::<Vec<_>>());
+                prop_assert_eq!(slots.get(from), existing.get(&from).copied());
             }
         }
     }

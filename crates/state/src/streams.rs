@@ -1,4 +1,4 @@
-//! Send streams: numbers, each used once, and what became of them.
+//! Producers: sequence deduplication, stored outcomes and idle timeouts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,144 +9,145 @@ use slab::Slab;
 use super::describe::at_or_after;
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
-use restante_proto::sharing::{Fate, Unreached};
-use restante_proto::{MessageId, Nonce, Number, Position, RegistrationId, SendOutcome, SendRefusal, StreamId, Time};
+use restante_proto::sharing::{DeliveryOutcome, Unreached};
+use restante_proto::{
+    MessageId, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, SendRejection, Sequence, Time,
+};
 
-/// What became of a number, in 16 bytes: a stream keeps thousands of them.
+/// A send's digest and outcome in 16 bytes. A producer stores thousands of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Outcome {
+pub(super) struct PackedOutcome {
     digest: u64,
-    /// The position; the two ends of the range, which no message has, stand for the refusals of a plain send. Whatever else
-    /// there is has a tag in its highest byte, which no position reaches.
-    place: u64,
+    /// The offset of an accepted message. 0 and `u64::MAX` encode the two rejections of a plain send. Other outcomes
+    /// have a tag in the top byte, which offsets never reach.
+    code: u64,
 }
 
 const NO_SUCH_CLIENT: u64 = 0;
 const INBOX_FULL: u64 = u64::MAX;
-const TAG: u32 = 56;
-/// Behind it, 28 bits each of how many inboxes it reached, and how many were full.
+const TAG_SHIFT: u32 = 56;
+/// The low bits hold two 28-bit counts: inboxes reached and inboxes full.
 const REACHED: u64 = 0x80;
-/// Which of them is kept beside.
+/// The unreached recipients are stored in `Producer::unreached`.
 const RECIPIENTS: u64 = 0x81;
-const NO_SUCH_CHANNEL: u64 = 0x82;
-/// Behind it, how many inboxes it would have gone to.
+const NO_SUCH_TOPIC: u64 = 0x82;
+/// The low bits hold the number of matching inboxes.
 const TOO_MANY: u64 = 0x83;
-const NO_ROOM: u64 = 0x84;
-/// Behind it, when it comes into the inboxes.
+const NO_CAPACITY: u64 = 0x84;
+/// The low bits hold the due time.
 const SCHEDULED: u64 = 0x85;
 const TOO_MANY_SCHEDULED: u64 = 0x86;
-/// What a number behind a tag has at most.
-const HALF: u64 = (1 << 28) - 1;
+/// The largest 28-bit count.
+const COUNT_MAX: u64 = (1 << 28) - 1;
 
-/// A delivered receipt that the stream's client has yet to collect.
+/// A delivery receipt that the client has not collected yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Concluded {
+pub(super) struct PendingReceipt {
     pub message: MessageId,
-    pub number: Number,
-    pub fate: Fate,
+    pub sequence: Sequence,
+    pub outcome: DeliveryOutcome,
 }
 
-impl Outcome {
+impl PackedOutcome {
     fn new(digest: u64, outcome: SendOutcome) -> Self {
-        let place = match outcome {
-            SendOutcome::Accepted(position) => position.0,
-            SendOutcome::Refused(SendRefusal::NoSuchClient) => NO_SUCH_CLIENT,
-            SendOutcome::Refused(SendRefusal::InboxFull) => INBOX_FULL,
+        let code = match outcome {
+            SendOutcome::Accepted(offset) => offset.0,
+            SendOutcome::Rejected(SendRejection::NoSuchClient) => NO_SUCH_CLIENT,
+            SendOutcome::Rejected(SendRejection::InboxFull) => INBOX_FULL,
             SendOutcome::Reached { inboxes, full } => {
-                REACHED << TAG | u64::from(inboxes).min(HALF) << 28 | u64::from(full).min(HALF)
+                REACHED << TAG_SHIFT | u64::from(inboxes).min(COUNT_MAX) << 28 | u64::from(full).min(COUNT_MAX)
             }
-            SendOutcome::Refused(SendRefusal::Recipients(_)) => RECIPIENTS << TAG,
-            SendOutcome::Refused(SendRefusal::NoSuchChannel) => NO_SUCH_CHANNEL << TAG,
-            SendOutcome::Refused(SendRefusal::TooManyInboxes { inboxes, .. }) => TOO_MANY << TAG | u64::from(inboxes),
-            SendOutcome::Refused(SendRefusal::NoRoomForReceipt) => NO_ROOM << TAG,
-            SendOutcome::Scheduled(due) => SCHEDULED << TAG | due.0,
-            SendOutcome::Refused(SendRefusal::TooManyScheduled { .. }) => TOO_MANY_SCHEDULED << TAG,
+            SendOutcome::Rejected(SendRejection::Recipients(_)) => RECIPIENTS << TAG_SHIFT,
+            SendOutcome::Rejected(SendRejection::NoSuchTopic) => NO_SUCH_TOPIC << TAG_SHIFT,
+            SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes, .. }) => {
+                TOO_MANY << TAG_SHIFT | u64::from(inboxes)
+            }
+            SendOutcome::Rejected(SendRejection::NoCapacityForReceipt) => NO_CAPACITY << TAG_SHIFT,
+            SendOutcome::Scheduled(due) => SCHEDULED << TAG_SHIFT | due.0,
+            SendOutcome::Rejected(SendRejection::TooManyScheduled { .. }) => TOO_MANY_SCHEDULED << TAG_SHIFT,
         };
-        Self { digest, place }
+        Self { digest, code }
     }
 
-    /// `unreached` is what is kept beside it.
-    fn outcome(self, unreached: impl FnOnce() -> Unreached) -> SendOutcome {
-        let refused = SendOutcome::Refused;
-        match (self.place, self.place >> TAG) {
-            (NO_SUCH_CLIENT, _) => refused(SendRefusal::NoSuchClient),
-            (_, 0..REACHED) => SendOutcome::Accepted(Position(self.place)),
-            (place, REACHED) => {
-                SendOutcome::Reached { inboxes: (place >> 28 & HALF) as u32, full: (place & HALF) as u32 }
+    /// Unpacks the outcome. `unreached` supplies the detail of a multi-recipient rejection.
+    fn unpack(self, unreached: impl FnOnce() -> Unreached) -> SendOutcome {
+        let rejected = SendOutcome::Rejected;
+        match (self.code, self.code >> TAG_SHIFT) {
+            (NO_SUCH_CLIENT, _) => rejected(SendRejection::NoSuchClient),
+            (_, 0..REACHED) => SendOutcome::Accepted(Offset(self.code)),
+            (code, REACHED) => {
+                SendOutcome::Reached { inboxes: (code >> 28 & COUNT_MAX) as u32, full: (code & COUNT_MAX) as u32 }
             }
-            (_, RECIPIENTS) => refused(SendRefusal::Recipients(unreached())),
-            (_, NO_SUCH_CHANNEL) => refused(SendRefusal::NoSuchChannel),
-            (place, TOO_MANY) => {
-                refused(SendRefusal::TooManyInboxes { inboxes: place as u32, limit: limits::FANOUT_MAX as u32 })
+            (_, RECIPIENTS) => rejected(SendRejection::Recipients(unreached())),
+            (_, NO_SUCH_TOPIC) => rejected(SendRejection::NoSuchTopic),
+            (code, TOO_MANY) => {
+                rejected(SendRejection::TooManyInboxes { inboxes: code as u32, limit: limits::FANOUT_MAX as u32 })
             }
-            (_, NO_ROOM) => refused(SendRefusal::NoRoomForReceipt),
-            (place, SCHEDULED) => SendOutcome::Scheduled(Time(place & ((1 << TAG) - 1))),
-            (_, TOO_MANY_SCHEDULED) => refused(SendRefusal::TooManyScheduled { limit: limits::SCHEDULED_MAX }),
-            _ => refused(SendRefusal::InboxFull),
+            (_, NO_CAPACITY) => rejected(SendRejection::NoCapacityForReceipt),
+            (code, SCHEDULED) => SendOutcome::Scheduled(Time(code & ((1 << TAG_SHIFT) - 1))),
+            (_, TOO_MANY_SCHEDULED) => rejected(SendRejection::TooManyScheduled { limit: limits::SCHEDULED_MAX }),
+            _ => rejected(SendRejection::InboxFull),
         }
     }
 }
 
-/// One open stream.
+/// An open producer.
 #[derive(Debug)]
-pub(super) struct Stream {
-    pub id: StreamId,
-    /// Key of the client it belongs to.
+pub(super) struct Producer {
+    pub id: ProducerId,
+    /// The owning client's key.
     pub owner: u32,
     pub registration: RegistrationId,
-    pub nonce: Nonce,
+    pub request_id: RequestId,
     pub confirmed: u64,
-    /// Outcomes of the numbers above `confirmed`.
-    pub outcomes: VecDeque<Outcome>,
-    /// Whom sends to several recipients did not reach, of the numbers above `confirmed` that were refused for it.
+    /// Outcomes of the sequences above `confirmed`.
+    pub outcomes: VecDeque<PackedOutcome>,
+    /// The detail of each unconfirmed multi-recipient rejection, by sequence.
     pub unreached: BTreeMap<u64, Unreached>,
-    /// The client has collected so many delivered receipts.
+    /// Number of delivery receipts that the client has collected.
     pub collected: u64,
-    /// Those that it has not, in the order in which they came.
-    pub receipts: VecDeque<Concluded>,
-    /// When it was last used.
-    pub used: Time,
-    /// `used` as it was when its place in the due order was last made.
-    pub checked: Time,
+    /// Uncollected delivery receipts, oldest first.
+    pub receipts: VecDeque<PendingReceipt>,
+    pub last_used: Time,
+    /// The value of `last_used` under which the producer is filed in the idle order.
+    pub last_checked: Time,
     pub dirty: bool,
 }
 
-/// What is to be done with a numbered send.
+/// The result of deduplicating a send.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Judgement {
-    /// It is the next one: carry it out.
+pub(super) enum SequenceCheck {
+    /// The send has the next sequence and should be applied.
     Next,
-    /// It is answered already, or cannot be taken.
-    Answered(Result<SendOutcome, SendFailure>),
+    /// The send is a duplicate or is not acceptable, and has this result.
+    Resolved(Result<SendOutcome, SendFailure>),
 }
 
-impl Stream {
-    /// A stream that was just opened.
-    pub fn new(id: StreamId, owner: u32, registration: RegistrationId, nonce: Nonce, time: Time) -> Self {
+impl Producer {
+    pub fn new(id: ProducerId, owner: u32, registration: RegistrationId, request_id: RequestId, time: Time) -> Self {
         Self {
             id,
             owner,
             registration,
-            nonce,
+            request_id,
             confirmed: 0,
             outcomes: VecDeque::new(),
             unreached: BTreeMap::new(),
             collected: 0,
             receipts: VecDeque::new(),
-            used: time,
-            checked: time,
+            last_used: time,
+            last_checked: time,
             dirty: false,
         }
     }
 
-    /// The last number that was used.
+    /// The last consumed sequence.
     pub fn last(&self) -> u64 {
         self.confirmed + self.outcomes.len() as u64
     }
 
-    /// The client has the receipts up to `confirmed`: forgets their outcomes. A mark that is lower than the one it has,
-    /// or above the last number, is not believed.
-    pub fn confirm(&mut self, confirmed: Number) {
+    /// Discards the outcomes up to `confirmed`. The mark never moves back and is capped at the last sequence.
+    pub fn confirm(&mut self, confirmed: Sequence) {
         let forget = confirmed.0.min(self.last()).saturating_sub(self.confirmed);
         if forget == 0 {
             return;
@@ -161,128 +162,128 @@ impl Stream {
         }
     }
 
-    /// Judges the send with this number and content.
-    pub fn judge(&self, number: Number, digest: u64, window: u32) -> Judgement {
+    /// Deduplicates a send by its sequence and content digest.
+    pub fn check_sequence(&self, sequence: Sequence, digest: u64, max_in_flight: u32) -> SequenceCheck {
         let last = self.last();
-        let failure = if number.0 > last + 1 {
-            SendFailure::Gap { expected: Number(last + 1) }
-        } else if number.0 == last + 1 {
-            if (self.outcomes.len() as u64) < u64::from(window) {
-                return Judgement::Next;
+        let failure = if sequence.0 > last + 1 {
+            SendFailure::Gap { expected: Sequence(last + 1) }
+        } else if sequence.0 == last + 1 {
+            if (self.outcomes.len() as u64) < u64::from(max_in_flight) {
+                return SequenceCheck::Next;
             }
-            SendFailure::WindowFull { window }
+            SendFailure::TooManyInFlight { max_in_flight }
         } else {
-            match self.known(number) {
-                None => SendFailure::AlreadyAnswered,
-                Some(known) if known.digest == digest => {
-                    return Judgement::Answered(Ok(known.outcome(|| self.unreached(number))));
+            match self.packed_outcome(sequence) {
+                None => SendFailure::AlreadyConfirmed,
+                Some(existing) if existing.digest == digest => {
+                    return SequenceCheck::Resolved(Ok(existing.unpack(|| self.unreached(sequence))));
                 }
-                Some(_) => SendFailure::OtherContent,
+                Some(_) => SendFailure::ContentMismatch,
             }
         };
-        Judgement::Answered(Err(failure))
+        SequenceCheck::Resolved(Err(failure))
     }
 
-    /// The next number was used, with this outcome.
+    /// Consumes the next sequence and stores its outcome.
     pub fn push(&mut self, digest: u64, outcome: SendOutcome) {
-        self.outcomes.push_back(Outcome::new(digest, outcome));
-        if let SendOutcome::Refused(SendRefusal::Recipients(unreached)) = outcome {
+        self.outcomes.push_back(PackedOutcome::new(digest, outcome));
+        if let SendOutcome::Rejected(SendRejection::Recipients(unreached)) = outcome {
             self.unreached.insert(self.last(), unreached);
         }
     }
 
-    /// The outcome of a number, while it is kept.
-    pub fn outcome(&self, number: Number) -> Option<SendOutcome> {
-        self.known(number).map(|known| known.outcome(|| self.unreached(number)))
+    /// The outcome of a sequence that is consumed but not yet confirmed.
+    pub fn outcome(&self, sequence: Sequence) -> Option<SendOutcome> {
+        self.packed_outcome(sequence).map(|existing| existing.unpack(|| self.unreached(sequence)))
     }
 
-    fn unreached(&self, number: Number) -> Unreached {
-        self.unreached.get(&number.0).copied().unwrap_or_default()
+    fn unreached(&self, sequence: Sequence) -> Unreached {
+        self.unreached.get(&sequence.0).copied().unwrap_or_default()
     }
 
-    fn known(&self, number: Number) -> Option<Outcome> {
-        let place = number.0.checked_sub(self.confirmed + 1)?;
-        self.outcomes.get(usize::try_from(place).ok()?).copied()
+    fn packed_outcome(&self, sequence: Sequence) -> Option<PackedOutcome> {
+        let code = sequence.0.checked_sub(self.confirmed + 1)?;
+        self.outcomes.get(usize::try_from(code).ok()?).copied()
     }
 }
 
-/// All open streams.
+/// All open producers.
 #[derive(Debug, Default)]
-pub(super) struct Streams {
-    streams: Slab<Stream>,
-    by_id: FxHashMap<StreamId, u32>,
-    /// Every stream under its `checked` time. A send moves nothing here; a stream that turns out to have been used
-    /// since is put at its right place when its turn comes.
-    due: BTreeSet<(Time, StreamId)>,
+pub(super) struct Producers {
+    producers: Slab<Producer>,
+    by_id: FxHashMap<ProducerId, u32>,
+    /// Producers ordered by `last_checked`. Sends do not update this index; an active producer is refiled when it
+    /// reaches the front.
+    due: BTreeSet<(Time, ProducerId)>,
 }
 
-impl Streams {
+impl Producers {
     pub fn len(&self) -> u64 {
-        self.streams.len() as u64
+        self.producers.len() as u64
     }
 
-    pub fn key(&self, id: StreamId) -> Option<u32> {
+    pub fn key(&self, id: ProducerId) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
-    pub fn get(&self, key: u32) -> &Stream {
-        &self.streams[key as usize]
+    pub fn get(&self, key: u32) -> &Producer {
+        &self.producers[key as usize]
     }
 
-    pub fn get_mut(&mut self, key: u32) -> &mut Stream {
-        &mut self.streams[key as usize]
+    pub fn get_mut(&mut self, key: u32) -> &mut Producer {
+        &mut self.producers[key as usize]
     }
 
-    /// The stream at `key`, if there is one; for keys that were noted down and may have gone.
-    pub fn try_get_mut(&mut self, key: u32) -> Option<&mut Stream> {
-        self.streams.get_mut(key as usize)
+    /// The producer at `key`, for keys that may have been freed.
+    pub fn try_get_mut(&mut self, key: u32) -> Option<&mut Producer> {
+        self.producers.get_mut(key as usize)
     }
 
-    pub fn find(&self, id: StreamId) -> Option<&Stream> {
+    pub fn find(&self, id: ProducerId) -> Option<&Producer> {
         self.key(id).map(|key| self.get(key))
     }
 
-    /// The stream whose key is `place` or a little above, if there is one: see [`at_or_after`].
-    pub fn at_or_after(&self, place: usize) -> Option<(usize, Option<&Stream>)> {
-        at_or_after(&self.streams, place)
+    /// Scans for a producer from a slab index. See [`at_or_after`].
+    pub fn at_or_after(&self, code: usize) -> Option<(usize, Option<&Producer>)> {
+        at_or_after(&self.producers, code)
     }
 
-    pub fn insert(&mut self, stream: Stream) -> u32 {
-        let (id, checked) = (stream.id, stream.checked);
-        let key = self.streams.insert(stream) as u32;
-        let known = self.by_id.insert(id, key);
-        assert!(known.is_none(), "ids are never used again");
+    pub fn insert(&mut self, producer: Producer) -> u32 {
+        let (id, checked) = (producer.id, producer.last_checked);
+        let key = self.producers.insert(producer) as u32;
+        let existing = self.by_id.insert(id, key);
+        assert!(existing.is_none(), "ids are never reused");
         self.due.insert((checked, id));
         key
     }
 
-    pub fn remove(&mut self, key: u32) -> Stream {
-        let stream = self.streams.remove(key as usize);
-        self.by_id.remove(&stream.id);
-        self.due.remove(&(stream.checked, stream.id));
-        stream
+    pub fn remove(&mut self, key: u32) -> Producer {
+        let producer = self.producers.remove(key as usize);
+        self.by_id.remove(&producer.id);
+        self.due.remove(&(producer.last_checked, producer.id));
+        producer
     }
 
-    /// The earliest time at which a stream may have to be closed.
+    /// The earliest time at which a producer may reach its idle timeout.
     pub fn next_due(&self, idle_ms: u64) -> Option<Time> {
         self.due.first().map(|(checked, _)| Time(checked.0.saturating_add(idle_ms)))
     }
 
-    /// Takes the stream that has come first in the due order, if its time has come by `now`, and puts it at its right
-    /// place. Its key, and whether it is to be closed.
+    /// Checks the first producer in the idle order, if it is due. Returns its key and whether it has expired, and
+    /// refiles it if not.
     pub fn check_next(&mut self, now: Time, idle_ms: u64) -> Option<(u32, bool)> {
         let (checked, id) = *self.due.first()?;
         if checked.0.saturating_add(idle_ms) > now.0 {
             return None;
         }
         let key = self.by_id[&id];
-        let stream = &mut self.streams[key as usize];
-        if stream.used.0.saturating_add(idle_ms) <= now.0 {
+        let producer = &mut self.producers[key as usize];
+        if producer.last_used.0.saturating_add(idle_ms) <= now.0 {
             return Some((key, true));
         }
         self.due.remove(&(checked, id));
-        stream.checked = stream.used;
-        self.due.insert((stream.checked, id));
+        producer.last_checked = producer.last_used;
+        self.due.insert((producer.last_checked, id));
         Some((key, false))
     }
 }
@@ -292,105 +293,105 @@ mod tests {
     use super::*;
     use restante_proto::Id;
 
-    fn accepted(position: u64) -> SendOutcome {
-        SendOutcome::Accepted(Position(position))
+    fn accepted(offset: u64) -> SendOutcome {
+        SendOutcome::Accepted(Offset(offset))
     }
 
-    fn stream(numbers: u64) -> Stream {
-        let mut stream = Stream::new(Id(1), 0, Id(2), 3, Time(0));
-        for number in 1..=numbers {
-            stream.push(number * 100, accepted(number));
+    fn producer(count: u64) -> Producer {
+        let mut producer = Producer::new(Id(1), 0, Id(2), 3, Time(0));
+        for sequence in 1..=count {
+            producer.push(sequence * 100, accepted(sequence));
         }
-        stream
+        producer
     }
 
-    fn failure(stream: &Stream, number: u64, digest: u64) -> Option<SendFailure> {
-        match stream.judge(Number(number), digest, 4) {
-            Judgement::Answered(Err(failure)) => Some(failure),
+    fn failure(producer: &Producer, sequence: u64, digest: u64) -> Option<SendFailure> {
+        match producer.check_sequence(Sequence(sequence), digest, 4) {
+            SequenceCheck::Resolved(Err(failure)) => Some(failure),
             _ => None,
         }
     }
 
     #[test]
-    fn the_next_number_is_taken_and_no_other() {
-        let stream = stream(2);
-        assert_eq!(stream.judge(Number(3), 1, 4), Judgement::Next);
-        assert_eq!(failure(&stream, 4, 1), Some(SendFailure::Gap { expected: Number(3) }));
-        assert_eq!(failure(&stream, u64::MAX, 1), Some(SendFailure::Gap { expected: Number(3) }));
+    fn only_the_next_sequence_is_accepted() {
+        let producer = producer(2);
+        assert_eq!(producer.check_sequence(Sequence(3), 1, 4), SequenceCheck::Next);
+        assert_eq!(failure(&producer, 4, 1), Some(SendFailure::Gap { expected: Sequence(3) }));
+        assert_eq!(failure(&producer, u64::MAX, 1), Some(SendFailure::Gap { expected: Sequence(3) }));
     }
 
     #[test]
-    fn an_older_number_has_its_first_outcome_or_is_another_message() {
-        let mut stream = stream(1);
-        stream.push(7, SendOutcome::Refused(SendRefusal::NoSuchClient));
-        stream.push(8, SendOutcome::Refused(SendRefusal::InboxFull));
-        assert_eq!(stream.judge(Number(1), 100, 4), Judgement::Answered(Ok(accepted(1))));
-        assert_eq!(failure(&stream, 1, 101), Some(SendFailure::OtherContent));
-        assert_eq!(stream.outcome(Number(2)), Some(SendOutcome::Refused(SendRefusal::NoSuchClient)));
-        assert_eq!(stream.outcome(Number(3)), Some(SendOutcome::Refused(SendRefusal::InboxFull)));
-        assert_eq!(stream.outcome(Number(4)), None);
+    fn resend_repeats_the_outcome_or_reports_a_mismatch() {
+        let mut producer = producer(1);
+        producer.push(7, SendOutcome::Rejected(SendRejection::NoSuchClient));
+        producer.push(8, SendOutcome::Rejected(SendRejection::InboxFull));
+        assert_eq!(producer.check_sequence(Sequence(1), 100, 4), SequenceCheck::Resolved(Ok(accepted(1))));
+        assert_eq!(failure(&producer, 1, 101), Some(SendFailure::ContentMismatch));
+        assert_eq!(producer.outcome(Sequence(2)), Some(SendOutcome::Rejected(SendRejection::NoSuchClient)));
+        assert_eq!(producer.outcome(Sequence(3)), Some(SendOutcome::Rejected(SendRejection::InboxFull)));
+        assert_eq!(producer.outcome(Sequence(4)), None);
     }
 
     #[test]
-    fn whatever_became_of_a_number_is_told_again() {
+    fn every_outcome_survives_packing() {
         let unreached = Unreached { unknown: 1 << 63 | 1, full: 2 };
         let limit = limits::FANOUT_MAX as u32;
         let outcomes = [
-            accepted((1 << TAG) - 1),
+            accepted((1 << TAG_SHIFT) - 1),
             SendOutcome::Reached { inboxes: 0, full: 0 },
-            SendOutcome::Reached { inboxes: HALF as u32, full: 7 },
-            SendOutcome::Refused(SendRefusal::Recipients(unreached)),
-            SendOutcome::Refused(SendRefusal::NoSuchChannel),
-            SendOutcome::Refused(SendRefusal::TooManyInboxes { inboxes: u32::MAX, limit }),
-            SendOutcome::Refused(SendRefusal::NoRoomForReceipt),
-            SendOutcome::Refused(SendRefusal::InboxFull),
-            SendOutcome::Refused(SendRefusal::NoSuchClient),
+            SendOutcome::Reached { inboxes: COUNT_MAX as u32, full: 7 },
+            SendOutcome::Rejected(SendRejection::Recipients(unreached)),
+            SendOutcome::Rejected(SendRejection::NoSuchTopic),
+            SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes: u32::MAX, limit }),
+            SendOutcome::Rejected(SendRejection::NoCapacityForReceipt),
+            SendOutcome::Rejected(SendRejection::InboxFull),
+            SendOutcome::Rejected(SendRejection::NoSuchClient),
         ];
-        let mut stream = stream(0);
-        outcomes.iter().for_each(|outcome| stream.push(5, *outcome));
-        for (number, outcome) in (1..).zip(outcomes) {
-            assert_eq!(stream.outcome(Number(number)), Some(outcome));
-            assert_eq!(stream.judge(Number(number), 5, 4), Judgement::Answered(Ok(outcome)));
+        let mut producer = producer(0);
+        outcomes.iter().for_each(|outcome| producer.push(5, *outcome));
+        for (sequence, outcome) in (1..).zip(outcomes) {
+            assert_eq!(producer.outcome(Sequence(sequence)), Some(outcome));
+            assert_eq!(producer.check_sequence(Sequence(sequence), 5, 4), SequenceCheck::Resolved(Ok(outcome)));
         }
-        stream.confirm(Number(4));
-        assert!(stream.unreached.is_empty(), "what was confirmed is forgotten with all that was kept beside it");
+        producer.confirm(Sequence(4));
+        assert!(producer.unreached.is_empty(), "confirming also discards the unreached recipients");
     }
 
     #[test]
-    fn confirmed_numbers_are_answered_for_good() {
-        let mut stream = stream(3);
-        stream.confirm(Number(2));
-        assert_eq!(failure(&stream, 2, 200), Some(SendFailure::AlreadyAnswered));
-        assert_eq!(failure(&stream, 0, 0), Some(SendFailure::AlreadyAnswered));
-        assert_eq!(stream.judge(Number(3), 300, 4), Judgement::Answered(Ok(accepted(3))));
-        stream.confirm(Number(1));
-        assert_eq!((stream.confirmed, stream.last()), (2, 3), "it never goes back");
-        stream.confirm(Number(u64::MAX));
-        assert_eq!((stream.confirmed, stream.last()), (3, 3), "nor beyond the last number");
+    fn confirmed_sequences_cannot_be_reused() {
+        let mut producer = producer(3);
+        producer.confirm(Sequence(2));
+        assert_eq!(failure(&producer, 2, 200), Some(SendFailure::AlreadyConfirmed));
+        assert_eq!(failure(&producer, 0, 0), Some(SendFailure::AlreadyConfirmed));
+        assert_eq!(producer.check_sequence(Sequence(3), 300, 4), SequenceCheck::Resolved(Ok(accepted(3))));
+        producer.confirm(Sequence(1));
+        assert_eq!((producer.confirmed, producer.last()), (2, 3), "the mark never moves back");
+        producer.confirm(Sequence(u64::MAX));
+        assert_eq!((producer.confirmed, producer.last()), (3, 3), "the mark is capped at the last sequence");
     }
 
     #[test]
-    fn a_full_window_takes_nothing_until_something_is_confirmed() {
-        let mut stream = stream(4);
-        assert_eq!(failure(&stream, 5, 1), Some(SendFailure::WindowFull { window: 4 }));
-        stream.confirm(Number(1));
-        assert_eq!(stream.judge(Number(5), 1, 4), Judgement::Next);
+    fn in_flight_limit_blocks_until_confirmation() {
+        let mut producer = producer(4);
+        assert_eq!(failure(&producer, 5, 1), Some(SendFailure::TooManyInFlight { max_in_flight: 4 }));
+        producer.confirm(Sequence(1));
+        assert_eq!(producer.check_sequence(Sequence(5), 1, 4), SequenceCheck::Next);
     }
 
     #[test]
-    fn the_due_order_is_made_right_when_a_turn_comes() {
-        let mut streams = Streams::default();
-        let a = streams.insert(Stream::new(Id(1), 0, Id(9), 0, Time(0)));
-        let b = streams.insert(Stream::new(Id(2), 0, Id(9), 0, Time(5)));
-        streams.get_mut(a).used = Time(50);
-        assert_eq!(streams.next_due(100), Some(Time(100)));
-        assert_eq!(streams.check_next(Time(99), 100), None);
-        assert_eq!(streams.check_next(Time(100), 100), Some((a, false)));
-        assert_eq!(streams.next_due(100), Some(Time(105)));
-        assert_eq!(streams.check_next(Time(105), 100), Some((b, true)));
-        streams.remove(b);
-        assert_eq!(streams.next_due(100), Some(Time(150)));
-        streams.remove(a);
-        assert_eq!(streams.next_due(100), None);
+    fn idle_order_is_updated_lazily() {
+        let mut producers = Producers::default();
+        let a = producers.insert(Producer::new(Id(1), 0, Id(9), 0, Time(0)));
+        let b = producers.insert(Producer::new(Id(2), 0, Id(9), 0, Time(5)));
+        producers.get_mut(a).last_used = Time(50);
+        assert_eq!(producers.next_due(100), Some(Time(100)));
+        assert_eq!(producers.check_next(Time(99), 100), None);
+        assert_eq!(producers.check_next(Time(100), 100), Some((a, false)));
+        assert_eq!(producers.next_due(100), Some(Time(105)));
+        assert_eq!(producers.check_next(Time(105), 100), Some((b, true)));
+        producers.remove(b);
+        assert_eq!(producers.next_due(100), Some(Time(150)));
+        producers.remove(a);
+        assert_eq!(producers.next_due(100), None);
     }
 }

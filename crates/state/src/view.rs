@@ -1,151 +1,152 @@
-//! Reading the state: what others may know of it.
+//! Read-only queries of the state.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::PostOffice;
-use super::channels::Channel;
+use super::StateMachine;
+use super::channels::Topic;
 use super::registry::Client;
-use super::servers::Listed;
-use restante_proto::client::{ChannelRow, ClientRow, Delivery, Member};
+use super::servers::ServerEntry;
+use restante_proto::client::{ClientInfo, Delivery, Subscriber, TopicInfo};
 use restante_proto::limits;
-use restante_proto::sharing::{Fate, InboxSettings};
+use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
 use restante_proto::{
-    Epoch, Incarnation, MessageId, Name, Nonce, Number, Origin, Position, Quotas, RegistrationId, SendOutcome,
-    StreamId, Time,
+    Epoch, MessageId, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, SendOutcome,
+    Sequence, Time,
 };
 
 /// A registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistrationView {
-    /// Its id.
+    /// The registration's id.
     pub registration: RegistrationId,
     /// The client's name.
     pub name: Name,
-    /// The server it is, or was last, attached to.
-    pub home: Name,
-    /// When it last attached, detached, sent or acknowledged, by the cluster's clock.
+    /// The server that the client is, or was last, attached on.
+    pub server: Name,
+    /// Cluster time of the last attach, detach, send or ack.
     pub last_seen: Time,
-    /// The epoch of the inbox.
+    /// The inbox's current epoch.
     pub epoch: Epoch,
-    /// Whether the epoch's reader is attached.
+    /// Whether a consumer is attached.
     pub attached: bool,
-    /// Messages that wait.
-    pub waiting: u64,
-    /// Bytes that wait.
-    pub waiting_bytes: u64,
+    /// Number of pending messages.
+    pub backlog: u64,
+    /// Size of the pending messages, in bytes.
+    pub backlog_bytes: u64,
 }
 
-/// An open stream.
+/// An open producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StreamView {
+pub struct ProducerView {
     /// The sender's registration.
     pub registration: RegistrationId,
     /// The sender's name.
     pub name: Name,
-    /// The last number that was used.
-    pub last: Number,
-    /// The client has confirmed the receipts up to here.
-    pub confirmed: Number,
-    /// When it was last used.
-    pub used: Time,
+    /// The last consumed sequence.
+    pub last: Sequence,
+    /// The client has confirmed publish acks up to this sequence.
+    pub confirmed: Sequence,
+    /// Cluster time of the last use.
+    pub last_used: Time,
 }
 
-/// The reading end of an inbox.
+/// The consumer side of an inbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReaderView {
-    /// The epoch in force; 0 if the inbox never had a reader.
+pub struct ConsumerView {
+    /// The current epoch; 0 if the inbox never had a consumer.
     pub epoch: Epoch,
-    /// Who reads.
-    pub reading: Reading,
-    /// Whether the epoch's reader is attached. A reader that has detached may still acknowledge what it has.
+    /// The kind of consumer.
+    pub kind: ConsumerKind,
+    /// Whether the consumer is attached. A detached consumer may still ack what it received.
     pub attached: bool,
-    /// The server it is, or was last, attached to.
-    pub home: Name,
-    /// Everything up to here is acknowledged.
-    pub acknowledged: Position,
-    /// The last position there is.
-    pub end: Position,
-    /// Unacknowledged deliveries that the reader holds at most; 0 without a reader.
-    pub window: u32,
-    /// Messages at positions below this one may have been seen by another process.
-    pub redelivered_below: Position,
-    /// Messages up to here may have been seen by the last reader, which did not say how far it got.
-    pub exposed: Position,
+    /// The server that the client is, or was last, attached on.
+    pub server: Name,
+    /// The ack floor.
+    pub acked: Offset,
+    /// The last assigned offset.
+    pub end: Offset,
+    /// The consumer's limit of unacked deliveries; 0 without a consumer.
+    pub prefetch: u32,
+    /// Messages below this offset may have been seen by another process.
+    pub redelivered_below: Offset,
+    /// Messages up to this offset may have been seen by the last consumer, which did not report its progress.
+    pub possibly_seen_up_to: Offset,
 }
 
-/// Who reads an inbox.
+/// The kind of an inbox's consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reading {
-    /// It has no reader: it never had one, or the last one has detached.
-    Nobody,
-    /// A session, or one that was cut off and may come back.
+pub enum ConsumerKind {
+    /// The inbox never had a consumer, or the last one detached.
+    None,
+    /// A session, which may be disconnected and still able to resume.
     Session,
-    /// Somebody without a session, who comes by any server.
-    Apart,
+    /// A sessionless consumer, which may use any server.
+    Sessionless,
 }
 
-/// A message that waits.
+/// A message in an inbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
-    /// Everything about it but its content.
+pub struct PendingMessage {
+    /// The message's metadata.
     pub delivery: Delivery,
-    /// Its content.
+    /// The message's content, or where to load it from.
     pub content: Content,
-    /// Its sender is to be told when it is acknowledged.
-    pub asked: bool,
-    /// Since when it waits: when it was accepted, or was to come.
-    pub since: Time,
+    /// Whether the sender requested a delivery receipt.
+    pub wants_receipt: bool,
+    /// When the message entered the inbox: at acceptance, or at the end of its delay.
+    pub visible_since: Time,
 }
 
-/// Where a content is.
+/// The location of a message's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// Here. It shares its log entry's buffer.
+    /// In memory, sharing its log entry's buffer.
     Memory(Bytes),
-    /// In the checkpoint, in the record at [`super::content_key`], out of which [`super::content_of`] cuts it.
+    /// In the checkpoint. Read it with [`crate::content_key`] and [`crate::content_of`].
     Stored(MessageId),
 }
 
-/// Sums over the whole state.
+/// Counts over the whole state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Registered clients.
     pub clients: u64,
-    /// Open streams.
-    pub streams: u64,
-    /// Messages that wait, counted once for each inbox.
-    pub waiting: u64,
-    /// Bytes of content that wait, counted once for each inbox.
-    pub waiting_bytes: u64,
-    /// Bytes of log entries that are kept in memory for the contents in them.
+    /// Open producers.
+    pub producers: u64,
+    /// Pending messages, counted once per inbox.
+    pub backlog: u64,
+    /// Pending content bytes, counted once per inbox.
+    pub backlog_bytes: u64,
+    /// Bytes of log entries held in memory for their contents.
     pub content_bytes_in_memory: u64,
-    /// Malformed commands that were skipped, ever.
+    /// Malformed commands skipped over the cluster's lifetime.
     pub malformed: u64,
-    /// Channels.
-    pub channels: u64,
-    /// Messages whose sender is to be told what becomes of them.
+    /// Topics.
+    pub topics: u64,
+    /// Messages with an outstanding delivery receipt.
     pub tracked: u64,
-    /// Messages that are to be delivered later.
+    /// Delayed messages that are not due yet.
     pub scheduled: u64,
-    /// Messages that wait, are kept or are for later, each counted once.
+    /// Distinct pending, retained and delayed messages.
     pub messages: u64,
-    /// Messages that wait and expire.
+    /// Pending messages with a TTL.
     pub expiring: u64,
-    /// Acknowledged messages that are kept for a time, counted once for each inbox.
-    pub keeping: u64,
+    /// Retained messages with a time limit, counted once per inbox.
+    pub retained_with_ttl: u64,
 }
 
-impl PostOffice {
-    /// How many sends got the outcome that they had before, as far as this copy of the state has seen.
-    pub fn repeats(&self) -> u64 {
-        self.repeats
+impl StateMachine {
+    /// Number of duplicate sends since this instance was created or loaded.
+    pub fn duplicates(&self) -> u64 {
+        self.duplicates
     }
 
-    /// Places in inboxes that messages to many have taken since the last cut for a checkpoint. The log says little of them.
-    pub fn fresh_places(&self) -> u64 {
-        self.changes.places
+    /// Inbox slots filled by fan-out since the last checkpoint. They take little log space, so log size alone
+    /// underestimates the next flush.
+    pub fn fanout_slots_since_checkpoint(&self) -> u64 {
+        self.changes.fanout_slots
     }
 
     /// Index of the last entry that was applied; 0 before the first.
@@ -153,300 +154,315 @@ impl PostOffice {
         self.applied
     }
 
-    /// The cluster's time.
+    /// Cluster time as of the last applied entry.
     pub fn time(&self) -> Time {
         self.time
     }
 
-    /// The quotas in force.
+    /// The current quotas.
     pub fn quotas(&self) -> &Quotas {
         &self.quotas
     }
 
-    /// The last batch of this very origin that was applied; 0 if none was.
+    /// The last applied batch sequence of `origin`, or 0.
     pub fn last_sequence(&self, origin: Origin) -> u64 {
         self.servers.last_sequence(origin)
     }
 
-    /// Whether a batch of that disk was applied that its server has yet to send, whose next one is number `next`.
+    /// Whether the state holds a batch from this replica that the running process has not sent, given that its next
+    /// sequence is `next`. That means its disk was rolled back or cloned.
     pub fn is_ahead_of(&self, origin: Origin, next: u64) -> bool {
         self.servers.is_ahead_of(origin, next)
     }
 
-    /// When the next tick is worth proposing, if ever: the earliest time at which a message expires, is to be delivered or is
-    /// kept no more, or a stream may have to be closed. That may turn out not to have been silent; then the tick only puts it
-    /// behind in the order.
+    /// When the next tick should be proposed: the earliest TTL, delay, retention deadline or producer idle timeout. The
+    /// producer may have been used since, in which case the tick only refiles it.
     pub fn next_due(&self) -> Option<Time> {
-        let expires = self.expiring.first_key_value().map(|((expires, _), _)| *expires);
+        let expires_at = self.expiring.first_key_value().map(|((expires_at, _), _)| *expires_at);
         let scheduled = self.scheduled.first_key_value().map(|((due, _), _)| *due);
-        let kept = self.keeping.first().map(|(until, ..)| *until);
-        [self.streams.next_due(self.quotas.stream_idle_ms), expires, scheduled, kept].into_iter().flatten().min()
+        let retained = self.retention_timers.first().map(|(until, ..)| *until);
+        [self.producers.next_due(self.quotas.producer_idle_ms), expires_at, scheduled, retained]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// The registration that holds a name.
+    /// The current registration of `name`.
     pub fn registration(&self, name: &str) -> Option<RegistrationView> {
         let client = self.registry.get(self.registry.key_of(name)?);
         Some(RegistrationView {
             registration: client.id,
             name: client.name.clone(),
-            home: client.current_home().clone(),
+            server: client.current_server().clone(),
             last_seen: client.last_seen,
             epoch: client.inbox.epoch(),
             attached: client.inbox.is_attached(),
-            waiting: client.inbox.waiting(),
-            waiting_bytes: client.inbox.waiting_bytes(),
+            backlog: client.inbox.backlog(),
+            backlog_bytes: client.inbox.backlog_bytes(),
         })
     }
 
-    /// Who sends by an open stream, and how far it got.
-    pub fn stream_owner(&self, stream: StreamId) -> Option<StreamView> {
-        let stream = self.streams.find(stream)?;
-        Some(StreamView {
-            registration: stream.registration,
-            name: self.registry.get(stream.owner).name.clone(),
-            last: Number(stream.last()),
-            confirmed: Number(stream.confirmed),
-            used: stream.used,
+    /// An open producer's owner and progress.
+    pub fn producer(&self, producer: ProducerId) -> Option<ProducerView> {
+        let producer = self.producers.find(producer)?;
+        Some(ProducerView {
+            registration: producer.registration,
+            name: self.registry.get(producer.owner).name.clone(),
+            last: Sequence(producer.last()),
+            confirmed: Sequence(producer.confirmed),
+            last_used: producer.last_used,
         })
     }
 
-    /// What became of a number, as long as the stream is open and the receipt is not confirmed.
-    pub fn outcome(&self, stream: StreamId, number: Number) -> Option<SendOutcome> {
-        self.streams.find(stream)?.outcome(number)
+    /// The outcome of a send, while its producer is open and its publish ack is unconfirmed.
+    pub fn outcome(&self, producer: ProducerId, sequence: Sequence) -> Option<SendOutcome> {
+        self.producers.find(producer)?.outcome(sequence)
     }
 
-    /// The reading end of a registration's inbox; `None` if the registration has ended.
-    pub fn reader(&self, registration: RegistrationId) -> Option<ReaderView> {
+    /// The consumer side of an inbox, or `None` if the registration has ended.
+    pub fn consumer(&self, registration: RegistrationId) -> Option<ConsumerView> {
         let client = self.registry.find(registration)?;
         let inbox = &client.inbox;
-        Some(ReaderView {
+        Some(ConsumerView {
             epoch: inbox.epoch(),
-            reading: match inbox.reader() {
-                None => Reading::Nobody,
-                Some(reader) if reader.home.is_some() => Reading::Session,
-                Some(_) => Reading::Apart,
+            kind: match inbox.consumer() {
+                None => ConsumerKind::None,
+                Some(consumer) if consumer.server.is_some() => ConsumerKind::Session,
+                Some(_) => ConsumerKind::Sessionless,
             },
             attached: inbox.is_attached(),
-            home: client.current_home().clone(),
-            acknowledged: inbox.floor(),
-            end: Position(inbox.end()),
-            window: inbox.reader().map_or(0, |reader| reader.window),
-            redelivered_below: Position(inbox.marked() + 1),
-            exposed: Position(inbox.exposed()),
+            server: client.current_server().clone(),
+            acked: inbox.ack_floor(),
+            end: Offset(inbox.end()),
+            prefetch: inbox.consumer().map_or(0, |consumer| consumer.prefetch),
+            redelivered_below: Offset(inbox.redelivered_up_to() + 1),
+            possibly_seen_up_to: Offset(inbox.possibly_seen_up_to()),
         })
     }
 
-    /// Whether a message waits at that position.
-    pub fn waits(&self, registration: RegistrationId, position: Position) -> bool {
-        self.registry.find(registration).is_some_and(|client| client.inbox.slot(position.0).is_some())
+    /// Whether a message is pending at `offset`.
+    pub fn is_pending(&self, registration: RegistrationId, offset: Offset) -> bool {
+        self.registry.find(registration).is_some_and(|client| client.inbox.slot(offset.0).is_some())
     }
 
-    /// Messages at position `from` and above that are not acknowledged, positions ascending: up to `max_messages`, and
-    /// up to `max_bytes` of content, but one in any case.
-    pub fn waiting(
+    /// Pending messages from offset `from`, in order, limited to `max_messages` and to `max_bytes` of content. The
+    /// first message is returned regardless of the limits.
+    pub fn backlog(
         &self,
         registration: RegistrationId,
-        from: Position,
+        from: Offset,
         max_messages: usize,
         max_bytes: usize,
-    ) -> Vec<Waiting> {
+    ) -> Vec<PendingMessage> {
         let Some(client) = self.registry.find(registration) else { return Vec::new() };
         let mut bytes = 0usize;
         let mut found = Vec::new();
-        for (position, key) in client.inbox.messages_from(from.0) {
+        for (offset, key) in client.inbox.messages_from(from.0) {
             bytes += self.messages.get(key).content_bytes as usize;
             if !found.is_empty() && (found.len() >= max_messages || bytes > max_bytes) {
                 break;
             }
-            found.push(self.show(client, position, key));
+            found.push(self.message_view(client, offset, key));
         }
         found
     }
 
-    /// The messages at position `from` and above that an inbox keeps although they are acknowledged, positions ascending:
-    /// up to `max_messages`, and up to `max_bytes` with what is said of each, but one in any case; and whether there are more. `None` if
-    /// nobody of that name is registered.
-    pub fn history(
+    /// Retained messages from offset `from`, in order, with the registration and whether more follow. `max_bytes`
+    /// covers content and metadata. The first message is returned regardless of the limits. Returns `None` if `name` is
+    /// not registered.
+    pub fn retained(
         &self,
         name: &str,
-        from: Position,
+        from: Offset,
         max_messages: usize,
         max_bytes: usize,
-    ) -> Option<(RegistrationId, Vec<Waiting>, bool)> {
+    ) -> Option<(RegistrationId, Vec<PendingMessage>, bool)> {
         let client = self.registry.get(self.registry.key_of(name)?);
         let mut bytes = 0usize;
         let mut found = Vec::new();
-        for (position, kept) in client.enlisted.iter().flat_map(|enlisted| enlisted.kept.messages.range(from.0..)) {
-            bytes += self.messages.get(kept.key).content_bytes as usize + limits::DELIVERY_BYTES_MAX;
+        for (offset, retained) in client.config.iter().flat_map(|config| config.retained.messages.range(from.0..)) {
+            bytes += self.messages.get(retained.key).content_bytes as usize + limits::DELIVERY_BYTES_MAX;
             if !found.is_empty() && (found.len() >= max_messages || bytes > max_bytes) {
                 return Some((client.id, found, true));
             }
-            let mut kept = self.show(client, Position(*position), kept.key);
-            // It is delivered to nobody any more.
-            kept.delivery.redelivered = false;
-            found.push(kept);
+            let mut retained = self.message_view(client, Offset(*offset), retained.key);
+            // Reading a retained message is not a delivery.
+            retained.delivery.redelivered = false;
+            found.push(retained);
         }
         Some((client.id, found, false))
     }
 
-    /// What the owner of an inbox has set for it, and how many messages it keeps; `None` if nobody of that name is registered.
+    /// An inbox's settings and its number of retained messages, or `None` if `name` is not registered.
     pub fn inbox_settings_of(&self, name: &str) -> Option<(InboxSettings, u64)> {
         let client = self.registry.get(self.registry.key_of(name)?);
-        let known = client.enlisted.as_ref();
-        Some(known.map(|enlisted| (enlisted.settings, enlisted.kept.messages.len() as u64)).unwrap_or_default())
+        let existing = client.config.as_ref();
+        Some(existing.map(|config| (config.settings, config.retained.messages.len() as u64)).unwrap_or_default())
     }
 
-    fn show(&self, client: &Client, position: Position, key: u32) -> Waiting {
+    fn message_view(&self, client: &Client, offset: Offset, key: u32) -> PendingMessage {
         let message = self.messages.get(key);
         let delivery = Delivery {
-            position,
+            offset,
             message: message.id,
             from: message.from.clone(),
-            stream: message.stream,
-            number: message.number,
+            producer: message.producer,
+            sequence: message.sequence,
             time: message.time,
-            redelivered: position.0 <= client.inbox.marked(),
+            redelivered: offset.0 <= client.inbox.redelivered_up_to(),
             content_bytes: message.content_bytes,
-            channel: message.channel().cloned(),
-            notice: message.notice(),
+            topic: message.topic().cloned(),
+            receipt: message.receipt(),
         };
         let content = self.messages.content(message).map_or(Content::Stored(message.id), Content::Memory);
-        Waiting { delivery, content, asked: message.receipt(), since: message.since() }
+        PendingMessage {
+            delivery,
+            content,
+            wants_receipt: message.wants_receipt(),
+            visible_since: message.visible_since(),
+        }
     }
 
-    /// How many positions from `from` to `to`, both included, exist and are not acknowledged. Takes constant time unless
-    /// something was acknowledged out of order.
-    pub fn unacknowledged(&self, registration: RegistrationId, from: Position, to: Position) -> u64 {
-        self.registry.find(registration).map_or(0, |client| client.inbox.unacknowledged(from.0, to.0))
+    /// Number of pending messages in `from..=to`. Takes constant time unless the inbox has ack gaps.
+    pub fn unacked(&self, registration: RegistrationId, from: Offset, to: Offset) -> u64 {
+        self.registry.find(registration).map_or(0, |client| client.inbox.unacked(from.0, to.0))
     }
 
-    /// Up to `limit` clients after a name, names ascending, and whether there are more. `online` says that a reader is
-    /// attached; of those whose home is down the leader says that they are not
-    /// ([`MoveClients`](restante_proto::command::Command::MoveClients)).
-    pub fn who(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientRow>, bool) {
+    /// Up to `limit` clients after the name `after`, in name order, and whether more follow. Clients of a failed server
+    /// stay online until the leader reassigns them.
+    pub fn list_clients(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
         let mut clients = self.registry.after(after);
-        let rows = clients.by_ref().take(limit).map(Client::row).collect();
-        (rows, clients.next().is_some())
+        let infos = clients.by_ref().take(limit).map(Client::info).collect();
+        (infos, clients.next().is_some())
     }
 
-    /// Of up to `limit` clients of a home server after a registration: the readers that are attached there, with their epochs.
-    /// With it comes the registration to go on after, if there are more.
-    pub fn readers_at(
+    /// The consumers attached on `server` with their epochs, among up to `limit` of its clients after `after`. Also
+    /// returns the cursor for the next page, if there may be one.
+    pub fn consumers_at(
         &self,
-        home: &str,
+        server: &str,
         after: RegistrationId,
         limit: usize,
     ) -> (Vec<(RegistrationId, Epoch)>, Option<RegistrationId>) {
-        let clients: Vec<_> = self.registry.at_home_after(home, after).take(limit).collect();
+        let clients: Vec<_> = self.registry.assigned_to_after(server, after).take(limit).collect();
         let attached = |id: &RegistrationId| {
             let inbox = &self.registry.find(*id)?.inbox;
-            inbox.session_at().filter(|at| &***at == home).map(|_| (*id, inbox.epoch()))
+            inbox.session_server().filter(|at| &***at == server).map(|_| (*id, inbox.epoch()))
         };
         (clients.iter().filter_map(attached).collect(), clients.last().copied().filter(|_| clients.len() == limit))
     }
 
-    /// Up to `limit` channels after a name, names ascending, and whether there are more.
-    pub fn channels(&self, after: Option<&Name>, limit: usize) -> (Vec<ChannelRow>, bool) {
-        let mut channels = self.channels.after(after);
-        let row = |channel: &Channel| ChannelRow { name: channel.name.clone(), members: channel.members.len() as u64 };
-        let rows = channels.by_ref().take(limit).map(row).collect();
-        (rows, channels.next().is_some())
+    /// Up to `limit` topics after the name `after`, in name order, and whether more follow.
+    pub fn list_topics(&self, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
+        let mut topics = self.topics.after(after);
+        let info = |topic: &Topic| TopicInfo { name: topic.name.clone(), subscribers: topic.subscribers.len() as u64 };
+        let infos = topics.by_ref().take(limit).map(info).collect();
+        (infos, topics.next().is_some())
     }
 
-    /// Up to `limit` members of a channel after a registration, ascending, and whether there are more; `None` if there is no
-    /// such channel.
-    pub fn members(&self, channel: &str, after: Option<RegistrationId>, limit: usize) -> Option<(Vec<Member>, bool)> {
-        let channel = self.channels.get(self.channels.id_of(channel)?)?;
+    /// Up to `limit` direct subscribers of a topic after `after`, in registration order, and whether more follow.
+    /// Returns `None` if the topic does not exist.
+    pub fn list_subscribers(
+        &self,
+        topic: &str,
+        after: Option<RegistrationId>,
+        limit: usize,
+    ) -> Option<(Vec<Subscriber>, bool)> {
+        let topic = self.topics.get(self.topics.id_of(topic)?)?;
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut members = channel.members.range((after, Bound::Unbounded));
-        let row = |(registration, key): (&RegistrationId, &u32)| Member {
+        let mut subscribers = topic.subscribers.range((after, Bound::Unbounded));
+        let info = |(registration, key): (&RegistrationId, &u32)| Subscriber {
             name: self.registry.get(*key).name.clone(),
             registration: *registration,
         };
-        let rows = members.by_ref().take(limit).map(row).collect();
-        Some((rows, members.next().is_some()))
+        let infos = subscribers.by_ref().take(limit).map(info).collect();
+        Some((infos, subscribers.next().is_some()))
     }
 
-    /// What a client has joined and subscribed to: how many such changes there were, the channels, names ascending, and the
-    /// patterns. `None` if it is not registered.
-    pub fn enlisted(&self, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
+    /// A client's revision, its topics in name order, and its filters. Returns `None` if `name` is not registered.
+    pub fn subscriptions(&self, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
         let client = self.registry.get(self.registry.key_of(name)?);
-        let Some(enlisted) = &client.enlisted else { return Some((client.id.0, Vec::new(), Vec::new())) };
-        let channels = enlisted.channels.iter().filter_map(|id| self.channels.get(*id));
-        let mut channels: Vec<Name> = channels.map(|channel| channel.name.clone()).collect();
-        channels.sort_unstable();
-        Some((enlisted.changes, channels, enlisted.patterns.iter().map(|pattern| pattern.to_string()).collect()))
+        let Some(config) = &client.config else { return Some((client.id.0, Vec::new(), Vec::new())) };
+        let topics = config.topics.iter().filter_map(|id| self.topics.get(*id));
+        let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
+        topics.sort_unstable();
+        Some((config.revision, topics, config.filters.iter().map(|filter| filter.to_string()).collect()))
     }
 
-    /// The first `limit` delivered receipts after a place that wait for a stream's client, each with its place among all of the
-    /// stream's, counted from 1; `None` if the stream is closed.
-    pub fn delivered_receipts(&self, stream: StreamId, after: u64, limit: usize) -> Option<Vec<(u64, Number, Fate)>> {
-        let open = self.streams.find(stream)?;
-        let has = after.saturating_sub(open.collected).min(open.receipts.len() as u64);
-        let receipts = (open.collected + has + 1..).zip(open.receipts.range(has as usize..)).take(limit);
-        Some(receipts.map(|(sequence, concluded)| (sequence, concluded.number, concluded.fate)).collect())
+    /// Up to `limit` uncollected delivery receipts after receipt index `after`, as `(receipt index, sequence,
+    /// outcome)`. Returns `None` if the producer is closed.
+    pub fn delivery_receipts(
+        &self,
+        producer: ProducerId,
+        after: u64,
+        limit: usize,
+    ) -> Option<Vec<(u64, Sequence, DeliveryOutcome)>> {
+        let open = self.producers.find(producer)?;
+        let skip = after.saturating_sub(open.collected).min(open.receipts.len() as u64);
+        let receipts = (open.collected + skip + 1..).zip(open.receipts.range(skip as usize..)).take(limit);
+        Some(receipts.map(|(receipt_index, receipt)| (receipt_index, receipt.sequence, receipt.outcome)).collect())
     }
 
-    /// The servers that are anybody's home, names ascending.
-    pub fn homes(&self) -> impl Iterator<Item = &Name> {
-        self.registry.homes()
+    /// The servers that have assigned clients, in name order.
+    pub fn assigned_servers(&self) -> impl Iterator<Item = &Name> {
+        self.registry.assigned_servers()
     }
 
-    /// Sums over the whole state.
+    /// Counts over the whole state.
     pub fn totals(&self) -> Totals {
         Totals {
             clients: self.registry.len(),
-            streams: self.streams.len(),
-            waiting: self.waiting,
-            waiting_bytes: self.waiting_bytes,
+            producers: self.producers.len(),
+            backlog: self.backlog,
+            backlog_bytes: self.backlog_bytes,
             content_bytes_in_memory: self.messages.held_bytes(),
             malformed: self.malformed,
-            channels: self.channels.len(),
+            topics: self.topics.len(),
             tracked: self.tracked.len() as u64,
             scheduled: self.scheduled.len() as u64,
             messages: self.messages.count(),
             expiring: self.expiring.len() as u64,
-            keeping: self.keeping.len() as u64,
+            retained_with_ttl: self.retention_timers.len() as u64,
         }
     }
 
-    /// Changes with the list of servers.
+    /// A counter that increases whenever the list of servers changes.
     pub fn server_changes(&self) -> u64 {
         self.servers.changes
     }
 
-    /// About how many bytes the state takes on disk.
+    /// Estimated size of the state on disk, in bytes.
     pub fn stored_bytes(&self) -> u64 {
-        // A record each, and what its tree costs.
-        const RECORD: u64 = 200;
-        // Some are kept or are for later, and have no place in an inbox; others have several.
-        let messages = self.messages.count().max(self.waiting);
-        let records = self.registry.len() + self.streams.len() + messages + self.channels.len();
-        self.messages.content_bytes() + records * RECORD
+        // Estimated size of a record including its B-tree overhead.
+        const RECORD_BYTES: u64 = 200;
+        // Retained and delayed messages have no slot, while fanned-out messages have several.
+        let messages = self.messages.count().max(self.backlog);
+        let records = self.registry.len() + self.producers.len() + messages + self.topics.len();
+        self.messages.content_bytes() + records * RECORD_BYTES
     }
 
-    /// The servers that belong to the cluster, names ascending.
-    pub fn servers(&self) -> impl Iterator<Item = (&Name, &Listed)> {
-        self.servers.listed()
+    /// The cluster's members, in name order.
+    pub fn servers(&self) -> impl Iterator<Item = (&Name, &ServerEntry)> {
+        self.servers.members()
     }
 
-    /// A server that belongs to the cluster.
-    pub fn server(&self, name: &str) -> Option<&Listed> {
-        self.servers.names.get(name)?.listed.as_ref()
+    /// The member called `name`.
+    pub fn server(&self, name: &str) -> Option<&ServerEntry> {
+        self.servers.names.get(name)?.entry.as_ref()
     }
 
-    /// Whether that server belongs to the cluster and is drained.
+    /// Whether `name` is a member and is drained.
     pub fn is_drained(&self, name: &str) -> bool {
         self.server(name).is_some_and(|server| server.drained)
     }
 
-    /// Whether a disk that was once enrolled counts no more.
-    pub fn has_retired(&self, disk: Nonce) -> bool {
-        self.servers.disks.get(&disk).is_some_and(|incarnation| self.is_retired(*incarnation))
+    /// Whether the disk joined earlier and has since been retired.
+    pub fn has_retired(&self, disk: RequestId) -> bool {
+        self.servers.disks.get(&disk).is_some_and(|replica_id| self.is_retired(*replica_id))
     }
 
-    /// Whether a disk was replaced by a newer one of its server, or its server removed.
-    pub fn is_retired(&self, incarnation: Incarnation) -> bool {
-        self.servers.retired.contains(&incarnation)
+    /// Whether the replica's disk was replaced or its server removed.
+    pub fn is_retired(&self, replica_id: ReplicaId) -> bool {
+        self.servers.retired.contains(&replica_id)
     }
 }

@@ -1,14 +1,14 @@
-//! The data directory: whose it is, and that one process has it.
+//! The data directory: its lock, format and identity.
 //!
 //! ```text
-//! lock            held while a process runs
-//! manifest        magic number, format, the disk's id, when it was made
-//! identity        which server of which cluster this is; missing until it has joined one
-//! restored        the state came out of a backup, and which one
+//! lock            held by the running process
+//! manifest        magic number, format, disk id and creation time
+//! identity        cluster, server name and replica id; absent until the server joins
+//! restored        present if the state came from a backup
 //! log/            the write-ahead log
 //! checkpoint/     the state
-//! quarantine/     what was set aside, for a person to look at
-//! setting-aside   names the directory in quarantine/ that things are being moved to, until all are there
+//! quarantine/     damaged data, kept for inspection
+//! setting-aside   the destination of a move to quarantine that is in progress
 //! ```
 
 use std::any::Any;
@@ -20,20 +20,20 @@ use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 use super::quarantine;
-use super::seed::{self, Seed};
-use super::small_file::{self, Kind, Problem};
-use restante_proto::client::SetAside;
-use restante_proto::peer::Founding;
-use restante_proto::{ClusterId, Incarnation, Name, frame};
+use super::seed::{self, RestoreInfo};
+use super::small_file::{self, FileKind, ReadError};
+use restante_proto::client::QuarantineInfo;
+use restante_proto::peer::BootstrapRecord;
+use restante_proto::{ClusterId, Name, ReplicaId, frame};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 
 const MANIFEST: &str = "manifest";
-const MANIFEST_KIND: Kind = Kind { magic: *b"RSTDATA\n", format: 1 };
+const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 1 };
 const IDENTITY: &str = "identity";
-const IDENTITY_KIND: Kind = Kind { magic: *b"RSTIDEN\n", format: 1 };
-/// What is at the top of a data directory. Anything else there shows that it is not one.
-const OURS: [&str; 10] = [
+const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
+/// The top-level entries of a data directory. Any other entry means that the directory is not one.
+const KNOWN_ENTRIES: [&str; 10] = [
     "lock",
     MANIFEST,
     IDENTITY,
@@ -46,69 +46,75 @@ const OURS: [&str; 10] = [
     "restored.new",
 ];
 
-/// Why a data directory cannot be opened.
+/// An error while opening a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
-    #[error("{directory} is in use by another process: stop that one, or give this server a directory of its own")]
+    /// Another process holds the lock.
+    #[error("{directory} is in use by another process; stop that process or use a different data directory")]
     InUse {
-        /// The directory.
+        /// The directory's path.
         directory: String,
     },
-    /// It was made by a newer version.
-    #[error("{file} was made by a newer version: its format is {found}, this one knows {known}; upgrade this server")]
+    /// A file was written by a newer version.
+    #[error(
+        "{file} was written by a newer version (format {found}, this version supports {known}); upgrade \
+         this server"
+    )]
     NewerFormat {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// Its format.
+        /// The file's format version.
         found: u32,
-        /// The newest format this version knows.
+        /// The newest format version supported.
         known: u32,
     },
-    /// A file is not as it was written.
-    #[error("{file} is damaged: set the directory aside and let the server join anew")]
+    /// A file is corrupt or missing.
+    #[error("{file} is damaged; quarantine the data directory and rejoin the cluster")]
     Damaged {
-        /// The file.
+        /// The file's name.
         file: String,
     },
-    /// There are files in it, and none that say that it is a data directory.
-    #[error("{directory} is no data directory, but not empty either (there is {example}): give an empty one")]
-    NotOurs {
-        /// The directory.
+    /// The directory has no manifest and contains unrelated files.
+    #[error(
+        "{directory} is not a Restante data directory and is not empty (it contains {example}); use an \
+         empty directory"
+    )]
+    NotADataDirectory {
+        /// The directory's path.
         directory: String,
-        /// A file in it.
+        /// One of the unrelated files.
         example: String,
     },
-    /// A state was to be restored into it, and that did not come to its end.
-    #[error("{directory} is half-made: a restore into it did not finish; empty it and restore again")]
-    HalfRestored {
-        /// The directory.
+    /// A restore into the directory did not finish.
+    #[error("{directory} contains an incomplete restore; empty it and restore again")]
+    IncompleteRestore {
+        /// The directory's path.
         directory: String,
     },
-    /// A state can be restored only into an empty one.
-    #[error("{directory} is not empty (there is {example}): a backup is restored into an empty directory")]
+    /// The destination of a restore is not empty.
+    #[error("{directory} is not empty (it contains {example}); restore into an empty directory")]
     NotEmpty {
-        /// The directory.
+        /// The directory's path.
         directory: String,
-        /// Something in it.
+        /// One of its entries.
         example: String,
     },
-    /// The disk failed.
-    #[error("the data directory cannot be read or written: {0}")]
+    /// An I/O operation failed.
+    #[error("data directory I/O failed: {0}")]
     Io(#[from] io::Error),
 }
 
-/// Which server of which cluster a disk belongs to.
+/// The cluster and server that a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
     /// The server's name.
     pub name: Name,
     /// The Raft id of this disk.
-    pub incarnation: Incarnation,
-    /// How the cluster was founded; `None` unless this disk was there.
-    pub founding: Option<Founding>,
+    pub replica_id: ReplicaId,
+    /// The bootstrap record, if this disk took part in bootstrapping the cluster.
+    pub bootstrap: Option<BootstrapRecord>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -117,21 +123,21 @@ pub(super) struct Manifest {
     created_unix_ms: u64,
 }
 
-/// An open data directory. It is this process's until the value is dropped.
+/// An open data directory, locked until it is dropped.
 pub struct DataDirectory {
     disk: Arc<dyn Disk>,
     _lock: Box<dyn Any + Send + Sync>,
     disk_id: u128,
     identity: Option<Identity>,
-    seed: Option<Seed>,
-    set_aside: Option<Forsaken>,
+    restore_info: Option<RestoreInfo>,
+    quarantine: Option<Quarantined>,
 }
 
-/// What was set aside last.
+/// The most recently quarantined data.
 #[derive(Debug)]
-struct Forsaken {
-    /// The founding record in it, if there is one that can be read.
-    founding: Option<Founding>,
+struct Quarantined {
+    /// Its bootstrap record, if it has a readable one.
+    bootstrap: Option<BootstrapRecord>,
 }
 
 impl fmt::Debug for DataDirectory {
@@ -145,75 +151,75 @@ impl fmt::Debug for DataDirectory {
 }
 
 impl DataDirectory {
-    /// Takes the directory, and makes it one if it is empty. Finishes a setting aside that was interrupted. Blocks.
+    /// Locks and opens the directory, initializing it if it is empty. Finishes an interrupted quarantine. Blocks.
     ///
-    /// After [`OpenError::Damaged`], [`DataDirectory::open_set_aside`] opens it with what is there set aside.
+    /// After [`OpenError::Damaged`], use [`DataDirectory::quarantine_and_open`].
     ///
     /// # Errors
-    /// See there.
+    /// See [`OpenError`].
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let lock = Self::lock(&*disk)?;
         quarantine::finish(&*disk)?;
         Self::load(disk, lock)
     }
 
-    /// The same for data that no server starts with any more. A manifest that is damaged or lost is replaced, since nothing in
-    /// it is needed then. Blocks.
+    /// Like [`Self::open`], for offline recovery. Replaces a damaged or missing manifest, which recovery does not need.
+    /// Blocks.
     ///
     /// # Errors
-    /// As there.
-    pub fn open_to_read(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
+    /// See [`OpenError`].
+    pub fn open_for_recovery(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         match Self::open(disk.clone()) {
             Err(OpenError::Damaged { file }) if file == MANIFEST => {
-                Self::make_manifest(&*disk)?;
+                Self::write_new_manifest(&*disk)?;
                 Self::open(disk)
             }
             opened => opened,
         }
     }
 
-    /// Takes the directory and sets aside everything in it before anything is read. Blocks.
+    /// Locks the directory, quarantines its contents without reading them, and opens it empty. Blocks.
     ///
     /// # Errors
-    /// The disk's; [`OpenError::InUse`]; [`OpenError::NotOurs`].
-    pub fn open_set_aside(disk: Arc<dyn Disk>, reason: &str) -> Result<Self, OpenError> {
+    /// [`OpenError::InUse`], [`OpenError::NotADataDirectory`] or an I/O error.
+    pub fn quarantine_and_open(disk: Arc<dyn Disk>, reason: &str) -> Result<Self, OpenError> {
         let lock = Self::lock(&*disk)?;
         quarantine::finish(&*disk)?;
-        Self::check_ours(&*disk)?;
-        quarantine::set_aside(&*disk, runtime::unix_millis(), reason)?;
+        Self::check_no_foreign_files(&*disk)?;
+        quarantine::move_all(&*disk, runtime::unix_millis(), reason)?;
         Self::load(disk, lock)
     }
 
-    /// Reads what says whose the directory is once more, while it is in use. Blocks.
+    /// Re-verifies the manifest and identity of a directory that is in use. Blocks.
     ///
     /// # Errors
-    /// Damage, also if one of the files is gone; the disk's.
+    /// [`OpenError::Damaged`] if either file is corrupt or missing, or an I/O error.
     pub fn check(disk: &dyn Disk) -> Result<(), OpenError> {
         for (file, kind) in [(MANIFEST, MANIFEST_KIND), (IDENTITY, IDENTITY_KIND)] {
             match small_file::read(disk, file, kind) {
                 Ok(Some(_)) => {}
-                Ok(None) | Err(Problem::Damaged | Problem::Newer(_)) => {
+                Ok(None) | Err(ReadError::Damaged | ReadError::NewerFormat(_)) => {
                     return Err(OpenError::Damaged { file: file.to_owned() });
                 }
-                Err(Problem::Io(error)) => return Err(error.into()),
+                Err(ReadError::Io(error)) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
-    /// What was set aside on this disk, the latest last. Blocks.
+    /// Lists the quarantined data, oldest first. Blocks.
     ///
     /// # Errors
-    /// The disk's.
-    pub fn quarantine(disk: &dyn Disk) -> io::Result<Vec<SetAside>> {
+    /// Fails on an I/O error.
+    pub fn list_quarantined(disk: &dyn Disk) -> io::Result<Vec<QuarantineInfo>> {
         quarantine::list(disk)
     }
 
-    /// Whether its server died while it set everything there aside: the next [`DataDirectory::open`] finishes that. Blocks.
+    /// Returns whether a crash interrupted a quarantine. The next [`DataDirectory::open`] finishes it. Blocks.
     ///
     /// # Errors
-    /// The disk's.
-    pub fn is_half_set_aside(disk: &dyn Disk) -> io::Result<bool> {
+    /// Fails on an I/O error.
+    pub fn is_quarantine_incomplete(disk: &dyn Disk) -> io::Result<bool> {
         quarantine::is_unfinished(disk)
     }
 
@@ -224,41 +230,42 @@ impl DataDirectory {
         })
     }
 
-    /// Another program's directory must neither be used nor, in the end, be moved to quarantine.
-    fn check_ours(disk: &dyn Disk) -> Result<(), OpenError> {
-        let foreign = |name: &String| !OURS.contains(&name.as_str()) && !quarantine::IGNORED.contains(&name.as_str());
+    /// Rejects another program's directory, which must be neither used nor quarantined.
+    fn check_no_foreign_files(disk: &dyn Disk) -> Result<(), OpenError> {
+        let foreign =
+            |name: &String| !KNOWN_ENTRIES.contains(&name.as_str()) && !quarantine::IGNORED.contains(&name.as_str());
         match disk.list("")?.into_iter().find(foreign) {
             None => Ok(()),
-            Some(example) => Err(OpenError::NotOurs { directory: disk.describe(), example }),
+            Some(example) => Err(OpenError::NotADataDirectory { directory: disk.describe(), example }),
         }
     }
 
     fn load(disk: Arc<dyn Disk>, lock: Box<dyn Any + Send + Sync>) -> Result<Self, OpenError> {
-        let failed = |file: &str, kind: Kind| {
+        let failed = |file: &str, kind: FileKind| {
             let file = file.to_owned();
             move |problem| match problem {
-                Problem::Io(error) => OpenError::Io(error),
-                Problem::Damaged => OpenError::Damaged { file },
-                Problem::Newer(found) => OpenError::NewerFormat { file, found, known: kind.format },
+                ReadError::Io(error) => OpenError::Io(error),
+                ReadError::Damaged => OpenError::Damaged { file },
+                ReadError::NewerFormat(found) => OpenError::NewerFormat { file, found, known: kind.format },
             }
         };
-        let seed = match seed::read(&*disk).map_err(failed(seed::FILE, seed::KIND))? {
+        let restore_info = match seed::read(&*disk).map_err(failed(seed::FILE, seed::KIND))? {
             None => None,
-            Some(Some(seed)) => Some(seed),
-            Some(None) => return Err(OpenError::HalfRestored { directory: disk.describe() }),
+            Some(Some(restore_info)) => Some(restore_info),
+            Some(None) => return Err(OpenError::IncompleteRestore { directory: disk.describe() }),
         };
         let manifest = small_file::read(&*disk, MANIFEST, MANIFEST_KIND).map_err(failed(MANIFEST, MANIFEST_KIND))?;
         let manifest = match manifest {
             Some(bytes) => postcard::from_bytes::<Manifest>(&bytes)
                 .map_err(|_| OpenError::Damaged { file: MANIFEST.to_owned() })?,
             None => {
-                Self::check_ours(&*disk)?;
-                // The manifest comes before everything else, so it has been lost.
+                Self::check_no_foreign_files(&*disk)?;
+                // The manifest is written first, so data without it means that it was lost.
                 let rest = disk.list("")?;
-                if [IDENTITY, "log", "checkpoint"].iter().any(|ours| rest.iter().any(|name| name == ours)) {
+                if [IDENTITY, "log", "checkpoint"].iter().any(|known| rest.iter().any(|name| name == known)) {
                     return Err(OpenError::Damaged { file: MANIFEST.to_owned() });
                 }
-                Self::make_manifest(&*disk)?
+                Self::write_new_manifest(&*disk)?
             }
         };
         let identity = small_file::read(&*disk, IDENTITY, IDENTITY_KIND).map_err(failed(IDENTITY, IDENTITY_KIND))?;
@@ -266,20 +273,20 @@ impl DataDirectory {
             Some(bytes) => {
                 Some(postcard::from_bytes(&bytes).map_err(|_| OpenError::Damaged { file: IDENTITY.to_owned() })?)
             }
-            // The checkpoint is made by a server that has an identity, or by a restore. Without either, the disk would pass
-            // for a new one.
-            None if seed.is_none() && disk.list("")?.iter().any(|name| name == "checkpoint") => {
+            // Only a server with an identity or a restore creates a checkpoint. The identity was lost, and the disk
+            // must not pass as new.
+            None if restore_info.is_none() && disk.list("")?.iter().any(|name| name == "checkpoint") => {
                 return Err(OpenError::Damaged { file: IDENTITY.to_owned() });
             }
             None => None,
         };
-        // What the last process renamed, it may not have lived to sync.
+        // The previous process may have crashed between a rename and its sync.
         disk.sync_directory("")?;
-        let set_aside = Self::read_forsaken(&*disk)?;
-        Ok(Self { disk, _lock: lock, disk_id: manifest.disk_id, identity, seed, set_aside })
+        let quarantine = Self::read_quarantined(&*disk)?;
+        Ok(Self { disk, _lock: lock, disk_id: manifest.disk_id, identity, restore_info, quarantine })
     }
 
-    pub(super) fn make_manifest(disk: &dyn Disk) -> io::Result<Manifest> {
+    pub(super) fn write_new_manifest(disk: &dyn Disk) -> io::Result<Manifest> {
         let mut rng = runtime::rng();
         let disk_id = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
         let manifest = Manifest { disk_id, created_unix_ms: runtime::unix_millis() };
@@ -287,72 +294,72 @@ impl DataDirectory {
         Ok(manifest)
     }
 
-    /// Drawn at random when the directory was made, and anew when it was set aside.
+    /// Returns the random id assigned when the directory was created or last quarantined.
     pub fn disk_id(&self) -> u128 {
         self.disk_id
     }
 
-    /// Which server of which cluster this is, if it has become one.
+    /// Returns the identity, once the server has joined a cluster.
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
     }
 
-    /// The state that a cluster is to be founded with, if there is one.
-    pub fn seed(&self) -> Option<&Seed> {
-        self.seed.as_ref()
+    /// Returns details of the backup, if the directory was restored from one.
+    pub fn restore_info(&self) -> Option<&RestoreInfo> {
+        self.restore_info.as_ref()
     }
 
-    /// Sets the identity; durable when it returns. Blocks.
+    /// Durably stores the identity. Blocks.
     ///
     /// # Errors
-    /// The disk's. It is unknown, then, which identity the next start will find.
+    /// After an I/O error the next startup may find the old or the new identity.
     pub fn set_identity(&mut self, identity: Identity) -> io::Result<()> {
         small_file::write(&*self.disk, "", IDENTITY, IDENTITY_KIND, &frame::encode(&identity))?;
         self.identity = Some(identity);
         Ok(())
     }
 
-    /// Draws a new id for a directory that belongs to no cluster: under the old one, it would be taken for a disk that
-    /// counts no more. Blocks.
+    /// Assigns a new disk id to a directory that belongs to no cluster, so that it is not mistaken for a retired disk.
+    /// Blocks.
     ///
     /// # Errors
-    /// The disk's.
-    pub fn renew(&mut self) -> io::Result<()> {
-        self.disk_id = Self::make_manifest(&*self.disk)?.disk_id;
+    /// Fails on an I/O error.
+    pub fn renew_disk_id(&mut self) -> io::Result<()> {
+        self.disk_id = Self::write_new_manifest(&*self.disk)?.disk_id;
         Ok(())
     }
 
-    /// Something was set aside here once that may have belonged to a cluster: this disk is not empty, even if it has no identity.
-    /// Its server must not found another one.
-    pub fn has_set_aside(&self) -> bool {
-        self.set_aside.is_some()
+    /// Returns whether quarantined data here may have belonged to a cluster. If so, the server must not bootstrap a new
+    /// one, even without an identity.
+    pub fn has_quarantined_data(&self) -> bool {
+        self.quarantine.is_some()
     }
 
-    /// The founding record that was in what was set aside last: unless another founder took it up, there never was a cluster.
-    /// `None` if there was none, or it cannot be read.
-    pub fn founding_set_aside(&self) -> Option<&Founding> {
-        self.set_aside.as_ref()?.founding.as_ref()
+    /// Returns the bootstrap record of the latest quarantined data, if it is readable. Unless another server accepted
+    /// that record, the cluster never formed.
+    pub fn quarantined_bootstrap(&self) -> Option<&BootstrapRecord> {
+        self.quarantine.as_ref()?.bootstrap.as_ref()
     }
 
-    fn read_forsaken(disk: &dyn Disk) -> io::Result<Option<Forsaken>> {
+    fn read_quarantined(disk: &dyn Disk) -> io::Result<Option<Quarantined>> {
         let Some(path) = quarantine::latest(disk)? else { return Ok(None) };
-        // Not being able to read it there says as little as not having it.
+        // Treat an unreadable identity as absent.
         let identity = small_file::read(disk, &format!("{path}/{IDENTITY}"), IDENTITY_KIND).ok().flatten();
         let identity = identity.and_then(|bytes| postcard::from_bytes::<Identity>(&bytes).ok());
-        Ok(Some(Forsaken { founding: identity.and_then(|identity| identity.founding) }))
+        Ok(Some(Quarantined { bootstrap: identity.and_then(|identity| identity.bootstrap) }))
     }
 
-    /// Moves everything to quarantine, with a note that says why, and makes this an empty directory with a new id.
-    /// Nothing is deleted. The log and the checkpoint must be closed. Blocks.
+    /// Moves all data to quarantine, records `reason`, and leaves an empty directory with a new disk id. Nothing is
+    /// deleted. The WAL and checkpoint must be closed. Blocks.
     ///
     /// # Errors
-    /// The disk's. What was begun is finished by the next [`DataDirectory::open`].
-    pub fn set_aside(&mut self, reason: &str) -> io::Result<()> {
-        quarantine::set_aside(&*self.disk, runtime::unix_millis(), reason)?;
+    /// Fails on an I/O error. The next [`DataDirectory::open`] finishes the move.
+    pub fn quarantine(&mut self, reason: &str) -> io::Result<()> {
+        quarantine::move_all(&*self.disk, runtime::unix_millis(), reason)?;
         self.identity = None;
-        self.seed = None;
-        self.set_aside = Self::read_forsaken(&*self.disk)?;
-        self.disk_id = Self::make_manifest(&*self.disk)?.disk_id;
+        self.restore_info = None;
+        self.quarantine = Self::read_quarantined(&*self.disk)?;
+        self.disk_id = Self::write_new_manifest(&*self.disk)?.disk_id;
         Ok(())
     }
 }

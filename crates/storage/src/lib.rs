@@ -1,8 +1,6 @@
-//! What a server keeps on its disk.
+//! A server's on-disk data.
 //!
-//! * [`directory`]: the data directory: one process at a time, its format, its identity.
-//! * [`quarantine`]: what is set aside, and never deleted.
-//! * [`seed`]: a directory whose state came out of a backup.
+//! * [`directory`]: the data directory, its lock and identity, quarantine and restore markers.
 //! * [`wal`]: the write-ahead log.
 //! * [`checkpoint`]: the state up to some log index.
 
@@ -20,6 +18,6 @@ pub use checkpoint::{
     BLOCK_BYTES, Checkpoint, Chunk, ChunkRecords, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError,
 };
 pub use directory::{DataDirectory, Identity, OpenError};
-pub use seed::{Restoring, Seed};
-pub use wal::{Log, LogEntry, LogError, LogPlace, LogSettings, MetaKey};
+pub use seed::{RestoreGuard, RestoreInfo};
+pub use wal::{MetaKey, ScrubCursor, Wal, WalEntry, WalError, WalSettings};
 pub use wal::{is_full, salvage};

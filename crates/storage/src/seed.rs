@@ -1,7 +1,7 @@
-//! A directory whose state came out of a backup, and whose cluster is still to be founded.
+//! Marks a data directory as restored from a backup.
 //!
-//! The file `restored` says so. It is written twice: before anything else, when it says that the directory is being made,
-//! and after everything else. So what was left half-made is told from what is whole.
+//! The `restored` file is written twice: empty before the restore starts, and with [`RestoreInfo`] after it ends. That
+//! distinguishes an interrupted restore from a complete one.
 
 use std::any::Any;
 use std::io;
@@ -11,76 +11,76 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::{DataDirectory, OpenError};
 use super::quarantine;
-use super::small_file::{self, Kind, Problem};
+use super::small_file::{self, FileKind, ReadError};
 use restante_proto::{ClusterId, frame};
 use restante_runtime::Disk;
 
-/// The file.
+/// The marker file's name.
 pub(super) const FILE: &str = "restored";
-/// What kind of file it is.
-pub(super) const KIND: Kind = Kind { magic: *b"RSTSEED\n", format: 1 };
+/// The marker file's magic number and format.
+pub(super) const KIND: FileKind = FileKind { magic: *b"RSTSEED\n", format: 1 };
 
-/// What a restored directory begins with.
+/// Describes the backup that a directory was restored from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seed {
-    /// The digest of the backup. Servers found a cluster together only if theirs is the same.
+pub struct RestoreInfo {
+    /// The backup's digest. Only servers with the same digest bootstrap together.
     pub backup: u128,
-    /// The cluster that the backup was made of.
+    /// The cluster that was backed up.
     pub from: ClusterId,
-    /// The log index that the new cluster begins behind.
+    /// The log index after which the new cluster's log starts.
     pub applied: u64,
-    /// When it was restored, in milliseconds since the Unix epoch: for people.
+    /// Time of the restore in Unix milliseconds. Informational.
     pub restored_unix_ms: u64,
 }
 
-impl Seed {
-    /// What servers compare before they found a cluster together: which backup, and where the new cluster's log begins.
+impl RestoreInfo {
+    /// Returns the value that servers compare before bootstrapping. It combines the digest and the starting index.
     pub fn key(&self) -> u128 {
         self.backup ^ u128::from(self.applied)
     }
 }
 
-/// Reads what there is of it. `None`: nothing was restored here; `Some(None)`: it was begun and not finished.
-pub(super) fn read(disk: &dyn Disk) -> Result<Option<Option<Seed>>, Problem> {
+/// Reads the marker: `None` if there was no restore, `Some(None)` if one is incomplete.
+pub(super) fn read(disk: &dyn Disk) -> Result<Option<Option<RestoreInfo>>, ReadError> {
     let Some(bytes) = small_file::read(disk, FILE, KIND)? else { return Ok(None) };
-    postcard::from_bytes(&bytes).map(Some).map_err(|_| Problem::Damaged)
+    postcard::from_bytes(&bytes).map(Some).map_err(|_| ReadError::Damaged)
 }
 
-fn write(disk: &dyn Disk, seed: Option<Seed>) -> io::Result<()> {
-    small_file::write(disk, "", FILE, KIND, &frame::encode(&seed))
+fn write(disk: &dyn Disk, info: Option<RestoreInfo>) -> io::Result<()> {
+    small_file::write(disk, "", FILE, KIND, &frame::encode(&info))
 }
 
-/// An empty directory that is being made one with a state. It is this process's until the value is dropped.
-pub struct Restoring {
+/// A restore in progress. Holds the directory lock until it is dropped.
+pub struct RestoreGuard {
     disk: Arc<dyn Disk>,
     _lock: Box<dyn Any + Send + Sync>,
 }
 
-impl Restoring {
-    /// Takes an empty directory. Blocks.
+impl RestoreGuard {
+    /// Locks an empty directory and marks it as being restored. Blocks.
     ///
     /// # Errors
-    /// [`OpenError::NotEmpty`], [`OpenError::HalfRestored`], [`OpenError::InUse`]; the disk's.
+    /// [`OpenError::NotEmpty`], [`OpenError::IncompleteRestore`], [`OpenError::InUse`] or an I/O error.
     pub fn begin(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let lock = DataDirectory::lock(&*disk)?;
-        let there = disk.list("")?;
-        if there.iter().any(|name| name == FILE) && matches!(read(&*disk), Ok(Some(None))) {
-            return Err(OpenError::HalfRestored { directory: disk.describe() });
+        let names = disk.list("")?;
+        if names.iter().any(|name| name == FILE) && matches!(read(&*disk), Ok(Some(None))) {
+            return Err(OpenError::IncompleteRestore { directory: disk.describe() });
         }
         let other = |name: &String| name != "lock" && !quarantine::IGNORED.contains(&name.as_str());
-        if let Some(example) = there.into_iter().find(other) {
+        if let Some(example) = names.into_iter().find(other) {
             return Err(OpenError::NotEmpty { directory: disk.describe(), example });
         }
         write(&*disk, None)?;
         Ok(Self { disk, _lock: lock })
     }
 
-    /// The state is there: with this, a server takes the directory. Durable when it returns. Blocks.
+    /// Durably marks the restore as complete, so that a server can open the directory. Blocks.
     ///
     /// # Errors
-    /// The disk's. It is unknown, then, whether a server would take it.
-    pub fn finish(self, seed: Seed) -> io::Result<()> {
-        DataDirectory::make_manifest(&*self.disk)?;
-        write(&*self.disk, Some(seed))
+    /// After an I/O error the directory may or may not be marked complete.
+    pub fn finish(self, info: RestoreInfo) -> io::Result<()> {
+        DataDirectory::write_new_manifest(&*self.disk)?;
+        write(&*self.disk, Some(info))
     }
 }

@@ -1,4 +1,4 @@
-//! Small files that are there whole, or not at all: written under a temporary name, synced, renamed.
+//! Small checksummed files, replaced atomically by write, sync and rename.
 
 use std::io;
 
@@ -6,47 +6,47 @@ use crc32c::{crc32c, crc32c_append};
 
 use restante_runtime::{Disk, OpenMode};
 
-/// More than this is not read: none of these files is near it.
+/// A larger file is treated as damaged. Real ones are far smaller.
 const BYTES_MAX: u64 = 1 << 20;
-const FIXED: usize = 16;
+const HEADER_BYTES: usize = 16;
 
-/// A kind of small file.
+/// The magic number and format of one type of file.
 #[derive(Debug, Clone, Copy)]
-pub struct Kind {
-    /// How it begins.
+pub struct FileKind {
+    /// The file's first bytes.
     pub magic: [u8; 8],
-    /// The newest format that this version knows, and the one it writes.
+    /// The format version written, and the newest one supported.
     pub format: u32,
 }
 
-/// Why a small file cannot be had.
+/// An error while reading a small file.
 #[derive(Debug)]
-pub enum Problem {
-    /// The disk failed.
+pub enum ReadError {
+    /// An I/O operation failed.
     Io(io::Error),
-    /// It is not as it was written.
+    /// The file is corrupt.
     Damaged,
-    /// It was written by a newer version.
-    Newer(u32),
+    /// The file has this newer format version.
+    NewerFormat(u32),
 }
 
-impl From<io::Error> for Problem {
+impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-/// Where a file of that name is while it is written.
+/// Returns the temporary name used while writing `path`.
 pub fn temporary(path: &str) -> String {
     format!("{path}.new")
 }
 
-/// Writes it, durably, in place of the one that may be there. `directory` is where it is.
+/// Atomically and durably writes `path`, whose parent is `directory`.
 ///
 /// # Errors
-/// The disk's.
-pub fn write(disk: &dyn Disk, directory: &str, path: &str, kind: Kind, content: &[u8]) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(FIXED + content.len());
+/// Fails on an I/O error.
+pub fn write(disk: &dyn Disk, directory: &str, path: &str, kind: FileKind, content: &[u8]) -> io::Result<()> {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + content.len());
     bytes.extend_from_slice(&kind.magic);
     bytes.extend_from_slice(&kind.format.to_le_bytes());
     bytes.extend_from_slice(&checksum(kind.format, content).to_le_bytes());
@@ -54,10 +54,10 @@ pub fn write(disk: &dyn Disk, directory: &str, path: &str, kind: Kind, content: 
     write_plain(disk, directory, path, &bytes)
 }
 
-/// The same, for a person's eyes: without magic number, format and checksum.
+/// Like [`write`], without a header, for human-readable files.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on an I/O error.
 pub fn write_plain(disk: &dyn Disk, directory: &str, path: &str, bytes: &[u8]) -> io::Result<()> {
     let new = temporary(path);
     let file = disk.open(&new, OpenMode::Create)?;
@@ -72,29 +72,29 @@ fn checksum(format: u32, content: &[u8]) -> u32 {
     crc32c_append(crc32c(&format.to_le_bytes()), content)
 }
 
-/// Reads it. `None`: there is none.
+/// Reads and verifies a file. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// The disk's; damage; a newer format.
-pub fn read(disk: &dyn Disk, path: &str, kind: Kind) -> Result<Option<Vec<u8>>, Problem> {
+/// See [`ReadError`].
+pub fn read(disk: &dyn Disk, path: &str, kind: FileKind) -> Result<Option<Vec<u8>>, ReadError> {
     let file = match disk.open(path, OpenMode::Existing) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     let length = file.len()?;
-    if !(FIXED as u64..=BYTES_MAX).contains(&length) {
-        return Err(Problem::Damaged);
+    if !(HEADER_BYTES as u64..=BYTES_MAX).contains(&length) {
+        return Err(ReadError::Damaged);
     }
     let mut bytes = vec![0; length as usize];
     file.read_at(0, &mut bytes)?;
     let u32_at = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
-    if bytes[..8] != kind.magic || u32_at(12) != checksum(u32_at(8), &bytes[FIXED..]) {
-        return Err(Problem::Damaged);
+    if bytes[..8] != kind.magic || u32_at(12) != checksum(u32_at(8), &bytes[HEADER_BYTES..]) {
+        return Err(ReadError::Damaged);
     }
     match u32_at(8) {
-        format if format == kind.format => Ok(Some(bytes.split_off(FIXED))),
-        format if format > kind.format => Err(Problem::Newer(format)),
-        _ => Err(Problem::Damaged),
+        format if format == kind.format => Ok(Some(bytes.split_off(HEADER_BYTES))),
+        format if format > kind.format => Err(ReadError::NewerFormat(format)),
+        _ => Err(ReadError::Damaged),
     }
 }

@@ -1,4 +1,4 @@
-//! A disk that crashes, tears, fails and fills up, and a world that runs everything inline: for the tests of storage.
+//! Test support: an in-memory disk with fault injection, and a runtime that runs blocking work inline.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -13,11 +13,11 @@ use restante_runtime::{AnyOutput, BlockingWork, BoxFuture, Disk, File, OpenMode}
 
 const SECTOR: usize = 512;
 
-/// A small generator (splitmix64).
+/// A small deterministic random number generator.
 #[derive(Debug, Clone)]
-pub struct Dice(pub u64);
+pub struct SplitMix64(pub u64);
 
-impl Dice {
+impl SplitMix64 {
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -36,17 +36,17 @@ impl Dice {
 }
 
 thread_local! {
-    static DICE: Cell<u64> = const { Cell::new(1) };
+    static RNG_STATE: Cell<u64> = const { Cell::new(1) };
 }
 
-/// Tasks on tokio, blocking work inline after some yields, random numbers from a seed.
+/// Spawns on tokio, runs blocking work inline after a few yields, and uses a seeded generator.
 #[derive(Debug)]
 pub struct TestRuntime;
 
 impl TestRuntime {
     /// Seeds this runtime and installs it for the rest of the thread's life. Each test runs on its own thread.
     pub fn install(seed: u64) {
-        DICE.set(seed);
+        RNG_STATE.set(seed);
         std::mem::forget(runtime::install(&Self));
     }
 }
@@ -68,9 +68,9 @@ impl runtime::Runtime for TestRuntime {
     }
 
     fn random_u64(&self) -> u64 {
-        let mut dice = Dice(DICE.get());
-        let drawn = dice.next();
-        DICE.set(dice.0);
+        let mut rng = SplitMix64(RNG_STATE.get());
+        let drawn = rng.next();
+        RNG_STATE.set(rng.0);
         drawn
     }
 
@@ -91,7 +91,7 @@ enum Write {
 
 #[derive(Debug, Default)]
 struct Inode {
-    now: Vec<u8>,
+    cached: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Write>,
 }
@@ -153,89 +153,89 @@ struct Core {
     durable_names: BTreeMap<String, u64>,
     pending_names: Vec<NameOp>,
     directories: BTreeSet<String>,
-    life: u64,
+    generation: u64,
     dead: bool,
     locked: bool,
-    knobs: Knobs,
+    faults: Faults,
 }
 
-/// What goes wrong.
+/// The faults to inject.
 #[derive(Debug, Clone, Default)]
-pub struct Knobs {
-    /// The process dies in the middle of the operation after so many that change something.
-    pub dies_after: Option<u64>,
-    /// The next operations of this kind fail.
+pub struct Faults {
+    /// The process crashes during the operation that follows this many mutating operations.
+    pub crash_after: Option<u64>,
+    /// Operations of this kind fail.
     pub fails: Option<&'static str>,
-    /// Only the next one does.
+    /// Clears `fails` after the first failure.
     pub fails_once: bool,
-    /// Bytes that the disk can hold.
+    /// The disk's capacity in bytes.
     pub capacity: Option<u64>,
-    /// Sabotage: syncing a file does nothing.
+    /// Injected bug: syncing a file does nothing.
     pub no_sync: bool,
-    /// Sabotage: syncing a directory does nothing.
+    /// Injected bug: syncing a directory does nothing.
     pub no_directory_sync: bool,
 }
 
-/// The disk, as one life of a process sees it.
+/// An in-memory disk as seen by one process. The handle stops working after a crash or kill.
 #[derive(Debug, Clone)]
 pub struct FaultDisk {
     core: Arc<Mutex<Core>>,
-    life: u64,
+    generation: u64,
 }
 
 impl FaultDisk {
     pub fn new() -> Self {
-        Self { core: Arc::default(), life: 0 }
+        Self { core: Arc::default(), generation: 0 }
     }
 
-    /// The process dies and the machine with it: what was not synced is lost, survives, or is torn.
-    pub fn crash(&self, dice: &mut Dice) -> Self {
+    /// Simulates a power loss: unsynced writes are lost, kept or torn. Returns the next process's handle.
+    pub fn crash(&self, rng: &mut SplitMix64) -> Self {
         let mut core = self.core.lock();
         let Core { inodes, durable_names, pending_names, .. } = &mut *core;
         for inode in inodes.values_mut() {
-            let mode = dice.below(4);
+            let mode = rng.below(4);
             for write in std::mem::take(&mut inode.pending) {
-                if mode == 1 || mode > 1 && dice.coin() {
+                if mode == 1 || mode > 1 && rng.coin() {
                     apply_write(&mut inode.durable, &write);
                 }
             }
-            inode.now = inode.durable.clone();
+            inode.cached = inode.durable.clone();
         }
         let mut lost = BTreeSet::new();
         for op in std::mem::take(pending_names) {
-            if op.names().iter().any(|name| lost.contains(*name)) || dice.coin() {
+            if op.names().iter().any(|name| lost.contains(*name)) || rng.coin() {
                 lost.extend(op.names().into_iter().map(str::to_owned));
             } else {
                 apply_name(durable_names, &op);
             }
         }
         core.names = core.durable_names.clone();
-        let life = core.restart();
+        let generation = core.restart();
         drop(core);
-        Self { core: self.core.clone(), life }
+        Self { core: self.core.clone(), generation }
     }
 
-    /// The process dies, the machine does not: nothing is lost, nothing more is synced.
+    /// Simulates a killed process: unsynced writes stay cached. Returns the next process's handle.
     pub fn kill(&self) -> Self {
-        let life = self.core.lock().restart();
-        Self { core: self.core.clone(), life }
+        let generation = self.core.lock().restart();
+        Self { core: self.core.clone(), generation }
     }
 
-    pub fn knobs<T>(&self, change: impl FnOnce(&mut Knobs) -> T) -> T {
-        change(&mut self.core.lock().knobs)
+    pub fn faults<T>(&self, change: impl FnOnce(&mut Faults) -> T) -> T {
+        change(&mut self.core.lock().faults)
     }
 
     pub fn is_dead(&self) -> bool {
         self.core.lock().dead
     }
 
-    /// A copy of all files, as they are now.
+    /// Returns a copy of every file's current contents.
     pub fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let core = self.core.lock();
-        core.names.iter().map(|(name, inode)| (name.clone(), core.inodes[inode].now.clone())).collect()
+        core.names.iter().map(|(name, inode)| (name.clone(), core.inodes[inode].cached.clone())).collect()
     }
 
-    /// A disk with these files, all durable.
+    /// Creates a disk on which `files` are durable.
     pub fn with(files: &BTreeMap<String, Vec<u8>>) -> Self {
         let disk = Self::new();
         {
@@ -243,7 +243,7 @@ impl FaultDisk {
             for (name, bytes) in files {
                 core.next_inode += 1;
                 let inode = core.next_inode;
-                core.inodes.insert(inode, Inode { now: bytes.clone(), durable: bytes.clone(), pending: Vec::new() });
+                core.inodes.insert(inode, Inode { cached: bytes.clone(), durable: bytes.clone(), pending: Vec::new() });
                 core.names.insert(name.clone(), inode);
                 core.directories.insert(parent(name).to_owned());
             }
@@ -254,15 +254,15 @@ impl FaultDisk {
 
     fn enter(&self, kind: &'static str) -> io::Result<parking_lot::MutexGuard<'_, Core>> {
         let mut core = self.core.lock();
-        if core.dead || core.life != self.life {
+        if core.dead || core.generation != self.generation {
             return Err(io::Error::other("the process is dead"));
         }
-        if core.knobs.fails == Some(kind) {
-            core.knobs.fails = core.knobs.fails.filter(|_| !core.knobs.fails_once);
+        if core.faults.fails == Some(kind) {
+            core.faults.fails = core.faults.fails.filter(|_| !core.faults.fails_once);
             return Err(io::Error::other(format!("injected: {kind}")));
         }
         if !matches!(kind, "read" | "len" | "list")
-            && let Some(left) = &mut core.knobs.dies_after
+            && let Some(left) = &mut core.faults.crash_after
         {
             match left.checked_sub(1) {
                 Some(less) => *left = less,
@@ -274,20 +274,20 @@ impl FaultDisk {
 }
 
 impl Core {
-    /// A new life: files that the old one has open are of no use to it any more.
+    /// Starts a new process, invalidating the old one's handles.
     fn restart(&mut self) -> u64 {
-        self.life += 1;
+        self.generation += 1;
         (self.dead, self.locked) = (false, false);
-        self.knobs.dies_after = None;
-        self.life
+        self.faults.crash_after = None;
+        self.generation
     }
 
     fn used(&self) -> u64 {
-        self.names.values().map(|inode| self.inodes[inode].now.len() as u64).sum()
+        self.names.values().map(|inode| self.inodes[inode].cached.len() as u64).sum()
     }
 
     fn done(&self) -> io::Result<()> {
-        if self.dead { Err(io::Error::other("the process died here")) } else { Ok(()) }
+        if self.dead { Err(io::Error::other("the process crashed during this operation")) } else { Ok(()) }
     }
 }
 
@@ -300,20 +300,20 @@ struct FaultFile {
 impl FaultFile {
     fn write(&self, core: &mut Core, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let used = core.used();
-        let capacity = core.knobs.capacity;
+        let capacity = core.faults.capacity;
         let inode = core.inodes.entry(self.inode).or_default();
         let end = offset + bytes.len();
-        let grows = end.saturating_sub(inode.now.len()) as u64;
+        let grows = end.saturating_sub(inode.cached.len()) as u64;
         if grows > 0 && capacity.is_some_and(|capacity| used + grows > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if inode.now.len() < end {
-            inode.now.resize(end, 0);
+        if inode.cached.len() < end {
+            inode.cached.resize(end, 0);
         }
-        inode.now[offset..end].copy_from_slice(bytes);
+        inode.cached[offset..end].copy_from_slice(bytes);
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
-            let to = ((sector + 1) * SECTOR).min(inode.now.len());
-            let content = inode.now[sector * SECTOR..to].to_vec();
+            let to = ((sector + 1) * SECTOR).min(inode.cached.len());
+            let content = inode.cached[sector * SECTOR..to].to_vec();
             inode.pending.push(Write::Sector(sector, content));
         }
         Ok(())
@@ -322,12 +322,12 @@ impl FaultFile {
 
 impl File for FaultFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.enter("len")?.inodes[&self.inode].now.len() as u64)
+        Ok(self.disk.enter("len")?.inodes[&self.inode].cached.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let core = self.disk.enter("read")?;
-        let from = core.inodes[&self.inode].now.get(offset as usize..).unwrap_or_default();
+        let from = core.inodes[&self.inode].cached.get(offset as usize..).unwrap_or_default();
         let from = from.get(..buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(from);
         Ok(())
@@ -335,11 +335,11 @@ impl File for FaultFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut core = self.disk.enter("write")?;
-        if core.knobs.fails == Some("write in part") {
-            core.knobs.fails = core.knobs.fails.filter(|_| !core.knobs.fails_once);
-            let part = Dice(offset).below(bytes.len() as u64) as usize;
+        if core.faults.fails == Some("write in part") {
+            core.faults.fails = core.faults.fails.filter(|_| !core.faults.fails_once);
+            let part = SplitMix64(offset).below(bytes.len() as u64) as usize;
             self.write(&mut core, offset as usize, &bytes[..part])?;
-            return Err(io::Error::other("injected: a part was written"));
+            return Err(io::Error::other("injected: partial write"));
         }
         self.write(&mut core, offset as usize, bytes)?;
         core.done()
@@ -348,13 +348,13 @@ impl File for FaultFile {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let mut core = self.disk.enter("write")?;
         let used = core.used();
-        let capacity = core.knobs.capacity;
+        let capacity = core.faults.capacity;
         let inode = core.inodes.entry(self.inode).or_default();
-        let grows = bytes.saturating_sub(inode.now.len() as u64);
+        let grows = bytes.saturating_sub(inode.cached.len() as u64);
         if grows > 0 && capacity.is_some_and(|capacity| used + grows > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        inode.now.resize(bytes as usize, 0);
+        inode.cached.resize(bytes as usize, 0);
         inode.pending.push(Write::Length(bytes as usize));
         core.done()
     }
@@ -362,12 +362,12 @@ impl File for FaultFile {
     fn sync(&self) -> io::Result<()> {
         let mut core = self.disk.enter("sync")?;
         core.done()?;
-        if core.knobs.no_sync {
+        if core.faults.no_sync {
             return Ok(());
         }
         if let Some(inode) = core.inodes.get_mut(&self.inode) {
             inode.pending.clear();
-            inode.durable = inode.now.clone();
+            inode.durable = inode.cached.clone();
         }
         Ok(())
     }
@@ -375,8 +375,8 @@ impl File for FaultFile {
 
 impl Disk for FaultDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let there = self.enter("list")?.names.get(path).copied();
-        let inode = match (there, mode) {
+        let existing = self.enter("list")?.names.get(path).copied();
+        let inode = match (existing, mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(inode), _) => inode,
             (None, OpenMode::Existing) => return Err(io::ErrorKind::NotFound.into()),
@@ -448,7 +448,7 @@ impl Disk for FaultDisk {
     fn sync_directory(&self, path: &str) -> io::Result<()> {
         let mut core = self.enter("sync directory")?;
         core.done()?;
-        if core.knobs.no_directory_sync {
+        if core.faults.no_directory_sync {
             return Ok(());
         }
         for op in std::mem::take(&mut core.pending_names) {
@@ -471,11 +471,11 @@ impl Disk for FaultDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let core = self.enter("list")?;
-        Ok(core.knobs.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(core.used())))
+        Ok(core.faults.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(core.used())))
     }
 
     fn describe(&self) -> String {
-        "the test's disk".to_owned()
+        "test disk".to_owned()
     }
 }
 
@@ -484,7 +484,7 @@ struct Unlock(FaultDisk);
 impl Drop for Unlock {
     fn drop(&mut self) {
         let mut core = self.0.core.lock();
-        if core.life == self.0.life {
+        if core.generation == self.0.generation {
             core.locked = false;
         }
     }

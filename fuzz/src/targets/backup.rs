@@ -1,5 +1,5 @@
-//! A backup's file with anything done to it: it is what was written, or it is refused; and one that is taken makes a
-//! directory that a server takes.
+//! Corrupts a backup file. `check` must reject any change that has no matching checksum, and a successful restore must
+//! produce a directory that a server can open.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,17 +11,17 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::{ClusterId, Name, Origin, Time};
 use restante_runtime::{Disk as _, OpenMode};
-use restante_state::PostOffice;
+use restante_state::StateMachine;
 use restante_storage::{Checkpoint, DataDirectory};
 
 use restante_storage::testing::FaultDisk;
 
-const FRONT_BYTES: usize = 20;
-const HEAD_BYTES: usize = 9;
+const FILE_PREFIX_BYTES: usize = 20;
+const HEADER_BYTES: usize = 9;
 
 #[derive(Debug, Arbitrary)]
 enum Edit {
-    /// A byte of some part changes, whose checksum is made to match or is not.
+    /// Flips bits in one byte of a part, optionally recomputing the part's checksum.
     Byte {
         part: u8,
         at: u16,
@@ -32,7 +32,7 @@ enum Edit {
         part: u8,
         at: u16,
     },
-    Drop {
+    RemoveLearners {
         part: u8,
     },
     Double {
@@ -42,11 +42,11 @@ enum Edit {
         one: u8,
         other: u8,
     },
-    Append(Vec<u8>),
+    AppendStream(Vec<u8>),
     Whole(Vec<u8>),
 }
 
-/// Takes `data` for what happened to the file.
+/// Interprets `data` as edits to a valid backup, then checks and restores the result.
 pub fn backup(data: &[u8]) {
     super::checkpoint::contain_redb();
     let mut input = Unstructured::new(data);
@@ -65,10 +65,10 @@ pub fn backup(data: &[u8]) {
     let file = FaultDisk::new().open("backup", OpenMode::CreateNew).expect("a disk in memory");
     file.write_at(0, &bytes).expect("a disk in memory");
     let taken = check(&*file).is_ok();
-    assert!(!taken || sealed || bytes == good.concat(), "a changed backup was taken");
+    assert!(!taken || sealed || bytes == good.concat(), "a modified backup passed the check");
     let disk = FaultDisk::new();
     let restored = restore(&*file, Arc::new(disk.clone()));
-    assert!(taken || restored.is_err(), "a backup that is refused was restored");
+    assert!(taken || restored.is_err(), "a backup that failed the check was restored");
     let opened = DataDirectory::open(Arc::new(disk.clone()));
     match restored {
         Ok(restored) => {
@@ -105,34 +105,34 @@ fn apply(parts: &mut Vec<Vec<u8>>, edit: Edit) {
             let at = usize::from(at) % (part.len() + 1);
             part.truncate(at);
         }
-        Edit::Drop { part } => drop(parts.remove(nth(part))),
+        Edit::RemoveLearners { part } => drop(parts.remove(nth(part))),
         Edit::Double { part } => {
             let part = parts[nth(part)].clone();
             parts.push(part);
         }
         Edit::Swap { one, other } => parts.swap(nth(one), nth(other)),
-        Edit::Append(bytes) => parts.push(bytes),
+        Edit::AppendStream(bytes) => parts.push(bytes),
         Edit::Whole(bytes) => *parts = vec![bytes],
     }
 }
 
-/// A part's checksum, made to match.
+/// Recomputes the checksum of a part.
 fn seal(part: &mut [u8], front: bool) {
-    let (from, crc, behind) = if front { (8, 16, FRONT_BYTES) } else { (0, 5, HEAD_BYTES) };
+    let (from, crc, behind) = if front { (8, 16, FILE_PREFIX_BYTES) } else { (0, 5, HEADER_BYTES) };
     if part.len() >= behind {
         let sum = crc32c::crc32c_append(crc32c::crc32c(&part[from..crc]), &part[behind..]);
         part[crc..behind].copy_from_slice(&sum.to_le_bytes());
     }
 }
 
-/// A good one, in its parts.
+/// Returns a valid backup, split into header, record blocks and trailer.
 fn good() -> &'static [Vec<u8>] {
     static GOOD: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
     GOOD.get_or_init(|| {
-        let mut office = PostOffice::new();
+        let mut office = StateMachine::new();
         let mut commands = BytesMut::new();
         Command::Register { nonce: 1, name: "alice", home: "a" }.put(&mut commands, b"");
-        Command::OpenStream { nonce: 2, name: "alice" }.put(&mut commands, b"");
+        Command::OpenProducer { nonce: 2, name: "alice" }.put(&mut commands, b"");
         let header = BatchHeader {
             origin: Origin { incarnation: 1, boot: 1 },
             sequence: 1,

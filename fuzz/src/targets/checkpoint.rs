@@ -1,32 +1,33 @@
-//! A checkpoint's file with anything done to it: it opens and holds what one flush left, whole, or says that it is damaged.
-//! An older flush than the last is possible, where damage looks to redb like a crash in the last one; its meta value says
-//! so, and a server compares that with its log.
+//! Corrupts a checkpoint file. Opening it must either report damage or yield exactly the state of one flush.
+//!
+//! That flush may be an older one, because redb can mistake damage for a crash during the last transaction. The meta
+//! value identifies the flush, and a server compares it with its WAL.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, Deduplicated, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_state::Change;
+use restante_state::PresenceUpdate;
 use restante_storage::{Checkpoint, StorageError};
 
 use restante_storage::testing::FaultDisk;
 
-/// What a checkpoint holds: its records and its meta value.
+/// A checkpoint's records and meta value.
 pub type Contents = (BTreeMap<Vec<u8>, Bytes>, Option<Bytes>);
 type Files = BTreeMap<String, Vec<u8>>;
 
 const PATH: &str = "checkpoint/state.redb";
 const CACHE_BYTES: usize = 1 << 20;
-const PAGE: usize = 4096;
+const PAGE_SIZE: usize = 4096;
 
-/// What happens to the file. Places are parts of its length, or near its beginning, where redb has its header.
+/// An edit to the file. Page numbers wrap around the file length; `Header` targets redb's header.
 #[derive(Debug, Arbitrary)]
 enum Edit {
     Header { at: u16, flip: u8 },
     Byte { page: u16, at: u16, flip: u8 },
-    Page { page: u16, value: u8 },
+    MetricsPage { page: u16, value: u8 },
     Copy { from: u16, to: u16 },
     Overwrite { page: u16, at: u16, bytes: Vec<u8> },
     Cut { page: u16, at: u16 },
@@ -34,7 +35,7 @@ enum Edit {
     Whole(Vec<u8>),
 }
 
-/// Takes `data` for what happened to the file.
+/// Interprets `data` as edits to a valid checkpoint file, then opens, reads and writes it.
 pub fn checkpoint(data: &[u8]) {
     contain_redb();
     let mut input = Unstructured::new(data);
@@ -51,15 +52,15 @@ pub fn checkpoint(data: &[u8]) {
     let found = open(&disk).and_then(|checkpoint| Ok((contents(&checkpoint)?, checkpoint)));
     let (good, checkpoint) = match found {
         Ok((found, checkpoint)) => {
-            assert!(flushes.contains(&found), "what no flush left: {} records, meta {:?}", found.0.len(), found.1);
+            assert!(flushes.contains(&found), "contents match no flush: {} records, meta {:?}", found.0.len(), found.1);
             (found, checkpoint)
         }
         Err(StorageError::Damaged { .. } | StorageError::NewerFormat { .. }) => return,
-        Err(error) => panic!("the disk did not fail: {error}"),
+        Err(error) => panic!("unexpected error without a disk fault: {error}"),
     };
-    // It may still be found damaged where nothing was read, but what is said to be flushed is there.
+    // A flush may still hit damage in pages that were not read, but a successful flush must be readable.
     let (key, value) = (b"new".to_vec(), Bytes::from_static(b"value"));
-    let put = Change::Put { key: key.clone(), head: Vec::new(), content: value.clone() };
+    let put = PresenceUpdate::Put { key: key.clone(), head: Vec::new(), content: value.clone() };
     if checkpoint.flush(&[put], b"later").is_err() {
         return;
     }
@@ -67,12 +68,12 @@ pub fn checkpoint(data: &[u8]) {
     let Ok(again) = open(&disk.kill()).and_then(|checkpoint| contents(&checkpoint)) else { return };
     let mut expected = good.0;
     expected.insert(key, value);
-    assert!(again == (expected, Some(Bytes::from_static(b"later"))), "what was flushed is not there");
+    assert!(again == (expected, Some(Bytes::from_static(b"later"))), "flushed data is missing after reopening");
 }
 
 fn apply(file: &mut Vec<u8>, edit: Edit) {
-    let pages = (file.len() / PAGE).max(1);
-    let start = |page: u16| usize::from(page) % pages * PAGE;
+    let pages = (file.len() / PAGE_SIZE).max(1);
+    let start = |page: u16| usize::from(page) % pages * PAGE_SIZE;
     match edit {
         Edit::Header { at, flip } => {
             if let Some(byte) = file.get_mut(usize::from(at) % 512) {
@@ -80,38 +81,38 @@ fn apply(file: &mut Vec<u8>, edit: Edit) {
             }
         }
         Edit::Byte { page, at, flip } => {
-            if let Some(byte) = file.get_mut(start(page) + usize::from(at) % PAGE) {
+            if let Some(byte) = file.get_mut(start(page) + usize::from(at) % PAGE_SIZE) {
                 *byte ^= flip;
             }
         }
-        Edit::Page { page, value } => {
-            if let Some(page) = file.get_mut(start(page)..start(page) + PAGE) {
+        Edit::MetricsPage { page, value } => {
+            if let Some(page) = file.get_mut(start(page)..start(page) + PAGE_SIZE) {
                 page.fill(value);
             }
         }
         Edit::Copy { from, to } => {
-            if start(from).max(start(to)) + PAGE <= file.len() {
-                file.copy_within(start(from)..start(from) + PAGE, start(to));
+            if start(from).max(start(to)) + PAGE_SIZE <= file.len() {
+                file.copy_within(start(from)..start(from) + PAGE_SIZE, start(to));
             }
         }
         Edit::Overwrite { page, at, bytes } => {
-            let at = start(page) + usize::from(at) % PAGE;
+            let at = start(page) + usize::from(at) % PAGE_SIZE;
             if let Some(place) = file.get_mut(at..at + bytes.len()) {
                 place.copy_from_slice(&bytes);
             }
         }
-        Edit::Cut { page, at } => file.truncate(start(page) + usize::from(at) % PAGE),
+        Edit::Cut { page, at } => file.truncate(start(page) + usize::from(at) % PAGE_SIZE),
         Edit::Grow { by } => file.resize(file.len() + usize::from(by), 0),
         Edit::Whole(bytes) => *file = bytes,
     }
 }
 
-/// A checkpoint on that disk.
+/// Opens a checkpoint on `disk` with a small cache.
 pub fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
     Checkpoint::open_with_cache(Arc::new(disk.clone()), CACHE_BYTES)
 }
 
-/// All that a checkpoint holds.
+/// Reads all records and the meta value.
 pub fn contents(checkpoint: &Checkpoint) -> Result<Contents, StorageError> {
     let mut records = BTreeMap::new();
     checkpoint.scan(&mut |key, value| {
@@ -121,7 +122,8 @@ pub fn contents(checkpoint: &Checkpoint) -> Result<Contents, StorageError> {
     Ok((records, checkpoint.meta()?))
 }
 
-/// The files of a checkpoint of several flushes, and what each left: closed in good order, or left by a process that died.
+/// Returns the files of a checkpoint and its contents after each flush. `clean` selects a closed file over one left by
+/// a killed process.
 fn written(clean: bool) -> &'static (Files, Vec<Contents>) {
     static WRITTEN: OnceLock<[(Files, Vec<Contents>); 2]> = OnceLock::new();
     let both = WRITTEN.get_or_init(|| {
@@ -130,16 +132,16 @@ fn written(clean: bool) -> &'static (Files, Vec<Contents>) {
             let checkpoint = open(&disk).expect("an empty disk");
             let mut flushes = Vec::new();
             for flush in 0..4u64 {
-                let put = |i: u64| Change::Put {
+                let put = |i: u64| PresenceUpdate::Put {
                     key: (i * 7 % 40).to_be_bytes().to_vec(),
                     head: vec![flush as u8; 3],
                     content: vec![i as u8; (i * 97 % 600) as usize].into(),
                 };
-                let mut changes: Vec<Change> = (flush * 10..flush * 10 + 20).map(put).collect();
+                let mut changes: Vec<PresenceUpdate> = (flush * 10..flush * 10 + 20).map(put).collect();
                 changes.sort_by(|a, b| a.key().cmp(b.key()));
-                changes.push(Change::Remove { key: (flush * 3).to_be_bytes().to_vec() });
+                changes.push(PresenceUpdate::Remove { key: (flush * 3).to_be_bytes().to_vec() });
                 checkpoint.flush(&changes, &flush.to_le_bytes()).expect("a disk in memory");
-                flushes.push(contents(&checkpoint).expect("what was flushed"));
+                flushes.push(contents(&checkpoint).expect("flushed contents are readable"));
             }
             if clean {
                 checkpoint.close().expect("a disk in memory");
@@ -152,10 +154,9 @@ fn written(clean: bool) -> &'static (Files, Vec<Contents>) {
     &both[usize::from(clean)]
 }
 
-/// redb panics over some damaged pages, and the checkpoint makes an error of that. A fuzzer would end the process before,
-/// in its hook: those panics do not reach it.
+/// Hides redb's panics from libFuzzer's hook, which would abort before the checkpoint converts them to errors.
 pub fn contain_redb() {
-    static ONCE: Once = Once::new();
+    static ONCE: Deduplicated = Deduplicated::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {

@@ -1,11 +1,11 @@
-//! What the HTTP face reads: a request's method and target in the first line, its body behind it.
+//! Fuzzes HTTP request parsing. The first input line is the method and target; the rest is the body.
 
 use restante_http::fields::Fields;
 use restante_http::route::Route;
 use restante_proto::limits;
-use restante_proto::{Name, Position};
+use restante_proto::{Name, Offset};
 
-/// Takes `data` for a request.
+/// Parses `data` as an HTTP request.
 pub fn http(data: &[u8]) {
     let line = data.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let body = data.get(line.len() + 1..).unwrap_or_default();
@@ -25,7 +25,7 @@ fn target(line: &str) {
             let plain = format!("/inbox/{name}");
             assert_eq!(Route::parse(method, &plain, query).as_ref(), Ok(&route), "a name needs no encoding");
         }
-        Route::Send { number, .. } => assert!(number.0 > 0, "numbers count from 1"),
+        Route::Send { number, .. } => assert!(number.0 > 0, "sequences start at 1"),
         _ => {}
     }
 }
@@ -36,15 +36,15 @@ fn fields(body: &[u8]) {
         assert!(Name::is_valid(&name));
     }
     if let Ok(message) = fields.message() {
-        assert!(message.len() <= limits::BODY_BYTES_MAX);
+        assert!(message.len() <= limits::PAYLOAD_BYTES_MAX);
     }
     let _ = (fields.home(), fields.new_home(), fields.nonce());
-    for field in ["registration", "epoch", "up_to", "confirmed", "delivered", "window"] {
+    for field in ["registration", "epoch", "up_to", "confirmed", "delivered", "prefetch"] {
         assert_eq!(fields.needed(field).ok(), fields.whole(field).ok().flatten());
     }
-    let up_to = Position(fields.whole("up_to").ok().flatten().unwrap_or(0));
+    let up_to = Offset(fields.whole("up_to").ok().flatten().unwrap_or(0));
     if let Ok(ranges) = fields.ranges(up_to) {
-        assert!(ranges.len() <= limits::ACKNOWLEDGE_RANGES_MAX);
+        assert!(ranges.len() <= limits::ACK_RANGES_MAX);
         let all: Vec<u64> = ranges.iter().flat_map(|(from, to)| [from.0, to.0]).collect();
         assert!(all.is_sorted() && all.first().is_none_or(|first| *first > up_to.0), "{all:?}");
     }

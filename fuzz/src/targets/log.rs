@@ -1,17 +1,17 @@
-//! Recovery of a log whose files hold anything: what was written with changes in it, or arbitrary bytes.
+//! Fuzzes WAL recovery with corrupted, missing and arbitrary files.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_storage::{Log, LogEntry, LogSettings, MetaKey};
+use restante_storage::{Log, MetaKey, WalEntry, WalSettings};
 
 use restante_storage::testing::{FaultDisk, TestRuntime};
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// What happens to the files.
+/// An edit to the WAL's files.
 #[derive(Debug, Arbitrary)]
 enum Edit {
     Byte { file: u8, at: u16, value: u8 },
@@ -26,11 +26,11 @@ enum Edit {
 
 const SECTOR: usize = 512;
 
-fn settings() -> LogSettings {
-    LogSettings { segment_bytes: 16 << 10, cache_bytes: 4 << 10, shard: 0, reserve_bytes: 0 }
+fn settings() -> WalSettings {
+    WalSettings { segment_bytes: 16 << 10, cache_bytes: 4 << 10, shard: 0, reserve_bytes: 0 }
 }
 
-/// Takes `data` for what happened to the files of a log, and opens it.
+/// Interprets `data` as edits to a valid WAL, then opens it.
 pub fn log(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut files = written().clone();
@@ -86,31 +86,31 @@ fn apply(files: &mut Files, edit: Edit) {
     }
 }
 
-/// Opens it; if it opens, reads all of it, adds to it, and opens it again.
+/// If the WAL opens, it must accept writes and open again with those writes intact.
 fn open_and_read(files: &Files) {
     let disk = FaultDisk::with(files);
     run(async {
         let Ok(log) = Log::open(Arc::new(disk.clone()), settings()).await else { return };
-        // An entry that does not verify when it is read is told as an error.
+        // Reads may report damage; successful reads must return contiguous indexes.
         if let Ok(entries) = log.read(0..u64::MAX, u64::MAX).await {
             let first = log.first_index().unwrap_or(0);
             assert!(entries.iter().map(|entry| entry.index).eq((first..).take(entries.len())));
         }
         let next = log.last().map_or(log.purged_below().max(1), |last| last + 1);
         log.append(vec![entry(next, 40)], Box::new(|_| {}));
-        log.put(MetaKey::Vote, Bytes::from_static(b"vote")).await.expect("a log that opened takes a vote");
+        log.put(MetaKey::Promote, Bytes::from_static(b"vote")).await.expect("an opened WAL accepts a vote");
         drop(log);
-        let again = Log::open(Arc::new(disk.kill()), settings()).await.expect("what opened once opens again");
+        let again = Log::open(Arc::new(disk.kill()), settings()).await.expect("a recovered WAL opens again");
         assert_eq!(again.last(), Some(next));
-        assert_eq!(again.get(MetaKey::Vote).as_deref(), Some(&b"vote"[..]));
+        assert_eq!(again.get(MetaKey::Promote).as_deref(), Some(&b"vote"[..]));
     });
 }
 
-fn entry(index: u64, bytes: usize) -> LogEntry {
-    LogEntry { index, head: Bytes::from_static(b"head"), body: vec![index as u8; bytes].into() }
+fn entry(index: u64, bytes: usize) -> WalEntry {
+    WalEntry { index, head: Bytes::from_static(b"head"), body: vec![index as u8; bytes].into() }
 }
 
-/// The files of a log with several segments, a purge, a cut and votes in them.
+/// Returns the files of a WAL with several segments, a purge, a truncation and votes.
 fn written() -> &'static Files {
     static WRITTEN: OnceLock<Files> = OnceLock::new();
     WRITTEN.get_or_init(|| {
@@ -120,7 +120,7 @@ fn written() -> &'static Files {
             for index in 1..=40u64 {
                 let index = if index > 30 { index - 1 } else { index };
                 log.append(vec![entry(index, index as usize * 53 % 1500)], Box::new(|_| {}));
-                log.put(MetaKey::Vote, Bytes::copy_from_slice(&index.to_le_bytes())).await.expect("memory");
+                log.put(MetaKey::Promote, Bytes::copy_from_slice(&index.to_le_bytes())).await.expect("memory");
                 match index {
                     20 => log.purge(9).await.expect("memory"),
                     30 => log.truncate_after(29).await.expect("memory"),
@@ -134,6 +134,6 @@ fn written() -> &'static Files {
 
 fn run(work: impl Future<Output = ()>) {
     TestRuntime::install(1);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime = tokio::runtime::CheckpointBuilder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(work);
 }

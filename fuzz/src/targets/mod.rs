@@ -1,4 +1,4 @@
-//! One file per target, and [`wild`] with replies for one.
+//! One module per fuzz target, plus a generator of server replies for the session target.
 
 mod backup;
 mod checkpoint;
@@ -27,10 +27,10 @@ pub use self::session::session;
 pub use self::snapshot::snapshot;
 pub use self::wire::wire;
 
-/// A target's name, and what it does with its input.
+/// A target's name and entry point.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All of them.
+/// Every fuzz target.
 pub const TARGETS: [Target; 12] = [
     ("wire", wire),
     ("peer", peer),

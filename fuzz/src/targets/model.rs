@@ -1,34 +1,34 @@
-//! The post office against its naive model: the run of `tests/post_office_model`, over histories out of the input.
+//! Compares the state machine with its reference model over histories decoded from the input.
 
 #[path = "../../../tests/post_office_model/model.rs"]
-#[allow(missing_docs, clippy::module_inception, reason = "a test's")]
+#[allow(missing_docs, clippy::module_inception, reason = "test code")]
 mod model;
 #[path = "../../../tests/post_office_model/operation.rs"]
-#[allow(missing_docs, reason = "a test's")]
+#[allow(missing_docs, reason = "test code")]
 mod operation;
 #[path = "../../../tests/post_office_model/requests.rs"]
-#[allow(missing_docs, reason = "a test's")]
+#[allow(missing_docs, reason = "test code")]
 mod requests;
 #[path = "../../../tests/post_office_model/run.rs"]
-#[allow(missing_docs, reason = "a test's")]
+#[allow(missing_docs, reason = "test code")]
 mod run;
 #[path = "../../../tests/post_office_model/sharing.rs"]
-#[allow(missing_docs, reason = "a test's")]
+#[allow(missing_docs, reason = "test code")]
 mod sharing;
 
 use arbitrary::{Arbitrary, Result, Unstructured};
 use restante_proto::Quotas;
 
-use self::operation::{Batch, Operation, Step, Whom, opening};
+use self::operation::{AdminRequest, Batch, Destination, Step, opening};
 
-/// More steps than this only make the target slow: the model looks through everything after each.
+/// Longer histories only slow the target down: the model compares the full state after each step.
 const STEPS_MAX: usize = 60;
 const OPERATIONS_MAX: u8 = 8;
 
-/// Takes `data` for a history, and compares.
+/// Decodes `data` as a history and runs it against the state machine and the model.
 pub fn model(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    // An input that ends in the middle of a step is what came before.
+    // If the input ends in the middle of a step, run the steps decoded so far.
     let mut steps = Vec::new();
     if let Ok(quotas) = quotas(&mut input) {
         steps.push(opening(quotas));
@@ -40,7 +40,7 @@ pub fn model(data: &[u8]) {
     run::check(&steps);
 }
 
-/// A small number, mostly 0.
+/// Draws a small signed number, usually 0.
 fn near(u: &mut Unstructured<'_>) -> Result<i64> {
     Ok(match u.int_in_range(0..=11)? {
         0..=7 => 0,
@@ -70,7 +70,7 @@ fn step(u: &mut Unstructured<'_>) -> Result<Step> {
             Step::Finish { durable, effective: durable || bool::arbitrary(u)? }
         }
         2 => Step::Release { keep: u.int_in_range(0..=255)? },
-        3 => Step::Restart,
+        3 => Step::Recovery,
         _ => {
             let later = u.int_in_range(0..=60)?;
             let mut batches = vec![batch(u)?];
@@ -84,7 +84,7 @@ fn step(u: &mut Unstructured<'_>) -> Result<Step> {
 
 fn batch(u: &mut Unstructured<'_>) -> Result<Batch> {
     let (incarnation, boot_ahead, sequence_ahead) = match u.int_in_range(0..=15)? {
-        // Mostly the next of one server.
+        // Usually the next batch of the same server.
         0..=11 => (1, 0, 0),
         12 => (u.int_in_range(1..=3)?, 0, 0),
         _ => (u.int_in_range(1..=3)?, u.int_in_range(-2..=2)?, u.int_in_range(-2..=2)?),
@@ -94,7 +94,7 @@ fn batch(u: &mut Unstructured<'_>) -> Result<Batch> {
     Ok(Batch { incarnation, boot_ahead, sequence_ahead, operations })
 }
 
-fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
+fn operation(u: &mut Unstructured<'_>) -> Result<AdminRequest> {
     let name = |u: &mut Unstructured<'_>| u.int_in_range(0..=4usize);
     let client = |u: &mut Unstructured<'_>| u.int_in_range(0..=3usize);
     let stream = |u: &mut Unstructured<'_>| u.int_in_range(0..=4usize);
@@ -103,7 +103,7 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         return sharing(u);
     }
     Ok(match u.int_in_range(0..=25)? {
-        0..=7 => Operation::Send {
+        0..=7 => AdminRequest::Send {
             stream: stream(u)?,
             ahead: near(u)?,
             confirmed: near(u)? - 1,
@@ -113,21 +113,22 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         8..=11 => {
             let ranges = u.int_in_range(0..=2)?;
             let range = |u: &mut Unstructured<'_>| Ok((u.int_in_range(-1..=3)?, u.int_in_range(-1..=2)?));
-            Operation::Acknowledge {
+            AdminRequest::Ack {
                 client: client(u)?,
                 epoch: near(u)?,
                 up_to: u.int_in_range(-1..=3)?,
                 ranges: (0..ranges).map(|_| range(u)).collect::<Result<_>>()?,
             }
         }
-        12 => Operation::Confirm { stream: stream(u)?, confirmed: near(u)? },
-        13 => Operation::Register { nonce: nonce(u)?, name: name(u)?, home: name(u)? },
-        14 => {
-            Operation::Deregister { name: name(u)?, registration: Option::<u8>::arbitrary(u)?.map(|n| (n % 4).into()) }
-        }
-        15 => Operation::Open { nonce: nonce(u)?, name: name(u)? },
-        16 => Operation::Close { stream: stream(u)? },
-        17 | 18 => Operation::Attach {
+        12 => AdminRequest::Confirm { stream: stream(u)?, confirmed: near(u)? },
+        13 => AdminRequest::Register { nonce: nonce(u)?, name: name(u)?, home: name(u)? },
+        14 => AdminRequest::Deregister {
+            name: name(u)?,
+            registration: Option::<u8>::arbitrary(u)?.map(|n| (n % 4).into()),
+        },
+        15 => AdminRequest::Open { nonce: nonce(u)?, name: name(u)? },
+        16 => AdminRequest::Close { stream: stream(u)? },
+        17 | 18 => AdminRequest::Attach {
             nonce: nonce(u)?,
             name: name(u)?,
             home: name(u)?,
@@ -137,49 +138,49 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         },
         19 => {
             let delivered = if bool::arbitrary(u)? { Some(u.int_in_range(-1..=4)?) } else { None };
-            Operation::Detach { client: client(u)?, epoch: near(u)?, delivered }
+            AdminRequest::Detach { client: client(u)?, epoch: near(u)?, delivered }
         }
-        20 => Operation::Vanish { client: client(u)?, epoch: near(u)?, home: name(u)? },
-        21 => Operation::Enroll { server: name(u)?, address: u.int_in_range(0..=2)?, disk: nonce(u)? },
-        22 => Operation::AddServer { nonce: nonce(u)? + 1, server: name(u)?, address: u.int_in_range(0..=2)? },
-        23 => Operation::RemoveServer { nonce: nonce(u)? + 1, server: name(u)? },
-        24 => Operation::SetDrained { nonce: nonce(u)? + 1, server: name(u)?, drained: bool::arbitrary(u)? },
+        20 => AdminRequest::ConsumerLost { client: client(u)?, epoch: near(u)?, home: name(u)? },
+        21 => AdminRequest::Join { server: name(u)?, address: u.int_in_range(0..=2)?, disk: nonce(u)? },
+        22 => AdminRequest::AddServer { nonce: nonce(u)? + 1, server: name(u)?, address: u.int_in_range(0..=2)? },
+        23 => AdminRequest::RemoveServer { nonce: nonce(u)? + 1, server: name(u)? },
+        24 => AdminRequest::SetDrained { nonce: nonce(u)? + 1, server: name(u)?, drained: bool::arbitrary(u)? },
         _ => match u.int_in_range(0..=3)? {
-            0 => Operation::SetQuotas(quotas(u)?),
+            0 => AdminRequest::SetQuotas(quotas(u)?),
             1 => {
                 let count = u.int_in_range(0..=3u8)?;
-                Operation::Garbage((0..count).map(|_| u.arbitrary()).collect::<Result<_>>()?)
+                AdminRequest::Garbage((0..count).map(|_| u.arbitrary()).collect::<Result<_>>()?)
             }
-            // Where there was one more tick: what is older than these keeps its meaning.
+            // This arm replaced a second `Tick` arm, so that existing corpus inputs keep their meaning.
             2 => apart(u)?,
-            _ => Operation::Tick,
+            _ => AdminRequest::Tick,
         },
     })
 }
 
-fn sharing(u: &mut Unstructured<'_>) -> Result<Operation> {
+fn sharing(u: &mut Unstructured<'_>) -> Result<AdminRequest> {
     let named = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=4u8)?.into()) };
     let channel = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=3u8)?.into()) };
     Ok(match u.int_in_range(0..=7)? {
-        0..=3 => Operation::Post {
+        0..=3 => AdminRequest::SendWithOptions {
             stream: named(u)?,
             ahead: near(u)?,
             confirmed: near(u)? - 1,
             to: match u.int_in_range(0..=3)? {
-                0 => Whom::Client(named(u)?),
-                1 => Whom::Clients((0..=u.int_in_range(0..=2)?).map(|_| named(u)).collect::<Result<_>>()?),
-                2 => Whom::Channel(channel(u)?),
-                _ => Whom::Everybody,
+                0 => Destination::Client(named(u)?),
+                1 => Destination::Clients((0..=u.int_in_range(0..=2)?).map(|_| named(u)).collect::<Result<_>>()?),
+                2 => Destination::Topic(channel(u)?),
+                _ => Destination::ListClientsFuture,
             },
             receipt: bool::arbitrary(u)?,
             expires: if bool::arbitrary(u)? { u.int_in_range(1..=100)? } else { 0 },
             delay: if u.ratio(1, 3)? { u.int_in_range(1..=100)? } else { 0 },
             content: channel(u)?,
         },
-        4 => Operation::Collect { stream: named(u)?, up_to: near(u)? },
-        5 => Operation::CreateChannel { nonce: u.int_in_range(0..=3u8)?.into(), channel: channel(u)? },
-        6 => Operation::DeleteChannel { channel: channel(u)? },
-        _ => Operation::Enlist {
+        4 => AdminRequest::Collect { stream: named(u)?, up_to: near(u)? },
+        5 => AdminRequest::CreateTopic { nonce: u.int_in_range(0..=3u8)?.into(), channel: channel(u)? },
+        6 => AdminRequest::DeleteTopic { channel: channel(u)? },
+        _ => AdminRequest::UpdateClient {
             nonce: u128::from(u.int_in_range(0..=3u8)?) + 1,
             name: named(u)?,
             ahead: near(u)?,
@@ -189,30 +190,30 @@ fn sharing(u: &mut Unstructured<'_>) -> Result<Operation> {
     })
 }
 
-fn apart(u: &mut Unstructured<'_>) -> Result<Operation> {
+fn apart(u: &mut Unstructured<'_>) -> Result<AdminRequest> {
     let small = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=3u8)?.into()) };
     let named = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=4u8)?.into()) };
     Ok(match u.int_in_range(0..=3)? {
-        0 => Operation::AttachApart {
+        0 => AdminRequest::AttachSessionless {
             nonce: u.int_in_range(0..=3u8)?.into(),
             name: named(u)?,
             registration: if u.ratio(1, 4)? { Some(small(u)?) } else { None },
             epoch: u.int_in_range(-1..=1)?,
             window: u.int_in_range(0..=3)?,
         },
-        1 => Operation::AcknowledgeApart {
+        1 => AdminRequest::AckSessionless {
             client: small(u)?,
             name: if u.ratio(1, 8)? { Some(named(u)?) } else { None },
             epoch: u.int_in_range(-1..=1)?,
             up_to: u.int_in_range(-1..=3)?,
             ranges: if bool::arbitrary(u)? { vec![(u.int_in_range(-1..=3)?, u.int_in_range(-1..=2)?)] } else { vec![] },
         },
-        2 => Operation::SetHome {
+        2 => AdminRequest::AssignServer {
             name: named(u)?,
             home: named(u)?,
             instead_of: if bool::arbitrary(u)? { Some(named(u)?) } else { None },
         },
-        _ => Operation::MoveClients {
+        _ => AdminRequest::ReassignClients {
             from: named(u)?,
             to: (0..u.int_in_range(0..=2)?).map(|_| named(u)).collect::<Result<_>>()?,
             later: u.int_in_range(-1..=30)?,

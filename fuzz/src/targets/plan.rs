@@ -1,14 +1,14 @@
-//! The text of a simulation's plan: what is read can be written and is read as the same, and every line stands alone.
+//! Fuzzes the simulation plan parser. A parsed plan must round-trip and stay valid when any one line is removed.
 
 use restante_sim::plan::Plan;
 
-/// Takes `data` for a plan's text.
+/// Parses `data` as a plan.
 pub fn plan(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Ok(plan) = text.parse::<Plan>() else { return };
     let _ = plan.warnings();
     let written = plan.to_string();
-    assert_eq!(written.parse::<Plan>().as_ref(), Ok(&plan), "what was written is read as the same: {written}");
+    assert_eq!(written.parse::<Plan>().as_ref(), Ok(&plan), "plan does not round-trip: {written}");
     let lines: Vec<&str> = written.lines().collect();
     for deleted in 0..lines.len().min(40) {
         let rest = [&lines[..deleted], &lines[deleted + 1..]].concat().join("\n");

@@ -1,5 +1,5 @@
-//! Arbitrary log entries, applied by three servers: one that only applies, one that does so too, and one that is brought
-//! back from its checkpoint every now and then. None panics, and all come to the same state.
+//! Applies arbitrary log entries to three state machines, one of which is periodically reloaded from its checkpoint.
+//! None may panic, and all must produce the same effects and state.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante_proto::{Epoch, Id, Number, Origin, Position, Quotas, Time};
-use restante_state::{Change, PostOffice};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time};
+use restante_state::{PresenceUpdate, StateMachine};
 
-/// Few names, ids and numbers, so that commands meet.
+/// One input step. Names, ids and sequences come from small ranges so that commands interact.
 #[derive(Debug, Arbitrary)]
 enum Step {
     Send {
@@ -21,7 +21,7 @@ enum Step {
         to: u8,
         content: Vec<u8>,
     },
-    Acknowledge {
+    Ack {
         registration: SmallId,
         epoch: u8,
         up_to: u8,
@@ -41,11 +41,11 @@ enum Step {
         name: u8,
         registration: Option<SmallId>,
     },
-    OpenStream {
+    OpenProducer {
         nonce: u8,
         name: u8,
     },
-    CloseStream {
+    CloseProducer {
         nonce: u8,
         stream: SmallId,
     },
@@ -63,7 +63,7 @@ enum Step {
         epoch: u8,
         delivered: Option<u64>,
     },
-    Enroll {
+    Join {
         server: u8,
         address: String,
         disk: u8,
@@ -77,7 +77,7 @@ enum Step {
         idle: u16,
     },
     Tick,
-    Vanished {
+    ConsumerLost {
         registration: SmallId,
         epoch: u8,
         home: u8,
@@ -96,7 +96,7 @@ enum Step {
         server: u8,
         drained: bool,
     },
-    Post {
+    SendWithOptions {
         stream: SmallId,
         number: u8,
         confirmed: u8,
@@ -110,14 +110,14 @@ enum Step {
         stream: SmallId,
         up_to: u64,
     },
-    CreateChannel {
+    CreateTopic {
         nonce: u8,
         channel: u8,
     },
-    DeleteChannel {
+    DeleteTopic {
         channel: u8,
     },
-    Enlist {
+    UpdateClient {
         nonce: u8,
         name: u8,
         registration: Option<SmallId>,
@@ -125,30 +125,30 @@ enum Step {
         change: u8,
         what: u8,
     },
-    /// The rest of the batch is these bytes, whatever they are.
+    /// Appends raw bytes to the current batch.
     Bytes(Vec<u8>),
-    /// The batch ends here.
+    /// Ends the current batch.
     NextBatch {
         origin: u8,
         sequence: u8,
         commands: Option<u32>,
     },
-    /// The entry ends here.
+    /// Ends the current entry.
     NextEntry {
         later: u32,
     },
-    /// The entry ends here, and is these bytes.
+    /// Ends the current entry, then applies these bytes as an entry.
     RawEntry(Vec<u8>),
-    /// The third server is brought back from its checkpoint.
-    Restart {
+    /// Reloads the third state machine from its checkpoint.
+    Recovery {
         flush_is_lost: bool,
     },
 }
 
-const CHANNELS: [&str; 4] = ["x", "x.y", "z.y", "x."];
-const PATTERNS: [&str; 5] = ["x.*", ">", "*.y", "x", "x.>.y"];
+const TOPICS: [&str; 4] = ["x", "x.y", "z.y", "x."];
+const FILTERS: [&str; 5] = ["x.*", ">", "*.y", "x", "x.>.y"];
 
-/// An id made in one of the first entries, or not at all.
+/// An id that one of the first entries may have allocated.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 struct SmallId {
     index: u8,
@@ -161,10 +161,10 @@ impl SmallId {
     }
 }
 
-/// Takes `data` for a history.
+/// Decodes `data` as a history and applies it.
 pub fn post_office(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    let mut run = Run::default();
+    let mut run = ReadRun::default();
     while !input.is_empty() {
         let Ok(step) = input.arbitrary::<Step>() else { break };
         run.step(step);
@@ -174,9 +174,9 @@ pub fn post_office(data: &[u8]) {
     run.compare();
 }
 
-struct Run {
-    plain: [PostOffice; 2],
-    restarting: PostOffice,
+struct ReadRun {
+    plain: [StateMachine; 2],
+    restarting: StateMachine,
     disk: BTreeMap<Vec<u8>, Bytes>,
     time: u64,
     frames: BytesMut,
@@ -185,11 +185,11 @@ struct Run {
     sequences: BTreeMap<u8, u64>,
 }
 
-impl Default for Run {
+impl Default for ReadRun {
     fn default() -> Self {
         Self {
-            plain: [PostOffice::new(), PostOffice::new()],
-            restarting: PostOffice::new(),
+            plain: [StateMachine::new(), StateMachine::new()],
+            restarting: StateMachine::new(),
             disk: BTreeMap::new(),
             time: 0,
             frames: BytesMut::new(),
@@ -200,7 +200,7 @@ impl Default for Run {
     }
 }
 
-impl Run {
+impl ReadRun {
     fn step(&mut self, step: Step) {
         let names: Vec<String> =
             (0..8).map(|n| format!("name{n}")).chain(["no name".to_owned(), String::new()]).collect();
@@ -211,16 +211,16 @@ impl Run {
         };
         match step {
             Step::Send { stream, number, confirmed, to, content } => {
-                let (number, confirmed) = (Number(number.into()), Number(confirmed.into()));
+                let (number, confirmed) = (Sequence(number.into()), Sequence(confirmed.into()));
                 put(Command::Send { stream: stream.id(), number, confirmed, to: name(to) }, &content);
             }
-            Step::Acknowledge { registration, epoch, up_to, ranges } => {
-                let ranges = ranges.into_iter().map(|(a, b)| (Position(a.into()), Position(b.into()))).collect();
-                let (epoch, up_to) = (Epoch(epoch.into()), Position(up_to.into()));
-                put(Command::Acknowledge { registration: registration.id(), epoch, up_to, ranges }, b"");
+            Step::Ack { registration, epoch, up_to, ranges } => {
+                let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
+                let (epoch, up_to) = (Epoch(epoch.into()), Offset(up_to.into()));
+                put(Command::Ack { registration: registration.id(), epoch, up_to, ranges }, b"");
             }
             Step::Confirm { stream, confirmed } => {
-                put(Command::Confirm { stream: stream.id(), confirmed: Number(confirmed) }, b"");
+                put(Command::Confirm { stream: stream.id(), confirmed: Sequence(confirmed) }, b"");
             }
             Step::Register { nonce, name: n, home } => {
                 put(Command::Register { nonce: nonce.into(), name: name(n), home: name(home) }, b"");
@@ -229,20 +229,22 @@ impl Run {
                 let registration = registration.map(SmallId::id);
                 put(Command::Deregister { nonce: nonce.into(), name: name(n), registration }, b"");
             }
-            Step::OpenStream { nonce, name: n } => put(Command::OpenStream { nonce: nonce.into(), name: name(n) }, b""),
-            Step::CloseStream { nonce, stream } => {
-                put(Command::CloseStream { nonce: nonce.into(), stream: stream.id() }, b"");
+            Step::OpenProducer { nonce, name: n } => {
+                put(Command::OpenProducer { nonce: nonce.into(), name: name(n) }, b"")
+            }
+            Step::CloseProducer { nonce, stream } => {
+                put(Command::CloseProducer { nonce: nonce.into(), stream: stream.id() }, b"");
             }
             Step::Attach { nonce, name: n, home, expected, resumes, window } => {
                 let (nonce, expected, resumes) = (nonce.into(), Epoch(expected.into()), resumes.map(SmallId::id));
                 put(Command::Attach { nonce, name: name(n), home: name(home), expected, resumes, window }, b"");
             }
             Step::Detach { nonce, registration, epoch, delivered } => {
-                let (epoch, delivered) = (Epoch(epoch.into()), delivered.map(Position));
+                let (epoch, delivered) = (Epoch(epoch.into()), delivered.map(Offset));
                 put(Command::Detach { nonce: nonce.into(), registration: registration.id(), epoch, delivered }, b"");
             }
-            Step::Enroll { server, address, disk } => {
-                put(Command::Enroll { server: name(server), address: &address, disk: disk.into() }, b"");
+            Step::Join { server, address, disk } => {
+                put(Command::Join { server: name(server), address: &address, disk: disk.into() }, b"");
             }
             Step::SetQuotas { messages, bytes, streams, window, clients, idle } => put(
                 Command::SetQuotas(Quotas {
@@ -255,22 +257,22 @@ impl Run {
                 }),
                 b"",
             ),
-            Step::Post { stream, number, confirmed, to, whom, receipt, expires, content } => {
-                let (number, confirmed) = (Number(number.into()), Number(confirmed.into()));
+            Step::SendWithOptions { stream, number, confirmed, to, whom, receipt, expires, content } => {
+                let (number, confirmed) = (Sequence(number.into()), Sequence(confirmed.into()));
                 let first = to.first().copied().unwrap_or_default();
                 let to = match whom % 4 {
                     0 => Target::Client(name(first)),
                     1 => Target::Clients(to.iter().map(|n| name(*n)).collect()),
-                    2 => Target::Channel(CHANNELS[usize::from(first) % CHANNELS.len()]),
-                    _ => Target::Everybody,
+                    2 => Target::Topic(TOPICS[usize::from(first) % TOPICS.len()]),
+                    _ => Target::ListClientsFuture,
                 };
                 put(
-                    Command::Post {
+                    Command::SendWithOptions {
                         stream: stream.id(),
                         number,
                         confirmed,
                         to,
-                        terms: Terms { receipt, expires_ms: expires.into(), delay_ms: u64::from(whom / 4) },
+                        terms: SendOptions { receipt, expires_ms: expires.into(), delay_ms: u64::from(whom / 4) },
                     },
                     &content,
                 );
@@ -278,36 +280,36 @@ impl Run {
             Step::CollectReceipts { stream, up_to } => {
                 put(Command::CollectReceipts { stream: stream.id(), up_to }, b"");
             }
-            Step::CreateChannel { nonce, channel } => {
-                let channel = CHANNELS[usize::from(channel) % CHANNELS.len()];
-                put(Command::CreateChannel { nonce: nonce.into(), channel }, b"");
+            Step::CreateTopic { nonce, channel } => {
+                let channel = TOPICS[usize::from(channel) % TOPICS.len()];
+                put(Command::CreateTopic { nonce: nonce.into(), channel }, b"");
             }
-            Step::DeleteChannel { channel } => {
-                let channel = CHANNELS[usize::from(channel) % CHANNELS.len()];
-                put(Command::DeleteChannel { nonce: 1, channel }, b"");
+            Step::DeleteTopic { channel } => {
+                let channel = TOPICS[usize::from(channel) % TOPICS.len()];
+                put(Command::DeleteTopic { nonce: 1, channel }, b"");
             }
-            Step::Enlist { nonce, name: n, registration, changes, change, what } => {
+            Step::UpdateClient { nonce, name: n, registration, changes, change, what } => {
                 let expected = registration.map_or(0, |id| id.id().0) + u64::from(changes);
-                let channel = CHANNELS[usize::from(what) % CHANNELS.len()];
-                let pattern = PATTERNS[usize::from(what) % PATTERNS.len()];
+                let channel = TOPICS[usize::from(what) % TOPICS.len()];
+                let pattern = FILTERS[usize::from(what) % FILTERS.len()];
                 let settings = InboxSettings {
-                    overflow: if what % 2 == 0 { Overflow::DropOldest } else { Overflow::Refuse },
+                    overflow: if what % 2 == 0 { Overflow::DropOldest } else { Overflow::Reject },
                     keep_messages: u32::from(what / 2 % 8),
                     keep_ms: u64::from(what / 16),
                 };
                 let change = match change % 5 {
-                    0 => Enlistment::Join(channel),
-                    1 => Enlistment::Leave(channel),
-                    2 => Enlistment::Subscribe(pattern),
-                    3 => Enlistment::Unsubscribe(pattern),
-                    _ => Enlistment::SetInbox(settings),
+                    0 => ClientUpdate::Join(channel),
+                    1 => ClientUpdate::Redirected(channel),
+                    2 => ClientUpdate::SubscribeFilter(pattern),
+                    3 => ClientUpdate::UnsubscribeFilter(pattern),
+                    _ => ClientUpdate::SetInbox(settings),
                 };
-                put(Command::Enlist { nonce: nonce.into(), name: name(n), expected, change }, b"");
+                put(Command::UpdateClient { nonce: nonce.into(), name: name(n), expected, change }, b"");
             }
             Step::Tick => put(Command::Tick, b""),
-            Step::Vanished { registration, epoch, home } => {
+            Step::ConsumerLost { registration, epoch, home } => {
                 let (registration, epoch) = (registration.id(), Epoch(epoch.into()));
-                put(Command::Vanished { registration, epoch, home: name(home) }, b"");
+                put(Command::ConsumerLost { registration, epoch, home: name(home) }, b"");
             }
             Step::AddServer { nonce, server, address } => {
                 let address = format!("host{}:1", address % 3);
@@ -326,11 +328,11 @@ impl Run {
                 self.end_entry(0);
                 self.apply(&bytes.into());
             }
-            Step::Restart { flush_is_lost } => self.restart(flush_is_lost),
+            Step::Recovery { flush_is_lost } => self.restart(flush_is_lost),
         }
     }
 
-    /// Mostly the next sequence of its origin.
+    /// Ends the batch, usually with its origin's next sequence.
     fn end_batch(&mut self, origin: u8, odd: u8, commands: Option<u32>) {
         let next = self.sequences.entry(origin).or_default();
         let sequence = if odd < 200 { *next + 1 } else { u64::from(odd - 200) };
@@ -360,12 +362,12 @@ impl Run {
             let applied = office.apply_entry(index, entry, &mut |effect| effects.push_str(&format!("{effect:?}\n")));
             told.push(format!("{effects}{applied:?}"));
             if applied.is_err() {
-                // The log's next entry has this index, too; nothing may have changed.
+                // A malformed entry must not advance the applied index.
                 assert_eq!(office.applied(), index - 1);
             }
         }
-        assert_eq!(told[0], told[1], "two servers told different effects");
-        assert_eq!(told[0], told[2], "a server that was brought back told different effects");
+        assert_eq!(told[0], told[1], "two replicas produced different effects");
+        assert_eq!(told[0], told[2], "the reloaded replica produced different effects");
     }
 
     fn restart(&mut self, flush_is_lost: bool) {
@@ -375,21 +377,21 @@ impl Run {
         }
         for change in changes {
             match change {
-                Change::Put { key, head, content } => {
+                PresenceUpdate::Put { key, head, content } => {
                     self.disk.insert(key, [&head[..], &content].concat().into());
                 }
-                Change::Remove { key } => drop(self.disk.remove(&key)),
-                Change::RemoveRange { from, to } => self.disk.retain(|key, _| *key < from || *key >= to),
+                PresenceUpdate::Remove { key } => drop(self.disk.remove(&key)),
+                PresenceUpdate::RemoveRange { from, to } => self.disk.retain(|key, _| *key < from || *key >= to),
             }
         }
         self.restarting.changes_durable();
         let records = self.disk.iter().map(|(key, value)| (key.clone(), value.clone()));
-        self.restarting = PostOffice::load(records).expect("a state that was stored can be loaded");
+        self.restarting = StateMachine::load(records).expect("a stored state loads");
         self.compare();
     }
 
     fn compare(&self) {
-        assert_eq!(self.plain[0].digest(), self.plain[1].digest(), "two servers differ");
-        assert_eq!(self.plain[0].digest(), self.restarting.digest(), "a server that was brought back differs");
+        assert_eq!(self.plain[0].digest(), self.plain[1].digest(), "two replicas have different digests");
+        assert_eq!(self.plain[0].digest(), self.restarting.digest(), "the reloaded replica has a different digest");
     }
 }

@@ -1,5 +1,5 @@
-//! The records of a checkpoint, changed in every way that a checksum would not notice because it was made afterwards:
-//! the post office reads them back or says why not, and what it read it can go on from and write down again.
+//! Corrupts checkpoint records above the checksum layer. Loading must either fail with an error or yield a state that
+//! can apply entries and be stored again.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -8,9 +8,9 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::sharing::{Enlistment, InboxSettings, Overflow, Target, Terms};
-use restante_proto::{Epoch, Id, Number, Origin, Position, Time};
-use restante_state::{Change, PostOffice};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::{Epoch, Id, Offset, Origin, Sequence, Time};
+use restante_state::{PresenceUpdate, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 
@@ -33,12 +33,12 @@ enum Edit {
     Remove {
         record: u8,
     },
-    /// The value of one record under the key of another.
+    /// Stores one record's value under another record's key.
     Copy {
         from: u8,
         to: u8,
     },
-    /// A key that is off by a little.
+    /// Changes one byte of a key.
     Rename {
         record: u8,
         at: u8,
@@ -55,7 +55,7 @@ enum Edit {
     },
 }
 
-/// Takes `data` for what happened to the records of a state.
+/// Interprets `data` as edits to the records of a valid state.
 pub fn records(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut records = written().clone();
@@ -64,8 +64,12 @@ pub fn records(data: &[u8]) {
         apply(&mut records, edit);
     }
     let Ok(mut office) = load(&records) else { return };
-    assert_eq!(office.digest(), load(&records).expect("it did so before").digest(), "read twice, differently");
-    // Indexes and times come from a log and a clock, which do not come near their ends.
+    assert_eq!(
+        office.digest(),
+        load(&records).expect("the first load succeeded").digest(),
+        "loading is not deterministic"
+    );
+    // Real log indexes and times never come close to overflowing.
     if office.applied() > 1 << 40 || office.time().0 > 1 << 40 {
         return;
     }
@@ -73,18 +77,18 @@ pub fn records(data: &[u8]) {
     let time = office.time().0 + 1;
     let mut told = 0;
     let entry = entry(time, office.last_sequence(ORIGIN).wrapping_add(1), &commands(index));
-    office.apply_entry(index, &entry, &mut |_| told += 1).expect("an entry of our own");
+    office.apply_entry(index, &entry, &mut |_| told += 1).expect("a valid entry");
     assert!(told > 0);
     store(&mut records, office.take_changes());
     office.changes_durable();
-    let again = load(&records).expect("what was written down is read back");
-    assert_eq!(again.digest(), office.digest(), "what was written down is another state");
+    let again = load(&records).expect("a stored state loads");
+    assert_eq!(again.digest(), office.digest(), "the state changed in a store and load");
 }
 
 const ORIGIN: Origin = Origin { incarnation: 1, boot: 1 };
 
-fn load(records: &Records) -> Result<PostOffice, impl std::fmt::Debug> {
-    PostOffice::load(records.iter().map(|(key, value)| (key.clone(), value.clone())))
+fn load(records: &Records) -> Result<StateMachine, impl std::fmt::Debug> {
+    StateMachine::load(records.iter().map(|(key, value)| (key.clone(), value.clone())))
 }
 
 fn apply(records: &mut Records, edit: Edit) {
@@ -135,14 +139,14 @@ fn apply(records: &mut Records, edit: Edit) {
     }
 }
 
-fn store(records: &mut Records, changes: Vec<Change>) {
+fn store(records: &mut Records, changes: Vec<PresenceUpdate>) {
     for change in changes {
         match change {
-            Change::Put { key, head, content } => {
+            PresenceUpdate::Put { key, head, content } => {
                 records.insert(key, [&head[..], &content].concat().into());
             }
-            Change::Remove { key } => drop(records.remove(&key)),
-            Change::RemoveRange { from, to } => records.retain(|key, _| *key < from || *key >= to),
+            PresenceUpdate::Remove { key } => drop(records.remove(&key)),
+            PresenceUpdate::RemoveRange { from, to } => records.retain(|key, _| *key < from || *key >= to),
         }
     }
 }
@@ -155,65 +159,65 @@ fn entry(time: u64, sequence: u64, commands: &[(Command<'_>, &[u8])]) -> Bytes {
     encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
 }
 
-/// Something of everything, for two clients; `index` is the entry's, so that its ids can be named.
+/// Returns commands that create every kind of record. `index` is the entry's index, from which ids are derived.
 fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     let nonce = u128::from(index) << 8;
     let stream = Id::at(index, 2);
-    let send = |number: u64, to| Command::Send { stream, number: Number(number), confirmed: Number(number / 3), to };
-    let post = |number: u64, to, receipt| Command::Post {
+    let send =
+        |number: u64, to| Command::Send { stream, number: Sequence(number), confirmed: Sequence(number / 3), to };
+    let post = |number: u64, to, receipt| Command::SendWithOptions {
         stream,
-        number: Number(number),
-        confirmed: Number(number / 3),
+        number: Sequence(number),
+        confirmed: Sequence(number / 3),
         to,
-        terms: Terms { receipt, expires_ms: number % 2 * 50, delay_ms: number / 10 * 1000 },
+        terms: SendOptions { receipt, expires_ms: number % 2 * 50, delay_ms: number / 10 * 1000 },
     };
     let enlist =
-        |name, registration: Id, nonce, change| Command::Enlist { nonce, name, expected: registration.0, change };
+        |name, registration: Id, nonce, change| Command::UpdateClient { nonce, name, expected: registration.0, change };
     let (registration, epoch) = (Id::at(index, 1), Epoch(1));
     let attach = Command::Attach { nonce, name: "b", home: "s", expected: Epoch(0), resumes: None, window: 3 };
-    let acknowledge =
-        Command::Acknowledge { registration, epoch, up_to: Position(1), ranges: vec![(Position(3), Position(3))] };
+    let acknowledge = Command::Ack { registration, epoch, up_to: Offset(1), ranges: vec![(Offset(3), Offset(3))] };
     let keeping = InboxSettings { overflow: Overflow::DropOldest, keep_messages: 2, keep_ms: 5000 };
     vec![
         (Command::Register { nonce, name: "a", home: "s" }, b""),
         (Command::Register { nonce, name: "b", home: "s" }, b""),
-        (Command::OpenStream { nonce, name: "a" }, b""),
+        (Command::OpenProducer { nonce, name: "a" }, b""),
         (attach, b""),
         (send(1, "b"), b"one"),
         (send(2, "b"), b"two"),
         (send(3, "b"), b"three"),
-        (send(4, "nobody"), b""),
+        (send(4, "absent"), b""),
         (send(5, "a"), b"four"),
         (acknowledge, b""),
         (Command::AddServer { nonce, server: "s", address: "x:1" }, b""),
         (Command::AddServer { nonce, server: "t", address: "x:2" }, b""),
-        (Command::Enroll { server: "s", address: "x:1", disk: 7 }, b""),
-        (Command::Enroll { server: "t", address: "x:2", disk: nonce + 8 }, b""),
+        (Command::Join { server: "s", address: "x:1", disk: 7 }, b""),
+        (Command::Join { server: "t", address: "x:2", disk: nonce + 8 }, b""),
         (Command::SetDrained { nonce: nonce + 2, server: "s", drained: true }, b""),
         (Command::RemoveServer { nonce: nonce + 1, server: "t" }, b""),
-        (Command::Vanished { registration, epoch, home: "s" }, b""),
+        (Command::ConsumerLost { registration, epoch, home: "s" }, b""),
         (Command::Tick, b""),
-        (Command::CreateChannel { nonce, channel: "x.y" }, b""),
-        (enlist("a", Id::at(index, 0), nonce + 1, Enlistment::Join("x.y")), b""),
-        (enlist("b", Id::at(index, 1), nonce + 1, Enlistment::Subscribe("x.*")), b""),
-        (enlist("b", Id(Id::at(index, 1).0 + 1), nonce + 2, Enlistment::SetInbox(keeping)), b""),
-        (post(6, Target::Channel("x.y"), false), b"to many"),
+        (Command::CreateTopic { nonce, channel: "x.y" }, b""),
+        (enlist("a", Id::at(index, 0), nonce + 1, ClientUpdate::Join("x.y")), b""),
+        (enlist("b", Id::at(index, 1), nonce + 1, ClientUpdate::SubscribeFilter("x.*")), b""),
+        (enlist("b", Id(Id::at(index, 1).0 + 1), nonce + 2, ClientUpdate::SetInbox(keeping)), b""),
+        (post(6, Target::Topic("x.y"), false), b"to many"),
         (post(7, Target::Client("b"), true), b"with a receipt"),
-        (post(8, Target::Clients(vec!["a", "nobody"]), false), b"to none"),
+        (post(8, Target::Clients(vec!["a", "absent"]), false), b"to none"),
         (post(9, Target::Client("b"), true), b"with another receipt"),
-        (post(10, Target::Channel("x.y"), true), b"for later"),
-        (post(11, Target::Clients(vec!["a", "b"]), false), b"for later, too"),
-        (Command::Acknowledge { registration, epoch, up_to: Position(4), ranges: vec![] }, b""),
-        (Command::Acknowledge { registration, epoch, up_to: Position(5), ranges: vec![] }, b""),
+        (post(10, Target::Topic("x.y"), true), b"delayed 1"),
+        (post(11, Target::Clients(vec!["a", "b"]), false), b"delayed message 2"),
+        (Command::Ack { registration, epoch, up_to: Offset(4), ranges: vec![] }, b""),
+        (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![] }, b""),
     ]
 }
 
-/// The records of a small state that has one of each kind.
+/// Returns the records of a small state that contains every record kind.
 fn written() -> &'static Records {
     static WRITTEN: OnceLock<Records> = OnceLock::new();
     WRITTEN.get_or_init(|| {
-        let mut office = PostOffice::new();
-        office.apply_entry(1, &entry(1000, 1, &commands(1)), &mut |_| {}).expect("an entry of our own");
+        let mut office = StateMachine::new();
+        office.apply_entry(1, &entry(1000, 1, &commands(1)), &mut |_| {}).expect("a valid entry");
         let mut records = Records::new();
         store(&mut records, office.take_changes());
         records

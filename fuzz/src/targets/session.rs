@@ -1,5 +1,7 @@
-//! The client's session against servers that answer anything at any time: it neither panics nor spins, whoever asks is
-//! answered once, nobody gets a receipt that no server gave, sends leave in order, and an inbox hands nothing out twice.
+//! Drives the client session against a server that sends arbitrary replies at arbitrary times.
+//!
+//! The session must not panic or spin. Every request completes exactly once, no publish ack is invented, sends go out
+//! in order, and no message is delivered twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,28 +12,28 @@ use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailu
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::{CLIENT_MAGIC, ClusterId, Nonce, Position, SendOutcome};
+use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
 
-use super::wild::{Wild, address, id, name};
-use restante_client::session::{Answer, Next, Operation, Output, Sending, Session};
+use super::wild::{ArbitraryReply, address, id, name};
+use restante_client::session::{AdminRequest, Next, Output, Response, SendAttempt, Session};
 use restante_client::{ClientSettings, Message};
 
 const STEPS_MAX: usize = 400;
-const WINDOW: u32 = 3;
+const IN_FLIGHT: u32 = 3;
 
 #[derive(Debug, Arbitrary)]
 enum Step {
-    Pass(u16),
+    Advance(u16),
     Connected,
     Disconnected,
-    /// Connected, and welcome.
+    /// Connects and completes the handshake.
     Up,
     Transmit,
     Start,
-    OpenStream {
+    OpenProducer {
         name: u8,
     },
-    CloseStream(u8),
+    CloseProducer(u8),
     Send {
         stream: u8,
         bytes: u8,
@@ -41,8 +43,8 @@ enum Step {
     },
     Detach(u8),
     Take(u8),
-    Acknowledge(u8, u8),
-    AcknowledgeOne(u8, u8),
+    Ack(u8, u8),
+    AckOne(u8, u8),
     Flush(u8),
     Register {
         name: u8,
@@ -51,12 +53,12 @@ enum Step {
         name: u8,
         exactly: Option<u8>,
     },
-    Who,
+    Clients,
     Status,
-    Operate(u8),
+    Admin(u8),
     Close,
-    Reply(Wild),
-    /// A reply whose every byte is the input's.
+    Reply(ArbitraryReply),
+    /// A reply frame with a raw payload.
     Bytes(Vec<u8>),
     Frame {
         kind: u8,
@@ -64,36 +66,36 @@ enum Step {
     },
 }
 
-/// The session, what surrounds it, and what an onlooker knows.
-struct Run {
+/// The session under test and the state needed to check it.
+struct ReadRun {
     session: Session,
     now: Duration,
-    /// It asked for a connection, which is not there yet.
+    /// The session requested a connection that is not established yet.
     wanted: bool,
     next_token: usize,
-    /// Who waits for an answer or a receipt, and who has it.
+    /// Tokens of requests and sends that have not completed.
     waiting: BTreeSet<usize>,
     streams: Vec<usize>,
     inboxes: Vec<usize>,
-    nonces: Vec<Nonce>,
-    /// Receipts that were given: number and position, of any stream.
+    nonces: Vec<RequestId>,
+    /// The (sequence, offset) pairs that the server acked, across all producers.
     said: BTreeSet<(u64, u64)>,
-    /// Numbers of a stream that had an answer of any kind, and need not be sent again.
+    /// The (producer, sequence) pairs that got a final response and need no resend.
     settled: BTreeSet<(u64, u64)>,
-    /// The last number of each stream that was sent on this connection.
+    /// The last sequence sent by each producer on this connection.
     last: BTreeMap<u64, u64>,
-    /// What each inbox handed out last.
+    /// The last offset delivered by each consumer.
     taken: BTreeMap<usize, u64>,
     fresh: bool,
 }
 
-/// Takes `data` for what happens to a session.
+/// Decodes `data` as a series of events and applies them to a session.
 pub fn session(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut settings = ClientSettings::new(["0:1", "1:1", "2:1"]);
     settings.stream_window = 5;
     settings.pending_bytes = 4000;
-    let mut run = Run {
+    let mut run = ReadRun {
         session: Session::new(settings, [3; 32]),
         now: Duration::ZERO,
         wanted: false,
@@ -122,10 +124,10 @@ pub fn session(data: &[u8]) {
         run.now += Duration::from_secs(60);
         run.tick();
     }
-    assert!(run.waiting.is_empty(), "{:?} wait for ever", run.waiting);
+    assert!(run.waiting.is_empty(), "requests {:?} never completed", run.waiting);
 }
 
-impl Run {
+impl ReadRun {
     fn token(&mut self) -> usize {
         self.next_token += 1;
         self.waiting.insert(self.next_token);
@@ -141,7 +143,7 @@ impl Run {
                 return;
             }
         }
-        panic!("at {:?} it wants to be ticked at {:?} again and again", self.now, self.session.next_tick());
+        panic!("the session spins: at {:?} its next tick is still {:?}", self.now, self.session.next_tick());
     }
 
     fn outputs(&mut self) {
@@ -149,30 +151,30 @@ impl Run {
             match output {
                 Output::Connect { .. } => self.wanted = true,
                 Output::Disconnect => self.wanted = false,
-                Output::Answered { token, result } => {
-                    assert!(self.waiting.remove(&token), "answered twice, or nobody asked");
+                Output::Response { token, result } => {
+                    assert!(self.waiting.remove(&token), "duplicate or unsolicited response");
                     match result {
-                        Ok(Answer::StreamOpened(key)) => self.streams.push(key),
-                        Ok(Answer::Listening(key)) => {
+                        Ok(Response::ProducerOpened(key)) => self.streams.push(key),
+                        Ok(Response::ConsumerAttached(key)) => {
                             self.taken.remove(&key);
                             self.inboxes.push(key);
                         }
                         _ => {}
                     }
                 }
-                Output::Receipt { token, number, result } => {
+                Output::PublishAck { token, number, result } => {
                     if let Some(token) = token {
-                        assert!(self.waiting.remove(&token), "a receipt twice, or nobody sent that");
+                        assert!(self.waiting.remove(&token), "duplicate or unsolicited publish ack");
                     }
                     if let Ok(receipt) = result {
                         let said = self.said.contains(&(number.0, receipt.position.0));
-                        assert!(said, "nobody said that {number} was accepted at {}", receipt.position);
+                        assert!(said, "the server never acked sequence {number} at offset {}", receipt.position);
                     }
                 }
-                Output::Delivered { token, .. } => {
-                    assert!(self.waiting.remove(&token), "a delivered receipt twice, or nobody asked");
+                Output::DeliveryReceipt { token, .. } => {
+                    assert!(self.waiting.remove(&token), "duplicate or unsolicited delivery receipt");
                 }
-                Output::Attached(_) | Output::Room(_) | Output::Arrived(_) | Output::Acknowledged { .. } => {}
+                Output::Attached(_) | Output::Capacity(_) | Output::Arrived(_) | Output::Acked { .. } => {}
                 Output::Finish => {}
             }
         }
@@ -190,7 +192,7 @@ impl Run {
         let now = self.now;
         let pick = |keys: &[usize], n: u8| keys.get(usize::from(n) % keys.len().max(1)).copied();
         match step {
-            Step::Pass(millis) => {
+            Step::Advance(millis) => {
                 self.now += Duration::from_millis(u64::from(millis));
                 self.tick();
             }
@@ -200,7 +202,7 @@ impl Run {
                 self.session.disconnected(now, "gone");
             }
             Step::Up => {
-                // However long the pause is that it makes before it connects.
+                // Skip the reconnect backoff.
                 if let Some(next) = self.session.next_tick().filter(|_| !self.wanted) {
                     self.now = self.now.max(next);
                     self.tick();
@@ -215,11 +217,11 @@ impl Run {
                 let token = self.token();
                 self.session.start(now, token);
             }
-            Step::OpenStream { name: n } => {
+            Step::OpenProducer { name: n } => {
                 let token = self.token();
                 self.session.open_stream(now, &name(n), token);
             }
-            Step::CloseStream(n) => {
+            Step::CloseProducer(n) => {
                 if let Some(key) = pick(&self.streams, n) {
                     self.streams.retain(|known| *known != key);
                     let token = self.token();
@@ -231,13 +233,15 @@ impl Run {
                 let token = self.token();
                 let message = Message::from("x".repeat(bytes.into()));
                 match self.session.send(now, key, &name(bytes), &message, token) {
-                    Sending::Sent(_) => {}
-                    Sending::Full | Sending::Crowded | Sending::Failed(_) => drop(self.waiting.remove(&token)),
+                    SendAttempt::Sent(_) => {}
+                    SendAttempt::Full | SendAttempt::BufferFull | SendAttempt::Failed(_) => {
+                        drop(self.waiting.remove(&token))
+                    }
                 }
             }
             Step::Attach { name: n } => {
                 let token = self.token();
-                self.session.attach(now, &name(n), WINDOW, token);
+                self.session.attach(now, &name(n), IN_FLIGHT, token);
             }
             Step::Detach(n) => {
                 if let Some(key) = pick(&self.inboxes, n) {
@@ -252,18 +256,18 @@ impl Run {
                 while let Next::Delivery(delivery) = self.session.next_delivery(key) {
                     taken += 1;
                     let before = self.taken.insert(key, delivery.position.0);
-                    assert!(before.is_none_or(|before| before < delivery.position.0), "handed out twice");
+                    assert!(before.is_none_or(|before| before < delivery.position.0), "message delivered twice");
                 }
-                assert!(taken <= WINDOW, "{taken} are more than the window");
+                assert!(taken <= IN_FLIGHT, "{taken} deliveries exceed the prefetch");
             }
-            Step::Acknowledge(n, position) => {
+            Step::Ack(n, position) => {
                 if let Some(key) = pick(&self.inboxes, n) {
-                    self.session.acknowledge(key, Position(position.into()));
+                    self.session.acknowledge(key, Offset(position.into()));
                 }
             }
-            Step::AcknowledgeOne(n, position) => {
+            Step::AckOne(n, position) => {
                 if let Some(key) = pick(&self.inboxes, n) {
-                    self.session.acknowledge_one(key, Position(position.into()));
+                    self.session.acknowledge_one(key, Offset(position.into()));
                 }
             }
             Step::Flush(n) => {
@@ -280,7 +284,7 @@ impl Run {
                 let token = self.token();
                 self.session.deregister(now, &name(n), exactly.map(id), token);
             }
-            Step::Who => {
+            Step::Clients => {
                 let token = self.token();
                 self.session.who(now, None, 10, token);
             }
@@ -288,12 +292,12 @@ impl Run {
                 let token = self.token();
                 self.session.status(now, StatusDetail::default(), token);
             }
-            Step::Operate(n) => {
+            Step::Admin(n) => {
                 let token = self.token();
                 let operation = match n % 3 {
-                    0 => Operation::Add(address(n / 3)),
-                    1 => Operation::Remove { server: name(n / 3), force: n > 99 },
-                    _ => Operation::Transfer(name(n / 3)),
+                    0 => AdminRequest::Add(address(n / 3)),
+                    1 => AdminRequest::Remove { server: name(n / 3), force: n > 99 },
+                    _ => AdminRequest::Transfer(name(n / 3)),
                 };
                 self.session.operate(now, operation, token);
             }
@@ -317,7 +321,7 @@ impl Run {
     fn frame(&mut self, frame: &Frame) {
         if let (REPLY_KIND, Ok((reply, _))) = (frame.kind, frame::take::<Reply>(&frame.payload)) {
             match reply {
-                Reply::Receipts { stream, first, outcomes } => {
+                Reply::PendingAcks { stream, first, outcomes } => {
                     for (number, outcome) in (first.0..).zip(&outcomes) {
                         self.settled.insert((stream.0, number));
                         if let SendOutcome::Accepted(position) = outcome {
@@ -328,7 +332,7 @@ impl Run {
                 Reply::SendFailed {
                     stream,
                     number,
-                    reason: SendFailure::OtherContent | SendFailure::AlreadyAnswered,
+                    reason: SendFailure::ContentMismatch | SendFailure::AlreadyConfirmed,
                 } => drop(self.settled.insert((stream.0, number.0))),
                 _ => {}
             }
@@ -336,7 +340,7 @@ impl Run {
         self.session.received(self.now, frame);
     }
 
-    /// Takes what the session sends, all of which must be well-formed.
+    /// Drains the session's output and checks that it is well-formed.
     fn transmit(&mut self) {
         let mut out = BytesMut::new();
         loop {
@@ -347,20 +351,20 @@ impl Run {
             if out.len() == before {
                 break;
             }
-            assert!(out.len() < 1 << 20, "what it sends has no end");
+            assert!(out.len() < 1 << 20, "unbounded output");
         }
         if out.starts_with(&CLIENT_MAGIC) {
-            assert!(std::mem::take(&mut self.fresh), "the greeting again");
+            assert!(std::mem::take(&mut self.fresh), "protocol magic sent twice");
             drop(out.split_to(CLIENT_MAGIC.len()));
         }
         while let Some(frame) = frame::split(&mut out, limits::CLIENT_FRAME_BYTES_MAX).expect("well-formed frames") {
             match frame.kind {
                 command::KIND => self.sent(&frame),
                 REQUEST_KIND => self.requested(frame::take::<Request>(&frame.payload).expect("a request").0),
-                kind => panic!("it sent a frame of kind {kind}"),
+                kind => panic!("unexpected frame kind {kind}"),
             }
         }
-        assert!(out.is_empty(), "half a frame");
+        assert!(out.is_empty(), "incomplete frame");
     }
 
     fn sent(&mut self, frame: &Frame) {
@@ -370,18 +374,18 @@ impl Run {
             Command::Send { stream, number, .. } => {
                 let last = self.last.insert(stream.0, number.0).unwrap_or(0);
                 let missing = (last + 1..number.0).find(|between| !self.settled.contains(&(stream.0, *between)));
-                assert_eq!(missing, None, "{number} of stream {stream} was sent before it");
+                assert_eq!(missing, None, "sequence {number} of producer {stream} was sent out of order");
             }
-            Command::Enroll { .. }
+            Command::Join { .. }
             | Command::SetQuotas(_)
             | Command::Tick
-            | Command::Vanished { .. }
+            | Command::ConsumerLost { .. }
             | Command::AddServer { .. }
             | Command::RemoveServer { .. }
-            | Command::SetHome { .. }
-            | Command::MoveClients { .. }
-            | Command::AttachApart { .. }
-            | Command::AcknowledgeApart { .. }
+            | Command::AssignServer { .. }
+            | Command::ReassignClients { .. }
+            | Command::AttachSessionless { .. }
+            | Command::AckSessionless { .. }
             | Command::SetDrained { .. } => panic!("no client sends {command:?}"),
             _ => {}
         }
@@ -389,20 +393,20 @@ impl Run {
 
     fn requested(&mut self, request: Request) {
         match request {
-            Request::Who { nonce, .. }
+            Request::Clients { nonce, .. }
             | Request::Status { nonce, .. }
             | Request::AddServer { nonce, .. }
             | Request::RemoveServer { nonce, .. }
             | Request::TransferLeadership { nonce, .. }
             | Request::SetDrained { nonce, .. }
             | Request::Backup { nonce }
-            | Request::Channels { nonce, .. }
-            | Request::Members { nonce, .. }
-            | Request::History { nonce, .. }
+            | Request::Topics { nonce, .. }
+            | Request::MembershipWatcher { nonce, .. }
+            | Request::RetainedPage { nonce, .. }
             | Request::Inbox { nonce, .. }
             | Request::Presence { nonce, .. }
             | Request::ReadBackup { nonce, .. } => self.nonces.push(nonce),
-            Request::Hello { .. } | Request::Ping(_) | Request::Hurry | Request::Goodbye => {}
+            Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => {}
         }
     }
 }

@@ -1,29 +1,29 @@
-//! A snapshot's chunks in any order, damaged, or made by somebody with a checksum of their own: what is finished holds
-//! exactly the records of the chunks that were taken in, and what is not finished changes nothing.
+//! Feeds a snapshot writer reordered, corrupted and forged chunks. A finished snapshot must contain exactly the
+//! accepted records, and an unfinished one must change nothing.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_state::Change;
+use restante_state::PresenceUpdate;
 use restante_storage::{Checkpoint, SnapshotWriter};
 
 use super::checkpoint::{Contents, contain_redb, contents, open};
 use restante_storage::testing::FaultDisk;
 
 const CRC_AT: usize = 8;
-const BEHIND_CRC: usize = 12;
-const END: u16 = 1;
+const CRC_END: usize = 12;
+const KIND_END: u16 = 1;
 
 #[derive(Debug, Arbitrary)]
 enum Step {
-    /// A chunk as it was sent; mostly the next one.
+    /// An unmodified chunk, chosen by index.
     Chunk {
         n: u8,
     },
     Next,
-    /// A chunk with a byte changed, with a checksum that matches or without.
+    /// A chunk with one byte changed, optionally with a recomputed checksum.
     Edited {
         n: u8,
         at: u16,
@@ -42,32 +42,32 @@ enum Step {
         sealed: bool,
     },
     Finish,
-    /// Another snapshot begins.
+    /// Abandons the current snapshot.
     Anew,
 }
 
-struct Run {
+struct ReadRun {
     disk: FaultDisk,
     checkpoint: Checkpoint,
-    /// What the checkpoint holds.
+    /// The checkpoint's expected contents.
     good: Contents,
     writer: Option<SnapshotWriter>,
-    /// What the writer was given, and its last key.
+    /// The records that the current writer accepted.
     given: BTreeMap<Vec<u8>, Bytes>,
     next: usize,
     finished: u64,
 }
 
-/// Takes `data` for what arrives.
+/// Decodes `data` as a series of snapshot chunks and applies them.
 pub fn snapshot(data: &[u8]) {
     contain_redb();
     let mut input = Unstructured::new(data);
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).expect("an empty disk");
-    let old = Change::Put { key: b"old".to_vec(), head: Vec::new(), content: Bytes::from_static(b"state") };
+    let old = PresenceUpdate::Put { key: b"old".to_vec(), head: Vec::new(), content: Bytes::from_static(b"state") };
     checkpoint.flush(&[old], b"old").expect("a disk in memory");
-    let good = contents(&checkpoint).expect("what was flushed");
-    let mut run = Run { disk, checkpoint, good, writer: None, given: BTreeMap::new(), next: 0, finished: 0 };
+    let good = contents(&checkpoint).expect("flushed contents are readable");
+    let mut run = ReadRun { disk, checkpoint, good, writer: None, given: BTreeMap::new(), next: 0, finished: 0 };
     for _ in 0..40 {
         if input.is_empty() {
             break;
@@ -76,13 +76,13 @@ pub fn snapshot(data: &[u8]) {
         run.step(step);
     }
     assert_eq!(contents(&run.checkpoint).expect("whole"), run.good);
-    let Run { disk, checkpoint, writer, good, .. } = run;
+    let ReadRun { disk, checkpoint, writer, good, .. } = run;
     drop((writer, checkpoint));
-    let again = open(&disk.kill()).expect("it opens again");
+    let again = open(&disk.kill()).expect("the checkpoint reopens");
     assert_eq!(contents(&again).expect("whole"), good);
 }
 
-impl Run {
+impl ReadRun {
     fn step(&mut self, step: Step) {
         let sent = sent();
         let nth = |n: u8| &sent[usize::from(n) % sent.len()];
@@ -136,32 +136,32 @@ impl Run {
         }
         let writer = self.writer.get_or_insert_with(|| self.checkpoint.snapshot_writer().expect("a disk in memory"));
         if writer.chunk(chunk).is_err() {
-            // As a server does: the snapshot begins anew.
+            // Like a server, abandon the snapshot after a bad chunk.
             self.writer = None;
             return;
         }
-        let (after, records) = read(chunk).expect("what was taken in is well-formed");
-        assert_eq!(after, self.last_key(), "a chunk that does not follow was taken in");
+        let (after, records) = read(chunk).expect("an accepted chunk is well-formed");
+        assert_eq!(after, self.last_key(), "an out-of-sequence chunk was accepted");
         for (key, value) in records {
             let first = self.given.is_empty();
-            assert!(first || key > self.last_key(), "keys out of order were taken in");
+            assert!(first || key > self.last_key(), "unordered keys were accepted");
             self.given.insert(key, value);
         }
     }
 }
 
-/// A chunk's checksum, made to match.
+/// Recomputes a chunk's checksum.
 fn seal(bytes: &mut [u8]) {
-    if bytes.len() >= BEHIND_CRC {
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..CRC_AT]), &bytes[BEHIND_CRC..]);
-        bytes[CRC_AT..BEHIND_CRC].copy_from_slice(&crc.to_le_bytes());
+    if bytes.len() >= CRC_END {
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..CRC_AT]), &bytes[CRC_END..]);
+        bytes[CRC_AT..CRC_END].copy_from_slice(&crc.to_le_bytes());
     }
 }
 
 fn craft(after: &[u8], records: &[(Vec<u8>, Vec<u8>)], end: bool, miscounted: bool) -> Bytes {
     let mut bytes = b"RSTK".to_vec();
     bytes.extend_from_slice(&1u16.to_le_bytes());
-    bytes.extend_from_slice(&(if end { END } else { 0 }).to_le_bytes());
+    bytes.extend_from_slice(&(if end { KIND_END } else { 0 }).to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     let length = |bytes: &mut Vec<u8>, n: usize| bytes.extend_from_slice(&(n as u32).to_le_bytes());
     length(&mut bytes, records.len() + usize::from(miscounted));
@@ -177,10 +177,10 @@ fn craft(after: &[u8], records: &[(Vec<u8>, Vec<u8>)], end: bool, miscounted: bo
     bytes.into()
 }
 
-/// The key that a chunk follows, and its records.
+/// The key that precedes a chunk, and the chunk's records.
 type Read = (Vec<u8>, Vec<(Vec<u8>, Bytes)>);
 
-/// A chunk as somebody reads it who trusts it.
+/// Decodes a chunk independently of the production parser, without verifying it.
 fn read(chunk: &Bytes) -> Option<Read> {
     fn take(rest: &mut Bytes, n: usize) -> Option<Bytes> {
         (rest.len() >= n).then(|| rest.split_to(n))
@@ -188,7 +188,7 @@ fn read(chunk: &Bytes) -> Option<Read> {
     fn number(rest: &mut Bytes) -> Option<usize> {
         Some(u32::from_le_bytes(take(rest, 4)?[..].try_into().ok()?) as usize)
     }
-    let mut rest = chunk.slice(BEHIND_CRC..);
+    let mut rest = chunk.slice(CRC_END..);
     let (count, after) = (number(&mut rest)?, number(&mut rest)?);
     let after = take(&mut rest, after)?.to_vec();
     let mut records = Vec::new();
@@ -199,12 +199,12 @@ fn read(chunk: &Bytes) -> Option<Read> {
     rest.is_empty().then_some((after, records))
 }
 
-/// The chunks of a snapshot.
+/// Returns the chunks of a valid snapshot.
 fn sent() -> &'static [Bytes] {
     static SENT: OnceLock<Vec<Bytes>> = OnceLock::new();
     SENT.get_or_init(|| {
         let checkpoint = open(&FaultDisk::new()).expect("an empty disk");
-        let put = |i: u64| Change::Put {
+        let put = |i: u64| PresenceUpdate::Put {
             key: i.to_be_bytes().to_vec(),
             head: b"head".to_vec(),
             content: vec![i as u8; (i * 31 % 70) as usize].into(),

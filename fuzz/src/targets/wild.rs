@@ -1,25 +1,24 @@
-//! Replies made of the input's bytes: all kinds, in no order, with numbers that are near enough to what is there to get
-//! somewhere.
+//! Generates server replies from fuzz input, with values small enough to match the session's state often.
 
 use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
-use restante_proto::client::{self, ClientRow, Reply, SendFailure};
+use restante_proto::client::{self, ClientInfo, Reply, SendFailure};
 use restante_proto::{
-    ClusterId, Epoch, Id, Name, Nonce, Number, Position, Refusal, SendOutcome, SendRefusal, ServerAddress, Time,
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress, Time,
 };
 
-/// A reply; its nonce is one of the last that the session sent.
+/// A server reply. Request ids are chosen among those the session sent recently.
 #[derive(Debug, Arbitrary)]
-pub(super) enum Wild {
+pub(super) enum ArbitraryReply {
     Welcome {
         cluster: Option<u8>,
         server: u8,
         servers: Vec<u8>,
     },
     Pong(u64),
-    Move(WildRefusal),
-    Refused(Option<u8>, WildRefusal),
+    Redirect(WildRefusal),
+    Rejected(Option<u8>, WildRefusal),
     Registered(u8, u8),
     Deregistered(u8),
     Opened {
@@ -28,12 +27,12 @@ pub(super) enum Wild {
         registration: u8,
     },
     Closed(u8),
-    Receipts {
+    PendingAcks {
         stream: u8,
         first: u8,
         outcomes: Vec<u8>,
     },
-    /// Of what is expected next, so that sends get anywhere.
+    /// Acks the next expected sequences, so that sends make progress.
     NextReceipts {
         stream: u8,
         count: u8,
@@ -57,7 +56,7 @@ pub(super) enum Wild {
         content_bytes: u8,
         contents: Vec<u8>,
     },
-    Acknowledged {
+    Acked {
         registration: u8,
         epoch: u8,
         up_to: u64,
@@ -67,7 +66,7 @@ pub(super) enum Wild {
         epoch: u8,
         by: Option<u8>,
     },
-    Who {
+    Clients {
         nonce: u8,
         clients: Vec<u8>,
         more: bool,
@@ -84,9 +83,9 @@ pub(super) enum WildRefusal {
     NoLeader,
     DiskFull,
     Stopping,
-    EpochMoved(u8),
+    EpochMismatch(u8),
     TooManyClients,
-    TooManyStreams,
+    TooManyProducers,
     Version,
     WrongCluster,
     Malformed,
@@ -95,24 +94,24 @@ pub(super) enum WildRefusal {
 #[derive(Debug, Arbitrary)]
 pub(super) enum WildFailure {
     Gap(u8),
-    StreamClosed,
-    OtherContent,
-    AlreadyAnswered,
-    WindowFull(u32),
+    ProducerClosed,
+    ContentMismatch,
+    AlreadyConfirmed,
+    TooManyInFlight(u32),
     Unavailable(WildRefusal),
 }
 
-impl Wild {
-    /// What it is, with the contents behind it, for a session that sent commands with these `nonces`, the last one last. The
-    /// sends in `settled`, of a stream each, had their answers.
-    pub(super) fn reply(self, nonces: &[Nonce], settled: &BTreeSet<(u64, u64)>) -> (Reply, Vec<u8>) {
-        // Mostly late ones, which are the ones that wait.
+impl ArbitraryReply {
+    /// Builds the reply and its trailing content bytes. `request_ids` lists the ids the session sent, oldest first.
+    /// `settled` holds the (producer, sequence) pairs that already got a response.
+    pub(super) fn reply(self, nonces: &[RequestId], settled: &BTreeSet<(u64, u64)>) -> (Reply, Vec<u8>) {
+        // Prefer recent request ids, which are likely still pending.
         let nonce = |n: u8| nonces.iter().rev().nth(usize::from(n % 6)).copied().unwrap_or_default();
         let names = |names: Vec<u8>| names.into_iter().take(70).map(address).collect::<Vec<_>>();
         let outcome = |n: u8| match n {
-            0 => SendOutcome::Refused(SendRefusal::InboxFull),
-            1 => SendOutcome::Refused(SendRefusal::NoSuchClient),
-            n => SendOutcome::Accepted(Position(n.into())),
+            0 => SendOutcome::Rejected(SendRejection::InboxFull),
+            1 => SendOutcome::Rejected(SendRejection::NoSuchClient),
+            n => SendOutcome::Accepted(Offset(n.into())),
         };
         let mut contents = Vec::new();
         let reply = match self {
@@ -122,43 +121,43 @@ impl Wild {
                 servers: names(servers),
             },
             Self::Pong(n) => Reply::Pong(n),
-            Self::Move(reason) => Reply::Move { reason: reason.refusal() },
-            Self::Refused(n, refusal) => Reply::Refused { nonce: n.map(nonce), refusal: refusal.refusal() },
+            Self::Redirect(reason) => Reply::Redirect { reason: reason.refusal() },
+            Self::Rejected(n, refusal) => Reply::Rejected { nonce: n.map(nonce), refusal: refusal.refusal() },
             Self::Registered(n, registration) => Reply::Registered { nonce: nonce(n), registration: id(registration) },
             Self::Deregistered(n) => Reply::Deregistered { nonce: nonce(n) },
             Self::Opened { nonce: n, stream, registration } => {
-                Reply::StreamOpened { nonce: nonce(n), stream: id(stream), registration: id(registration) }
+                Reply::ProducerOpened { nonce: nonce(n), stream: id(stream), registration: id(registration) }
             }
-            Self::Closed(n) => Reply::StreamClosed { nonce: nonce(n) },
-            Self::Receipts { stream, first, outcomes } => Reply::Receipts {
+            Self::Closed(n) => Reply::ProducerClosed { nonce: nonce(n) },
+            Self::PendingAcks { stream, first, outcomes } => Reply::PendingAcks {
                 stream: id(stream),
-                first: Number(first.into()),
+                first: Sequence(first.into()),
                 outcomes: outcomes.into_iter().map(outcome).collect(),
             },
             Self::NextReceipts { stream, count } => {
                 let stream = id(stream);
                 let next = (1..).find(|number| !settled.contains(&(stream.0, *number))).unwrap_or(1);
-                let positions = (0..u64::from(count % 6)).map(|n| SendOutcome::Accepted(Position(next + n)));
-                Reply::Receipts { stream, first: Number(next), outcomes: positions.collect() }
+                let positions = (0..u64::from(count % 6)).map(|n| SendOutcome::Accepted(Offset(next + n)));
+                Reply::PendingAcks { stream, first: Sequence(next), outcomes: positions.collect() }
             }
             Self::Failed { stream, number, reason } => {
-                Reply::SendFailed { stream: id(stream), number: Number(number.into()), reason: reason.failure() }
+                Reply::SendFailed { stream: id(stream), number: Sequence(number.into()), reason: reason.failure() }
             }
             Self::Attached { nonce: n, registration, epoch, acknowledged } => Reply::Attached {
                 nonce: nonce(n),
                 registration: id(registration),
                 epoch: Epoch((epoch % 5).into()),
-                acknowledged: Position(acknowledged.into()),
+                acknowledged: Offset(acknowledged.into()),
             },
             Self::Detached(n) => Reply::Detached { nonce: nonce(n) },
             Self::Deliver { registration, epoch, positions, content_bytes, contents: bytes } => {
                 contents = bytes;
                 let deliveries = positions.into_iter().map(|position| client::Delivery {
-                    position: Position(position.into()),
+                    position: Offset(position.into()),
                     message: id(position),
                     from: name(position),
                     stream: id(1),
-                    number: Number(position.into()),
+                    number: Sequence(position.into()),
                     time: Time(0),
                     redelivered: position % 2 == 0,
                     content_bytes: (content_bytes % 4).into(),
@@ -167,23 +166,21 @@ impl Wild {
                 });
                 let deliveries: Vec<_> = deliveries.collect();
                 if content_bytes < 200 {
-                    // As many contents as they say.
+                    // Make the content length match the delivery headers.
                     contents.resize(deliveries.iter().map(|d| d.content_bytes as usize).sum(), 0);
                 }
                 Reply::Deliver { registration: id(registration), epoch: Epoch((epoch % 5).into()), deliveries }
             }
-            Self::Acknowledged { registration, epoch, up_to } => Reply::Acknowledged {
-                registration: id(registration),
-                epoch: Epoch((epoch % 5).into()),
-                up_to: Position(up_to),
-            },
+            Self::Acked { registration, epoch, up_to } => {
+                Reply::Acked { registration: id(registration), epoch: Epoch((epoch % 5).into()), up_to: Offset(up_to) }
+            }
             Self::Fenced { registration, epoch, by } => Reply::Fenced {
                 registration: id(registration),
                 epoch: Epoch((epoch % 5).into()),
                 by: by.map(|n| Epoch((n % 5).into())),
             },
-            Self::Who { nonce: n, clients, more } => {
-                let row = |n| ClientRow {
+            Self::Clients { nonce: n, clients, more } => {
+                let row = |n| ClientInfo {
                     name: name(n),
                     registration: id(n),
                     home: name(n),
@@ -193,7 +190,7 @@ impl Wild {
                     waiting_bytes: 0,
                     streams: 0,
                 };
-                Reply::Who { nonce: nonce(n), clients: clients.into_iter().map(row).collect(), more }
+                Reply::Clients { nonce: nonce(n), clients: clients.into_iter().map(row).collect(), more }
             }
             Self::Done(n) => Reply::Done { nonce: nonce(n) },
             Self::Servers(servers) => Reply::Servers { servers: names(servers) },
@@ -215,20 +212,20 @@ pub(super) fn address(n: u8) -> ServerAddress {
 }
 
 impl WildRefusal {
-    fn refusal(self) -> Refusal {
+    fn refusal(self) -> ErrorCode {
         match self {
-            Self::NotRegistered => Refusal::NotRegistered,
-            Self::RegistrationEnded => Refusal::RegistrationEnded,
-            Self::AlreadyRegistered => Refusal::AlreadyRegistered { registration: id(1) },
-            Self::NoLeader => Refusal::NoLeader,
-            Self::DiskFull => Refusal::DiskFull,
-            Self::Stopping => Refusal::Stopping,
-            Self::EpochMoved(current) => Refusal::EpochMoved { current: Epoch(current.into()) },
-            Self::TooManyClients => Refusal::TooManyClients { quota: 1 },
-            Self::TooManyStreams => Refusal::TooManyStreams { quota: 1 },
-            Self::Version => Refusal::Version { speaks: 9, asked: 1 },
-            Self::WrongCluster => Refusal::WrongCluster { actual: ClusterId(9), expected: ClusterId(7) },
-            Self::Malformed => Refusal::Malformed("because".into()),
+            Self::NotRegistered => ErrorCode::NotRegistered,
+            Self::RegistrationEnded => ErrorCode::RegistrationEnded,
+            Self::AlreadyRegistered => ErrorCode::AlreadyRegistered { registration: id(1) },
+            Self::NoLeader => ErrorCode::NoLeader,
+            Self::DiskFull => ErrorCode::DiskFull,
+            Self::Stopping => ErrorCode::Stopping,
+            Self::EpochMismatch(current) => ErrorCode::EpochMismatch { current: Epoch(current.into()) },
+            Self::TooManyClients => ErrorCode::TooManyClients { quota: 1 },
+            Self::TooManyProducers => ErrorCode::TooManyProducers { quota: 1 },
+            Self::Version => ErrorCode::Version { speaks: 9, asked: 1 },
+            Self::WrongCluster => ErrorCode::WrongCluster { actual: ClusterId(9), expected: ClusterId(7) },
+            Self::Malformed => ErrorCode::Malformed("because".into()),
         }
     }
 }
@@ -236,11 +233,11 @@ impl WildRefusal {
 impl WildFailure {
     fn failure(self) -> SendFailure {
         match self {
-            Self::Gap(expected) => SendFailure::Gap { expected: Number(expected.into()) },
-            Self::StreamClosed => SendFailure::StreamClosed,
-            Self::OtherContent => SendFailure::OtherContent,
-            Self::AlreadyAnswered => SendFailure::AlreadyAnswered,
-            Self::WindowFull(window) => SendFailure::WindowFull { window },
+            Self::Gap(expected) => SendFailure::Gap { expected: Sequence(expected.into()) },
+            Self::ProducerClosed => SendFailure::ProducerClosed,
+            Self::ContentMismatch => SendFailure::ContentMismatch,
+            Self::AlreadyConfirmed => SendFailure::AlreadyConfirmed,
+            Self::TooManyInFlight(window) => SendFailure::TooManyInFlight { window },
             Self::Unavailable(refusal) => SendFailure::Unavailable(refusal.refusal()),
         }
     }

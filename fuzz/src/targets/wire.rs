@@ -1,4 +1,4 @@
-//! A client's connection, in both directions.
+//! Fuzzes the decoders of the client protocol, in both directions.
 
 use std::fmt::Debug;
 
@@ -11,7 +11,7 @@ use restante_state::check_command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Takes `data` for what arrives on a connection.
+/// Decodes `data` both as a stream of client protocol frames and as message content.
 pub fn wire(data: &[u8]) {
     let mut buffer = BytesMut::from(data);
     while let Ok(Some(frame)) = frame::split(&mut buffer, limits::CLIENT_FRAME_BYTES_MAX) {
@@ -34,21 +34,21 @@ fn command(payload: &Bytes) {
     let mut again = BytesMut::new();
     command.put(&mut again, &content);
     let frame = frame::split_bytes(&mut again.freeze()).expect("a frame").expect("a frame");
-    assert_eq!(Command::decode(&frame.payload).expect("what was encoded decodes"), (command, content));
+    assert_eq!(Command::decode(&frame.payload).expect("an encoded command decodes"), (command, content));
 }
 
 fn content(bytes: &Bytes) {
     let Ok((headers, body)) = decode_content(bytes) else { return };
     let again = encode_content(&headers, &body);
-    assert_eq!(decode_content(&again).expect("what was encoded decodes"), (headers, body));
+    assert_eq!(decode_content(&again).expect("encoded content decodes"), (headers, body));
 }
 
-/// What decodes can be encoded, and then decodes as the same.
+/// Asserts that `payload`, if it decodes as a `T`, survives another encode and decode.
 pub fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(payload: &[u8]) {
     let Ok((value, _)) = frame::take::<T>(payload) else { return };
     let mut again = BytesMut::new();
     frame::put_postcard(&mut again, &value);
-    let (decoded, rest) = frame::take::<T>(&again).expect("what was encoded decodes");
+    let (decoded, rest) = frame::take::<T>(&again).expect("an encoded value decodes");
     assert!(rest.is_empty());
     assert_eq!(decoded, value);
 }

@@ -1,4 +1,4 @@
-//! Asks who is there, watches who comes and goes, and asks servers how they stand.
+//! Query workload: lists clients, watches presence and requests server status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,26 +6,27 @@ use std::time::Duration;
 
 use rand::RngExt;
 use restante_client::{Client, Presence, PresenceChange, StatusDetail};
-use restante_proto::client::ClientRow;
+use restante_proto::client::ClientInfo;
 use restante_runtime as runtime;
 
 use super::client::{Rest, SERVICES, again, sleep_in_faults};
 use super::{locker, page, wild};
-use crate::history::{Came, Row, What};
-use crate::scenario::{ClientSeat, Stage};
+use crate::history::{Came, ListedClient, ScenarioName};
+use crate::scenario::{ClientContext, Stage};
 
-/// After so long without news, whoever watches has heard of everything.
+/// A watcher that receives no event for this long is assumed to have caught up.
 const NEWS: Duration = Duration::from_millis(300);
-/// How often whoever watches is compared with the truth, which may have changed just then.
-const LOOKS: u32 = 20;
+/// How often a watcher's view is compared with the client list before a mismatch counts. The list may change during a
+/// comparison.
+const SERVER_CHECK_TICKS: u32 = 20;
 
-pub(super) async fn run(mut seat: ClientSeat, client: Client, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientContext, client: Client, rest: Arc<Rest>) -> Result<(), String> {
     let presence = client.presence();
-    let mut watcher = Watcher { number: seat.journal.next_question(), presence, believes: BTreeMap::new() };
+    let mut watcher = ClusterWatcher { number: seat.journal.next_question(), presence, believes: BTreeMap::new() };
     loop {
         let pause = Duration::from_millis(seat.random.random_range(20..1500));
         sleep_in_faults(&seat.stages, pause).await;
-        // A question who is there goes through the log, and nothing is to be written while the cluster heals.
+        // Listing clients writes a log entry, and the log must stay idle while the cluster heals.
         if seat.stages.have_reached(Stage::Core) {
             break;
         }
@@ -37,7 +38,7 @@ pub(super) async fn run(mut seat: ClientSeat, client: Client, rest: Arc<Rest>) -
     }
     for (healing, service) in SERVICES {
         rest.until(&seat.stages, healing, service).await;
-        if service == Stage::Calm {
+        if service == Stage::Service {
             watcher.compare(&seat, &client).await?;
         }
         rest.at(service);
@@ -45,37 +46,37 @@ pub(super) async fn run(mut seat: ClientSeat, client: Client, rest: Arc<Rest>) -
     Ok(())
 }
 
-/// Follows who comes and goes.
-struct Watcher {
-    /// Counts those who watch, over the whole run.
+/// Builds a view of all clients from presence events.
+struct ClusterWatcher {
+    /// Identifies the watcher within the run.
     number: u64,
     presence: Presence,
-    /// Who is there by all that it was told: each registration's name, home, and whether it is online.
+    /// Name, assigned server and online flag of each registration, according to the events received.
     believes: BTreeMap<u64, (String, String, bool)>,
 }
 
-impl Watcher {
-    /// For a while.
-    async fn watch(&mut self, seat: &mut ClientSeat) -> Result<(), String> {
+impl ClusterWatcher {
+    /// Processes presence events for a random duration.
+    async fn watch(&mut self, seat: &mut ClientContext) -> Result<(), String> {
         let until = runtime::now() + Duration::from_millis(seat.random.random_range(1..1500));
-        // Looking at everybody goes through the log, too.
+        // The watcher's initial listing also writes a log entry, so it stops when the faults end.
         while !seat.stages.have_reached(Stage::Core)
             && self.hear(seat, until.saturating_duration_since(runtime::now())).await?
         {}
         Ok(())
     }
 
-    /// Hears the next change, if one comes within `patience`.
-    async fn hear(&mut self, seat: &ClientSeat, patience: Duration) -> Result<bool, String> {
+    /// Processes the next presence event. Returns `false` if none arrives within `timeout`.
+    async fn hear(&mut self, seat: &ClientContext, patience: Duration) -> Result<bool, String> {
         let Ok(change) = runtime::timeout(patience, self.presence.next()).await else { return Ok(false) };
         let (row, how) = match change {
             Ok(PresenceChange::Registered(row)) => (row, Came::Registered),
             Ok(PresenceChange::Online(row)) => (row, Came::Online),
             Ok(PresenceChange::Offline(row)) => (row, Came::Offline),
-            Ok(PresenceChange::Moved { row, .. }) => (row, Came::Moved),
+            Ok(PresenceChange::Reassigned { row, .. }) => (row, Came::Reassigned),
             Ok(PresenceChange::Deregistered(row)) => (row, Came::Deregistered),
             Err(error) => {
-                again("watching who comes and goes", error).await?;
+                again("watching presence", error).await?;
                 return Ok(true);
             }
         };
@@ -86,16 +87,17 @@ impl Watcher {
         }
         let (name, registration) = (row.name.to_string(), row.registration.0);
         if is_written_down(&name) {
-            seat.journal.write(&seat.process, What::Came { watcher: self.number, name, registration, how });
+            seat.journal.write(&seat.process, ScenarioName::Came { watcher: self.number, name, registration, how });
         }
         Ok(true)
     }
 
-    /// Once nothing more is told, it believes what is so.
-    async fn compare(&mut self, seat: &ClientSeat, client: &Client) -> Result<(), String> {
+    /// Checks that the view matches the client list once no more events arrive.
+    async fn compare(&mut self, seat: &ClientContext, client: &Client) -> Result<(), String> {
         let mut differs = String::new();
-        for look in 1..=LOOKS {
-            // It may still be on its way through everybody, which takes long where servers are far away and tell of one at a time.
+        for look in 1..=SERVER_CHECK_TICKS {
+            // The initial listing may still be running. It is slow with high latency and one client per page, so each
+            // attempt waits longer.
             while self.hear(seat, NEWS * look * look).await? {}
             match client.who().await {
                 Ok(rows) => {
@@ -106,52 +108,53 @@ impl Watcher {
                     let believes = |id| self.believes.get(id).filter(|believed| is.get(id) != Some(believed));
                     let wrong = is.keys().chain(self.believes.keys()).find(|id| is.get(id) != self.believes.get(id));
                     differs = wrong.map_or_else(String::new, |id| {
-                        format!("registration {id} is {:?}, and believed to be {:?}", is.get(id), believes(id))
+                        format!("registration {id} is {:?}, but the events imply {:?}", is.get(id), believes(id))
                     });
                 }
-                Err(error) => again("asking who is there", error).await?,
+                Err(error) => again("listing clients", error).await?,
             }
         }
-        Err(format!("whoever was told of every change does not know who is there: {differs}"))
+        Err(format!("presence events do not add up to the client list: {differs}"))
     }
 }
 
-/// What is told of a client whenever it changes.
-fn believed(row: &ClientRow) -> (String, String, bool) {
+/// The fields of a client that presence events keep up to date.
+fn believed(row: &ClientInfo) -> (String, String, bool) {
     (row.name.to_string(), row.home.to_string(), row.online)
 }
 
-/// Whether journals tell if somebody is registered. Of what is said wildly, of pages and of lockers, they do not.
+/// Whether the journals record this name's registrations. The fuzz, inbox viewer and read-your-writes workloads keep no
+/// journal.
 fn is_written_down(name: &str) -> bool {
     !wild::NAMES.contains(&name) && !page::is_shown(name) && !locker::is_one(name)
 }
 
-/// Asks who is there.
-async fn list(seat: &ClientSeat, client: &Client) -> Result<(), String> {
+/// Lists the clients and records the result.
+async fn list(seat: &ClientContext, client: &Client) -> Result<(), String> {
     let question = seat.journal.next_question();
-    seat.journal.write(&seat.process, What::Asking { question });
+    seat.journal.write(&seat.process, ScenarioName::Listing { question });
     match client.who().await {
         Ok(rows) => {
-            let row = |row: ClientRow| Row {
+            let row = |row: ClientInfo| ListedClient {
                 name: row.name.to_string(),
                 registration: row.registration.0,
                 waiting: row.waiting,
             };
             let clients = rows.into_iter().map(row).filter(|row| is_written_down(&row.name)).collect();
-            seat.journal.write(&seat.process, What::Listed { question, clients });
+            seat.journal.write(&seat.process, ScenarioName::Listed { question, clients });
             Ok(())
         }
-        Err(error) => again("asking who is there", error).await,
+        Err(error) => again("listing clients", error).await,
     }
 }
 
-/// Asks a server how it stands.
-async fn look(seat: &ClientSeat, client: &Client) -> Result<(), String> {
+/// Requests a server's status and records it.
+async fn look(seat: &ClientContext, client: &Client) -> Result<(), String> {
     match client.status_with(StatusDetail { digest: true, disk: false }).await {
         Ok(status) => {
-            // A state that changes all the time has no digest to be compared.
+            // A server whose state keeps changing may not report a digest.
             let Some(digest) = status.digest else { return Ok(()) };
-            let told = What::Told {
+            let told = ScenarioName::ServerStatus {
                 server: status.server.to_string(),
                 term: status.term,
                 leads: status.role == "leader",
@@ -161,6 +164,6 @@ async fn look(seat: &ClientSeat, client: &Client) -> Result<(), String> {
             seat.journal.write(&seat.process, told);
             Ok(())
         }
-        Err(error) => again("asking for the status", error).await,
+        Err(error) => again("requesting status", error).await,
     }
 }

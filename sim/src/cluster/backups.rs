@@ -1,47 +1,49 @@
-//! Makes backups while others send, at the pace of whoever writes them down. What each is good for is judged by the runner. Some are
-//! forgotten half-way, by a program that goes on with other things.
+//! Backup workload: downloads backups under load, sometimes slowly, and abandons some half-way. The runner checks their
+//! contents.
 
 use std::time::Duration;
 
 use rand::RngExt;
 use restante_client::{BackupError, Client, Error};
-use restante_proto::Refusal;
+use restante_proto::ErrorCode;
 
 use super::client::{again, sleep_in_faults};
-use crate::history::{Backup, What};
-use crate::scenario::{ClientSeat, Stage};
+use crate::history::{Backup, ScenarioName};
+use crate::scenario::{ClientContext, Stage};
 
-pub(super) async fn run(mut seat: ClientSeat, client: Client) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientContext, client: Client) -> Result<(), String> {
     loop {
         let pause = Duration::from_millis(seat.random.random_range(200..5000));
         sleep_in_faults(&seat.stages, pause).await;
-        // It is made of a state that is up to date, which goes through the log, and nothing is to be written while the cluster heals.
+        // A backup starts with a read barrier, which writes a log entry, and the log must stay idle while the cluster
+        // heals.
         if seat.stages.have_reached(Stage::Core) {
             return Ok(());
         }
         let question = seat.journal.next_question();
-        seat.journal.write(&seat.process, What::SavingBackup { question });
+        seat.journal.write(&seat.process, ScenarioName::SavingBackup { question });
         match save(&mut seat, &client).await {
             Ok(Some(bytes)) => {
-                seat.journal.write(&seat.process, What::SavedBackup { question, backup: Backup::new(bytes) });
+                seat.journal.write(&seat.process, ScenarioName::SavedBackup { question, backup: Backup::new(bytes) });
             }
             Ok(None) => {}
-            // Its server died, stands still, has no disk for it, or has others to make: another one is begun some time later.
-            Err(BackupError::Client(Error::Refused(
-                Refusal::BackupEnded { .. }
-                | Refusal::TooManyBackups { .. }
-                | Refusal::NoLeader
-                | Refusal::DiskFull
-                | Refusal::Stopping,
+            // The server crashed, is paused, has a full disk or is busy with other backups. The next iteration starts a
+            // new backup.
+            Err(BackupError::Client(Error::Rejected(
+                ErrorCode::BackupAborted { .. }
+                | ErrorCode::TooManyBackups { .. }
+                | ErrorCode::NoLeader
+                | ErrorCode::DiskFull
+                | ErrorCode::Stopping,
             ))) => {}
-            Err(BackupError::Client(error)) => again("making a backup", error).await?,
-            Err(error) => return Err(format!("making a backup: {error}")),
+            Err(BackupError::Client(error)) => again("taking a backup", error).await?,
+            Err(error) => return Err(format!("taking a backup: {error}")),
         }
     }
 }
 
-/// `None` if it is forgotten.
-async fn save(seat: &mut ClientSeat, client: &Client) -> Result<Option<Vec<u8>>, BackupError> {
+/// Downloads one backup. Returns `None` if it was abandoned on purpose.
+async fn save(seat: &mut ClientContext, client: &Client) -> Result<Option<Vec<u8>>, BackupError> {
     let slow = if seat.random.random_bool(0.3) { seat.random.random_range(1..500) } else { 0 };
     let forgets = seat.random.random_bool(0.3);
     let (mut backup, mut bytes) = (client.backup().await?, Vec::new());

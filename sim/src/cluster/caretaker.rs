@@ -1,5 +1,5 @@
-//! Somebody who looks after the servers: when one stands still, he has its clients moved to others at once. If it was only for a moment,
-//! they are there after all, and so is the server: it has to tell them.
+//! Failover workload: when a server is paused, reassigns all clients to other servers at once. After a short pause the
+//! old server still has their connections and must redirect them.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use restante_runtime::BoxFuture;
 use serde_json::json;
 
 use super::client::{branch, sleep_in_faults};
-use super::http::{Browser, PATIENCE};
+use super::http::{Browser, TIMEOUT};
 use crate::context;
 use crate::plan::{Fault, HostFault};
-use crate::scenario::{ClientSeat, Stage};
+use crate::scenario::{ClientContext, Stage};
 
-/// So soon he notices it.
+/// Time from the start of a pause until the clients are reassigned.
 const NOTICES: Duration = Duration::from_millis(20);
 
-pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientContext) -> Result<(), String> {
     let plan = seat.plan.clone();
     for interval in &plan.faults {
         let Fault::Host(HostFault::Pause(server)) = &interval.fault else { continue };
         let others: Vec<&String> = plan.servers.iter().filter(|other| *other != server).collect();
         let now = context::with(|run| run.elapsed()).unwrap_or_default();
         let Some(until) = (Duration::from(interval.at) + NOTICES).checked_sub(now) else { continue };
-        // Clients stand still, too, and whoever leads by then has no name yet.
+        // Skip pauses of clients, and pauses of `leader`, which is not resolved to a server name yet.
         if others.is_empty() || others.len() == plan.servers.len() {
             continue;
         }
@@ -38,9 +38,9 @@ pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
             let body = json!({ "client_id": client, "server": to });
             let mut browser = Browser::new(branch(&mut seat));
             browser.avoid(server);
-            // Whether it comes about makes no difference to anybody but that client.
+            // The response is ignored: a failed reassignment is harmless.
             moves.push(Box::pin(async move {
-                drop(browser.ask("POST", "/check_and_move", Some(&body), PATIENCE).await);
+                drop(browser.ask("POST", "/check_and_move", Some(&body), TIMEOUT).await);
             }));
         }
         join_all(moves).await;

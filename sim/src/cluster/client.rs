@@ -1,5 +1,4 @@
-//! One life of a client: it registers, sends through streams and reads its inbox, and does whatever else the plan's mix
-//! gives it to do.
+//! One client process. It registers, produces and consumes, and runs the other workloads that the plan's mix enables.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use restante_client::{Client, ClientSettings, Delivery, Error, Registration};
-use restante_proto::{Name, Refusal};
+use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -19,20 +18,20 @@ use super::{
     addresses, asking, backups, by_hand, caretaker, http, http_reader, locker, onlooker, page, reader, renewal,
     requests, sender, sharing, visitor, wild,
 };
-use crate::history::{Journal, Process, What};
-use crate::random::{Stream, stream};
-use crate::scenario::{ClientSeat, Stage, Stages};
+use crate::history::{Journal, Process, ScenarioName};
+use crate::random::{SeededRng, stream};
+use crate::scenario::{ClientContext, Stage, Stages};
 
-/// The pause before something that failed is asked again.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay before retrying a failed operation.
+const RESTART_DELAY: Duration = Duration::from_millis(50);
 
-/// See `start_server` for why it is boxed here.
-pub(super) fn start(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
+/// Starts a client process.
+pub(super) fn start(seat: ClientContext) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(run(seat))
 }
 
-async fn run(mut seat: ClientSeat) -> Result<(), String> {
-    let (me, asked) = Me::new(&seat)?;
+async fn run(mut seat: ClientContext) -> Result<(), String> {
+    let (me, asked) = LocalServer::new(&seat)?;
     let me = Arc::new(me);
     let mix = seat.plan.mix.clone();
     let client = connect(&mut seat).await?;
@@ -53,8 +52,8 @@ async fn run(mut seat: ClientSeat) -> Result<(), String> {
     let rest = Arc::new(Rest::new(programs, &seat));
     let mut parts = Vec::new();
     for program in 0..mix.programs {
-        // The first one shares the reader's connection, and others may: they wait for the same room then, and their receipts come
-        // between each other's.
+        // The first producer shares the consumer's connection, and others may. Producers on one connection compete for
+        // its capacity, and their publish acks interleave.
         let shared = program == 0 || seat.random.random_bool(0.5);
         let own = if shared && !me.quits { client.clone() } else { connect(&mut seat).await? };
         let share = u64::from(seat.plan.messages) / mix.programs;
@@ -113,7 +112,7 @@ async fn run(mut seat: ClientSeat) -> Result<(), String> {
     if me.speaks_v1 && (me.asks || me.browses) {
         parts.push(boxed(onlooker::run(branch(&mut seat))));
     }
-    // The first that fails ends the client, and with it the run: what the others miss for it would hide the reason.
+    // Fail on the first task error. Otherwise the follow-up failures of other tasks would hide the cause.
     let ends = |part| async { runtime::spawn(part).await.map_err(|error| error.to_string())? };
     try_join_all(parts.into_iter().map(ends)).await?;
     client.close().await;
@@ -124,50 +123,51 @@ fn boxed(part: impl Future<Output = Result<(), String>> + Send + 'static) -> Box
     Box::pin(part)
 }
 
-/// Who a client is, over all its lives: what one of them asked for may come to be in the next one.
+/// A client's identity and enabled workloads. They are the same after every restart, because a request from one process
+/// may take effect during the next.
 #[derive(Debug)]
-pub(super) struct Me {
+pub(super) struct LocalServer {
     pub(super) name: Name,
     process: Process,
     journal: Journal,
-    /// Its registration may end under it, since it asks for that itself.
+    /// The client deregisters and registers again, so its registration may end at any time.
     pub(super) renews: bool,
-    /// The cluster closes its streams when they are silent.
+    /// The cluster closes idle producers in this run.
     pub(super) streams_end: bool,
-    /// Its programs close with sends on their way, and come back.
+    /// Producers close their connection with sends in flight, then reconnect.
     pub(super) quits: bool,
-    /// Others attach to its inbox more often.
+    /// Consumers replace each other more often.
     pub(super) is_stolen_from: bool,
     pub(super) sends_by_hand: bool,
-    /// It reads by HTTP, and sends by it, too.
+    /// The client consumes over HTTP, and also sends over HTTP.
     pub(super) browses: bool,
-    /// Then it sends by `/v1`, and not by the older routes.
+    /// HTTP sends use `/v1` instead of the legacy routes.
     pub(super) speaks_v1: bool,
-    /// And reads by it, too.
+    /// HTTP consumers use `/v1` too.
     pub(super) reads_v1: bool,
-    /// And over WebSockets, too. One asks to be the reader when it opens: a late one takes the inbox from whoever has it by then.
+    /// Some consumers use WebSockets. A socket attaches when it opens, so a delayed one can fence the current consumer.
     pub(super) opens_sockets: bool,
     asks: bool,
-    /// It makes backups.
+    /// Runs the backup workload.
     saves: bool,
-    /// It says whatever a client may say.
+    /// Runs the protocol fuzzer.
     is_wild: bool,
-    /// It has a page that shows another inbox.
+    /// Runs the inbox viewer workload.
     has_a_page: bool,
-    /// It asks every server when all is calm.
+    /// Runs the health workload. Set for the first client only.
     comes_by: bool,
-    /// It has channels, sends to many, and asks what becomes of it.
+    /// Runs the fan-out workload: topics, several recipients and delivery receipts.
     shares: bool,
-    /// It asks others and waits for their replies.
+    /// Runs the requesting side of the request/reply workload.
     requests: bool,
-    /// To whoever replies for it.
+    /// Passes received requests to the replier task.
     asked: UnboundedSender<Delivery>,
     registration: Mutex<Option<Registration>>,
 }
 
-impl Me {
-    /// With the requests that its readers will be delivered.
-    fn new(seat: &ClientSeat) -> Result<(Self, UnboundedReceiver<Delivery>), String> {
+impl LocalServer {
+    /// Draws the profile from the seed. Also returns the receiver for the requests that the client's consumers get.
+    fn new(seat: &ClientContext) -> Result<(Self, UnboundedReceiver<Delivery>), String> {
         let mix = &seat.plan.mix;
         let mut random = stream(seat.plan.seed, &format!("habits of {}", seat.process.client));
         let mut is = |share| random.random_range(0..100) < share;
@@ -195,39 +195,39 @@ impl Me {
             asked,
             registration: Mutex::default(),
         };
-        // It does not tell which message of several inboxes is the same one, as the judge of sharing wants to know.
+        // `/v1` does not expose the message id, which the fan-out checker needs to match copies in different inboxes.
         me.reads_v1 = me.speaks_v1 && mix.share == 0;
         me.opens_sockets &= me.reads_v1;
         Ok((me, requests))
     }
 
-    /// The same client as whoever reads another inbox of its own. That one's registration stays.
+    /// The profile for the client's `n`th inbox, which is never deregistered.
     fn other_inbox(&self, n: u64) -> Result<Self, String> {
         Ok(Self {
             name: Name::new(&format!("{}.{n}", self.name)).map_err(|error| error.to_string())?,
             process: self.process.clone(),
             journal: self.journal.clone(),
             renews: false,
-            // Nobody replies to what is asked there: replies come from the client's own name.
+            // Requests to extra inboxes get no reply, because replies are sent under the client's main name.
             asked: unbounded_channel().0,
             registration: Mutex::default(),
             ..*self
         })
     }
 
-    /// Its registration, as far as this life knows.
+    /// The latest registration known to this process.
     pub(super) fn registration(&self) -> Option<Registration> {
         self.registration.lock().clone()
     }
 
-    /// Registers until it is so. An earlier life of this client may have done it.
+    /// Registers, retrying until it succeeds. An earlier process of this client may already have registered the name.
     pub(super) async fn register(&self, client: &Client) -> Result<(), String> {
         let (name, question) = (self.name.to_string(), self.journal.next_question());
         loop {
-            self.write(What::Registering { name: name.clone(), question });
+            self.write(ScenarioName::Registering { name: name.clone(), question });
             let registration = match in_time::<_>(self.pen(), "registering", client.register(&self.name)).await {
                 Ok(registration) => registration,
-                Err(Error::Refused(Refusal::AlreadyRegistered { registration: id })) => {
+                Err(Error::Rejected(ErrorCode::AlreadyRegistered { registration: id })) => {
                     Registration { name: self.name.clone(), id, home: self.name.clone() }
                 }
                 Err(error) => {
@@ -235,53 +235,54 @@ impl Me {
                     continue;
                 }
             };
-            self.write(What::Registered { name, question, registration: registration.id.0 });
+            self.write(ScenarioName::Registered { name, question, registration: registration.id.0 });
             *self.registration.lock() = Some(registration);
             return Ok(());
         }
     }
 
-    /// A reader has a request in its hands.
+    /// Hands a received request to the replier task.
     pub(super) fn is_asked(&self, request: Delivery) {
-        // Nobody takes it if the client is about to end.
+        // The replier is gone if the client is shutting down.
         let _ = self.asked.send(request);
     }
 
-    /// Whether that error only says that the registration has ended, which this client may have asked for.
+    /// Whether `error` is explained by this client's own deregistration, or by an idle producer being closed.
     pub(super) fn expects(&self, error: &Error) -> bool {
         let ended = matches!(
             error,
             Error::RegistrationEnded { .. }
-                | Error::StreamLost { .. }
-                | Error::Refused(Refusal::NotRegistered | Refusal::RegistrationEnded)
+                | Error::ProducerLost { .. }
+                | Error::Rejected(ErrorCode::NotRegistered | ErrorCode::RegistrationEnded)
         );
-        ended && self.renews || self.streams_end && matches!(error, Error::StreamLost { .. })
+        ended && self.renews || self.streams_end && matches!(error, Error::ProducerLost { .. })
     }
 
-    /// After an error: waits a little and registers again if that may help; any other error is returned.
+    /// Prepares a retry after `error`: backs off, and registers again if the registration may have ended. Fails if the
+    /// error is not retryable.
     pub(super) async fn recover(&self, client: &Client, what: &str, error: Error) -> Result<(), String> {
         if !self.expects(&error) {
             return again(what, error).await;
         }
-        runtime::sleep(PAUSE).await;
+        runtime::sleep(RESTART_DELAY).await;
         self.register(client).await
     }
 
-    pub(super) fn write(&self, what: What) {
+    pub(super) fn write(&self, what: ScenarioName) {
         self.journal.write(&self.process, what);
     }
 
-    /// What [`in_time`] writes with.
+    /// The journal and process that [`with_deadline`] records to.
     pub(super) fn pen(&self) -> (&Journal, &Process) {
         (&self.journal, &self.process)
     }
 }
 
-/// When there are fresh sends after the faults, each time behind the stage in which it heals. A run without a core passes that
-/// one's service by.
-pub(super) const SERVICES: [(Stage, Stage); 2] = [(Stage::Core, Stage::CoreService), (Stage::Heal, Stage::Calm)];
+/// Pairs of a healing stage and the service stage after it, in which new sends must succeed. A run without a core skips
+/// `CoreService`.
+pub(super) const SERVICES: [(Stage, Stage); 2] = [(Stage::Core, Stage::CoreService), (Stage::Heal, Stage::Service)];
 
-/// Tells when all programs of a client that send have nothing more to send in a stage.
+/// Writes a journal record when all sending tasks of a client have finished a stage.
 #[derive(Debug)]
 pub(super) struct Rest {
     programs: u64,
@@ -291,19 +292,19 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    fn new(programs: u64, seat: &ClientSeat) -> Self {
+    fn new(programs: u64, seat: &ClientContext) -> Self {
         let (process, journal) = (seat.process.clone(), seat.journal.clone());
         Self { programs, rested: Mutex::default(), process, journal }
     }
 
-    /// One more program sends nothing while it heals, and waits for the service behind that.
+    /// Marks the calling task idle during `healing`, then waits for `service` to start.
     pub(super) async fn until(&self, stages: &Stages, healing: Stage, service: Stage) {
         stages.reached(healing).await;
         self.at(healing);
         stages.reached(service).await;
     }
 
-    /// One more program has nothing more to send in `stage`.
+    /// Records that one more task has finished sending in `stage`.
     pub(super) fn at(&self, stage: Stage) {
         let rested = {
             let mut all = self.rested.lock();
@@ -312,30 +313,30 @@ impl Rest {
             *rested
         };
         if rested == self.programs {
-            self.journal.write(&self.process, What::Rested { stage });
+            self.journal.write(&self.process, ScenarioName::DoneSending { stage });
         }
     }
 }
 
-/// Whether it happens this time: so many times of a hundred. Nothing is drawn for what never happens, so that a mix that
-/// leaves it out draws as if it did not exist.
-pub(super) fn chance(random: &mut Stream, share: u64) -> bool {
+/// Returns `true` with a probability of `share` percent. A share of 0 draws no random number, so a disabled feature
+/// does not shift other draws.
+pub(super) fn chance(random: &mut SeededRng, share: u64) -> bool {
     share > 0 && random.random_range(0..100) < share
 }
 
-/// Waits so long, or until the faults are over.
+/// Sleeps for `duration`, or until the faults end.
 pub(super) async fn sleep_in_faults(stages: &Stages, duration: Duration) {
     let sleep = runtime::sleep(duration);
     if let Either::Right(_) = select(std::pin::pin!(sleep), std::pin::pin!(stages.reached(Stage::Core))).await {}
 }
 
-/// Waits until then, or until the run ends. Says whether it does.
+/// Sleeps until `until`, or until the run ends. Returns whether the run ended.
 pub(super) async fn sleep_in_run(stages: &Stages, until: Instant) -> bool {
     let ended = std::pin::pin!(stages.reached(Stage::Stop));
-    matches!(select(ended, Box::pin(runtime::sleep_until(until))).await, Either::Left(_))
+    matches!(select(ended, Box::pin(runtime::sleep_until(until))).await, Either::Recovered(_))
 }
 
-/// Waits until a reader is to leave: at that moment if there is one, and else when the run ends.
+/// Waits until a consumer should leave: at `leaves` if given, and at the latest when the run ends.
 pub(super) async fn until_leaving(stages: &Stages, leaves: Option<Instant>) {
     match leaves {
         Some(moment) => {
@@ -345,9 +346,9 @@ pub(super) async fn until_leaving(stages: &Stages, leaves: Option<Instant>) {
     }
 }
 
-/// The same seat with random numbers of its own, so that parts that run at once do not move each other's draws.
-pub(super) fn branch(seat: &mut ClientSeat) -> ClientSeat {
-    ClientSeat {
+/// Copies the context with an independent RNG, so that concurrent tasks do not affect each other's draws.
+pub(super) fn branch(seat: &mut ClientContext) -> ClientContext {
+    ClientContext {
         process: seat.process.clone(),
         host: seat.host.clone(),
         plan: seat.plan.clone(),
@@ -357,12 +358,12 @@ pub(super) fn branch(seat: &mut ClientSeat) -> ClientSeat {
     }
 }
 
-pub(super) fn fork(random: &mut Stream) -> Stream {
+pub(super) fn fork(random: &mut SeededRng) -> SeededRng {
     rand::SeedableRng::from_rng(random)
 }
 
-/// A client that knows some of the servers and may prefer one.
-pub(super) async fn connect(seat: &mut ClientSeat) -> Result<Client, String> {
+/// Connects a client that knows a random subset of the servers and may prefer one.
+pub(super) async fn connect(seat: &mut ClientContext) -> Result<Client, String> {
     let mut servers = seat.plan.servers.clone();
     servers.shuffle(&mut seat.random);
     servers.truncate(seat.random.random_range(1..=servers.len()));
@@ -375,8 +376,8 @@ pub(super) async fn connect(seat: &mut ClientSeat) -> Result<Client, String> {
         tune(&mut settings, &mut seat.random);
     }
     loop {
-        // What it knows may be servers that were all replaced meanwhile. It looks for them until whoever runs this client
-        // tells it of others: when it gives up, and when the faults are over.
+        // All servers that the client knows may have been replaced. It gets the full list, as if from an operator, when
+        // connecting fails or the faults end.
         let over = seat.stages.have_reached(Stage::Core);
         if over {
             settings.servers = all_servers(seat);
@@ -389,25 +390,25 @@ pub(super) async fn connect(seat: &mut ClientSeat) -> Result<Client, String> {
         };
         let starting = Client::start(settings.clone(), seat.host.clone());
         let started = match select(std::pin::pin!(starting), std::pin::pin!(told)).await {
-            Either::Left((started, _)) => started,
+            Either::Recovered((started, _)) => started,
             Either::Right(_) => continue,
         };
         match started {
             Ok(client) => return Ok(client),
             Err(Error::Unreachable { .. }) => {
                 settings.servers = all_servers(seat);
-                runtime::sleep(PAUSE).await;
+                runtime::sleep(RESTART_DELAY).await;
             }
-            Err(Error::NoSuchHome { .. }) => settings.home = None,
+            Err(Error::NoSuchServer { .. }) => settings.home = None,
             Err(error) => return Err(format!("connecting: {error}")),
         }
     }
 }
 
-/// Settings that are allowed and that hardly anybody has: what waits for room, for a receipt or for an answer does so all the time.
-fn tune(settings: &mut ClientSettings, random: &mut Stream) {
+/// Draws valid but extreme settings, so that waiting for capacity, publish acks and responses happens constantly.
+fn tune(settings: &mut ClientSettings, random: &mut SeededRng) {
     let mut millis = |range| Duration::from_millis(random.random_range(range));
-    // With more patience than the plan allows anybody to need, whoever is forgotten shows.
+    // A timeout above the plan's liveness bound exposes lost wakeups that a retry would hide.
     settings.timeout = millis(1_000..20_000);
     settings.silence = millis(300..1_000);
     settings.confirm_after = millis(0..1_000);
@@ -416,31 +417,31 @@ fn tune(settings: &mut ClientSettings, random: &mut Stream) {
     settings.pending_bytes = *[1, 1 << 10, 32 << 10, 1 << 20].choose(random).unwrap_or(&1);
 }
 
-/// Every server that there may ever be.
-fn all_servers(seat: &ClientSeat) -> Vec<String> {
+/// The addresses of all servers, including spares.
+fn all_servers(seat: &ClientContext) -> Vec<String> {
     seat.plan.server_hosts().iter().flat_map(|server| addresses(&seat.plan, server)).collect()
 }
 
-/// The longest that a client's settings let it wait for an answer.
-const LONGEST: Duration = Duration::from_secs(20);
+/// The largest request timeout that [`tune`] can set.
+const DURATION_MAX: Duration = Duration::from_secs(20);
 
-/// Waits for what the library says has an end, whatever goes wrong: if it has not, the run fails.
+/// Awaits a client call that is documented to finish under any fault, and fails the run if it does not.
 pub(super) async fn in_time<T>(
     (journal, process): (&Journal, &Process),
     what: &'static str,
     asked: impl Future<Output = T>,
 ) -> T {
     let question = journal.next_question();
-    journal.write(process, What::Waiting { question, what });
+    journal.write(process, ScenarioName::CallStarted { question, what });
     let answer = in_the_end::<T>(what, asked).await;
-    journal.write(process, What::Waited { question });
+    journal.write(process, ScenarioName::CallFinished { question });
     answer
 }
 
 async fn in_the_end<T>(what: &'static str, asked: impl Future<Output = T>) -> T {
     let mut asked = std::pin::pin!(asked);
-    // A process that stood still finds all its times over at once: the library, too, has some more then.
-    for patience in [LONGEST, LONGEST / 5, LONGEST / 5] {
+    // After a process pause all timers fire at once, so the library gets two extra grace periods.
+    for patience in [DURATION_MAX, DURATION_MAX / 5, DURATION_MAX / 5] {
         if let Ok(answer) = runtime::timeout(patience, asked.as_mut()).await {
             return answer;
         }
@@ -449,11 +450,11 @@ async fn in_the_end<T>(what: &'static str, asked: impl Future<Output = T>) -> T 
     asked.await
 }
 
-/// Waits a little after an error that says to ask again; any other is returned.
+/// Backs off after a retryable error. Returns any other error, prefixed with `what`.
 pub(super) async fn again(what: &str, error: Error) -> Result<(), String> {
     match error {
         Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. } => {
-            runtime::sleep(PAUSE).await;
+            runtime::sleep(RESTART_DELAY).await;
             Ok(())
         }
         other => Err(format!("{what}: {other}")),

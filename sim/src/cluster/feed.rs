@@ -1,23 +1,24 @@
-//! The client's end of server-sent events.
+//! A minimal client for server-sent events.
 
 use std::io;
 
 use restante_runtime::Connection;
-use serde_json::Value;
+use serde_json::EffectiveValue;
 use tokio::io::AsyncWriteExt;
 
 use super::http::{fill, head};
 
-/// An open one.
+/// An open event stream.
 pub(super) struct Feed {
     connection: Connection,
     buffer: Vec<u8>,
-    /// The id of the last event that had one, with which whoever lost the connection comes again.
+    /// The most recent event id, used to resume after a disconnect.
     pub last: Option<String>,
 }
 
 impl Feed {
-    /// Asks for one, as somebody who has seen the event of that id `last`. The status of the answer if it is refused.
+    /// Opens a stream, resuming after event id `last`. The inner error is the HTTP status if the server rejects the
+    /// request.
     pub async fn open(
         mut connection: Connection,
         host: &str,
@@ -25,7 +26,7 @@ impl Feed {
         last: Option<String>,
     ) -> io::Result<Result<Self, u64>> {
         let seen = last.as_ref().map(|last| format!("last-event-id: {last}\r\n")).unwrap_or_default();
-        // Of this version an answer has no other frames than its own, and ends with its connection.
+        // HTTP/1.0 avoids chunked encoding: the body ends when the connection closes.
         let request = format!("GET {target} HTTP/1.0\r\nhost: {host}\r\n{seen}\r\n");
         connection.writer.write_all(request.as_bytes()).await?;
         connection.writer.flush().await?;
@@ -34,8 +35,8 @@ impl Feed {
         Ok(if status == 200 { Ok(Self { connection, buffer, last }) } else { Err(status) })
     }
 
-    /// The next event: its name and what it says. Nothing is lost if it is not waited for to the end.
-    pub async fn next(&mut self) -> io::Result<(String, Value)> {
+    /// Returns the next event's name and data. Cancel safe.
+    pub async fn next(&mut self) -> io::Result<(String, EffectiveValue)> {
         loop {
             let Some(end) = self.buffer.windows(2).position(|window| window == b"\n\n") else {
                 fill(&mut self.connection, &mut self.buffer).await?;
@@ -45,7 +46,7 @@ impl Feed {
             let bad = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
             let text = String::from_utf8(text).map_err(|error| bad(error.to_string()))?;
             let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-            // Without a name it is a comment, or says how long to wait before the next attempt.
+            // A block without an event name is a comment or a `retry` hint.
             let (Some(event), Some(data)) = (field("event"), field("data")) else { continue };
             if let Some(id) = field("id") {
                 self.last = Some(id.to_owned());

@@ -1,47 +1,47 @@
-//! What the frames between Restante's servers and clients say, in a few words.
+//! Summarizes Restante's client and peer frames for traces and reports.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use restante_broker::raft::{EntryContent, EntryOutline, Outline, outline};
+use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, outline};
 use restante_proto::batch::{Batch, decode_entry, take_batch};
 use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, decode_content};
 use restante_proto::frame::{self, Frame};
 use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
 use restante_proto::{
-    CLIENT_MAGIC, Incarnation, Nonce, Number, PEER_MAGIC, Position, RegistrationId, SendOutcome, StreamId,
+    CLIENT_MAGIC, Offset, PEER_MAGIC, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
 };
 
 use crate::history::SendKey;
-use crate::record::{Interpreter, Said, Sort};
+use crate::record::{FrameDecoder, FrameSummary, Traffic};
 
-/// Remembers of earlier frames what later ones refer to.
+/// Describes frames, remembering the ids that later frames refer to.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    incarnations: BTreeMap<Incarnation, String>,
-    /// Who asked something that is answered by its nonce.
-    askers: BTreeMap<Nonce, String>,
+    incarnations: BTreeMap<ReplicaId, String>,
+    /// The client name for each request id.
+    askers: BTreeMap<RequestId, String>,
     registrations: BTreeMap<RegistrationId, String>,
-    /// Which send a number of a stream is.
-    sends: BTreeMap<(StreamId, Number), SendKey>,
-    /// Which send a position of an inbox is.
-    positions: BTreeMap<(RegistrationId, Position), SendKey>,
-    /// What the answers are about that are still to come, by connection: they come in the order of the questions.
-    questions: BTreeMap<String, VecDeque<(Sort, Vec<SendKey>)>>,
+    /// The send behind each producer sequence.
+    sends: BTreeMap<(ProducerId, Sequence), SendKey>,
+    /// The send at each inbox offset.
+    positions: BTreeMap<(RegistrationId, Offset), SendKey>,
+    /// The unanswered appends of each connection. Responses arrive in request order.
+    questions: BTreeMap<String, VecDeque<(Traffic, Vec<SendKey>)>>,
 }
 
-impl Interpreter for Frames {
+impl FrameDecoder for Frames {
     fn prelude(&self, first: &[u8; 4]) -> Option<usize> {
         [CLIENT_MAGIC, PEER_MAGIC].contains(first).then_some(first.len())
     }
 
-    fn said(&mut self, connection: &str, _: bool, frame: &Frame) -> Said {
+    fn said(&mut self, connection: &str, _: bool, frame: &Frame) -> FrameSummary {
         let said = match frame.kind {
             command::KIND => {
                 let mut sends = Vec::new();
                 self.command(&frame.payload, &mut sends)
-                    .map(|text| Said { sort: Sort::Client, text, sends })
+                    .map(|text| FrameSummary { sort: Traffic::Client, text, sends })
                     .map_err(|error| error.to_string())
             }
             REQUEST_KIND => self.request(&frame.payload).map_err(|error| error.to_string()),
@@ -49,7 +49,9 @@ impl Interpreter for Frames {
             peer::FORWARD => self.forward(&frame.payload),
             _ => self.between_servers(connection, frame),
         };
-        said.unwrap_or_else(|problem| Said::new(Sort::Other, format!("malformed (kind {}): {problem}", frame.kind)))
+        said.unwrap_or_else(|problem| {
+            FrameSummary::new(Traffic::Other, format!("malformed (kind {}): {problem}", frame.kind))
+        })
     }
 
     fn incarnations(&self) -> BTreeMap<u64, String> {
@@ -58,19 +60,19 @@ impl Interpreter for Frames {
 }
 
 impl Frames {
-    fn server(&self, incarnation: Incarnation) -> String {
-        self.incarnations.get(&incarnation).cloned().unwrap_or_else(|| format!("incarnation {incarnation}"))
+    fn server(&self, incarnation: ReplicaId) -> String {
+        self.incarnations.get(&incarnation).cloned().unwrap_or_else(|| format!("replica {incarnation}"))
     }
 
     fn owner(&self, registration: RegistrationId) -> String {
         self.registrations.get(&registration).cloned().unwrap_or_else(|| format!("registration {registration}"))
     }
 
-    fn asks(&mut self, nonce: Nonce, name: &str) {
+    fn asks(&mut self, nonce: RequestId, name: &str) {
         self.askers.insert(nonce, name.to_owned());
     }
 
-    fn asker(&self, nonce: Nonce) -> String {
+    fn asker(&self, nonce: RequestId) -> String {
         self.askers.get(&nonce).cloned().unwrap_or_default()
     }
 
@@ -87,13 +89,13 @@ impl Frames {
                 }
                 format!("Send #{number} to {to} ({} B){again}", content.len())
             }
-            Command::Acknowledge { registration, epoch, up_to, ranges } => {
+            Command::Ack { registration, epoch, up_to, ranges } => {
                 let ranges: Vec<String> = ranges.iter().map(|(from, to)| format!("{from}..{to}")).collect();
                 let ranges = if ranges.is_empty() { String::new() } else { format!(" and {}", ranges.join(", ")) };
                 sends.extend(self.positions.get(&(registration, up_to)).cloned());
-                format!("Acknowledge {} up to {up_to}{ranges}, epoch {epoch}", self.owner(registration))
+                format!("Ack {} up to {up_to}{ranges}, epoch {epoch}", self.owner(registration))
             }
-            Command::Confirm { confirmed, .. } => format!("Confirm receipts up to {confirmed}"),
+            Command::Confirm { confirmed, .. } => format!("Confirm publish acks up to {confirmed}"),
             Command::Register { nonce, name, home } => {
                 self.asks(nonce, name);
                 format!("Register {name} at {home}")
@@ -102,48 +104,50 @@ impl Frames {
                 self.asks(nonce, name);
                 format!("Deregister {name}")
             }
-            Command::OpenStream { nonce, name } => {
+            Command::OpenProducer { nonce, name } => {
                 self.asks(nonce, name);
-                format!("Open a stream of {name}")
+                format!("Open a producer for {name}")
             }
-            Command::CloseStream { stream, .. } => format!("Close stream {stream}"),
+            Command::CloseProducer { stream, .. } => format!("Close producer {stream}"),
             Command::Attach { nonce, name, home, expected, resumes, window } => {
                 self.asks(nonce, name);
                 let how = if resumes.is_some() { "resumes" } else { "new" };
-                format!("Attach to {name} at {home}, after epoch {expected}, {how}, window {window}")
+                format!("Attach to {name} at {home}, after epoch {expected}, {how}, prefetch {window}")
             }
             Command::Detach { registration, epoch, .. } => {
                 format!("Detach from {}, epoch {epoch}", self.owner(registration))
             }
-            Command::Vanished { registration, epoch, home } => {
-                format!("The reader of {} vanished from {home}, epoch {epoch}", self.owner(registration))
+            Command::ConsumerLost { registration, epoch, home } => {
+                format!("Consumer of {} lost at {home}, epoch {epoch}", self.owner(registration))
             }
-            Command::Enroll { server, .. } => format!("Enroll a disk of {server}"),
+            Command::Join { server, .. } => format!("Join a new replica of {server}"),
             Command::AddServer { server, address, .. } => format!("Add server {server} at {address}"),
             Command::RemoveServer { server, .. } => format!("Remove server {server}"),
-            Command::SetHome { name, home, .. } => format!("Make {home} the home of {name}"),
-            Command::MoveClients { from, to, .. } => format!("Move clients from {from} to {}", to.join(", ")),
-            Command::AttachApart { nonce, name, expected, window, .. } => {
+            Command::AssignServer { name, home, .. } => format!("Assign {name} to {home}"),
+            Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),
+            Command::AttachSessionless { nonce, name, expected, window, .. } => {
                 self.asks(nonce, name);
-                format!("Attach to {name} without a session, after epoch {expected}, window {window}")
+                format!("Attach to {name} without a session, after epoch {expected}, prefetch {window}")
             }
-            Command::AcknowledgeApart { name, epoch, up_to, .. } => {
-                format!("Acknowledge {name} up to {up_to} without a session, epoch {epoch}")
+            Command::AckSessionless { name, epoch, up_to, .. } => {
+                format!("Ack {name} up to {up_to} without a session, epoch {epoch}")
             }
             Command::SetDrained { server, drained: true, .. } => format!("Drain server {server}"),
             Command::SetDrained { server, drained: false, .. } => format!("Undrain server {server}"),
-            Command::Post { stream, number, to, terms, .. } => {
+            Command::Publication { stream, number, to, terms, .. } => {
                 if let Some(send) = decode_content(&content).ok().and_then(|(_, body)| SendKey::of_body(&body).0) {
                     self.sends.insert((stream, number), send.clone());
                     sends.push(send);
                 }
-                let receipt = if terms.receipt { ", with a delivered receipt" } else { "" };
+                let receipt = if terms.receipt { ", with a delivery receipt" } else { "" };
                 format!("Send #{number} to {to:?} ({} B){receipt}", content.len())
             }
-            Command::CollectReceipts { stream, up_to } => format!("Collect receipts of {stream} behind {up_to}"),
-            Command::CreateChannel { channel, .. } => format!("Create channel {channel}"),
-            Command::DeleteChannel { channel, .. } => format!("Delete channel {channel}"),
-            Command::Enlist { nonce, name, expected, change } => {
+            Command::CollectReceipts { stream, up_to } => {
+                format!("Collect delivery receipts of {stream} after {up_to}")
+            }
+            Command::CreateTopic { channel, .. } => format!("Create topic {channel}"),
+            Command::DeleteTopic { channel, .. } => format!("Delete topic {channel}"),
+            Command::UpdateClient { nonce, name, expected, change } => {
                 self.asks(nonce, name);
                 format!("{change:?} for {name}, after {expected} changes")
             }
@@ -152,48 +156,54 @@ impl Frames {
         })
     }
 
-    fn request(&mut self, payload: &Bytes) -> Result<Said, postcard::Error> {
+    fn request(&mut self, payload: &Bytes) -> Result<FrameSummary, postcard::Error> {
         let (request, _) = frame::take::<Request>(payload)?;
         Ok(match request {
-            Request::Hello { .. } => Said::new(Sort::Hello, "Hello"),
-            Request::Ping(_) => Said::new(Sort::Heartbeat, "Ping"),
-            Request::Who { .. } => Said::new(Sort::Client, "Who"),
-            Request::Status { .. } => Said::new(Sort::Client, "Status"),
-            Request::Hurry => Said::new(Sort::Client, "Hurry"),
-            Request::Channels { .. } => Said::new(Sort::Client, "Channels"),
-            Request::Members { channel, .. } => Said::new(Sort::Client, format!("Members of {channel}")),
-            Request::History { client, from, .. } => {
-                Said::new(Sort::Client, format!("What {client} has kept from {from} on"))
+            Request::Hello { .. } => FrameSummary::new(Traffic::Hello, "Hello"),
+            Request::Ping(_) => FrameSummary::new(Traffic::Heartbeat, "Ping"),
+            Request::PlayerId { .. } => FrameSummary::new(Traffic::Client, "ListClients"),
+            Request::Status { .. } => FrameSummary::new(Traffic::Client, "Status"),
+            Request::Flush => FrameSummary::new(Traffic::Client, "Flush"),
+            Request::TopicList { .. } => FrameSummary::new(Traffic::Client, "ListTopics"),
+            Request::MembershipChecker { channel, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Subscribers of {channel}"))
             }
-            Request::Inbox { client, .. } => Said::new(Sort::Client, format!("How {client}'s inbox is set up")),
+            Request::History { client, from, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Retained messages of {client} from {from}"))
+            }
+            Request::Inbox { client, .. } => FrameSummary::new(Traffic::Client, format!("Inbox settings of {client}")),
             Request::Presence { since, .. } => {
                 let since = since.map_or("now".to_owned(), |since| format!("entry {since}"));
-                Said::new(Sort::Client, format!("Who came and went behind {since}"))
+                FrameSummary::new(Traffic::Client, format!("Presence since {since}"))
             }
-            Request::Goodbye => Said::new(Sort::Hello, "Goodbye"),
+            Request::Goodbye => FrameSummary::new(Traffic::Hello, "Goodbye"),
             Request::AddServer { server, .. } => {
-                Said::new(Sort::Client, format!("Add server {} at {}", server.name, server.address))
+                FrameSummary::new(Traffic::Client, format!("Add server {} at {}", server.name, server.address))
             }
             Request::RemoveServer { server, force, .. } => {
-                let force = if force { ", even if too few of the others are up" } else { "" };
-                Said::new(Sort::Client, format!("Remove server {server}{force}"))
+                let force = if force { ", forced" } else { "" };
+                FrameSummary::new(Traffic::Client, format!("Remove server {server}{force}"))
             }
             Request::SetDrained { server, drained, .. } => {
                 let what = if drained { "Drain" } else { "Undrain" };
-                Said::new(Sort::Client, format!("{what} server {server}"))
+                FrameSummary::new(Traffic::Client, format!("{what} server {server}"))
             }
-            Request::TransferLeadership { server, .. } => Said::new(Sort::Client, format!("Let {server} lead")),
-            Request::Backup { .. } => Said::new(Sort::Client, "Begin a backup"),
-            Request::ReadBackup { offset, .. } => Said::new(Sort::Client, format!("More of the backup, from {offset}")),
+            Request::TransferLeadership { server, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
+            }
+            Request::Backup { .. } => FrameSummary::new(Traffic::Client, "Start a backup"),
+            Request::ReadBackup { offset, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Read the backup from byte {offset}"))
+            }
         })
     }
 
-    fn reply(&mut self, payload: &Bytes) -> Result<Said, postcard::Error> {
+    fn reply(&mut self, payload: &Bytes) -> Result<FrameSummary, postcard::Error> {
         let (reply, content) = frame::take::<Reply>(payload)?;
-        let client = |text: String| Said::new(Sort::Client, text);
+        let client = |text: String| FrameSummary::new(Traffic::Client, text);
         Ok(match reply {
-            Reply::Welcome { server, .. } => Said::new(Sort::Hello, format!("Welcome at {server}")),
-            Reply::Pong(_) => Said::new(Sort::Heartbeat, "Pong"),
+            Reply::Welcome { server, .. } => FrameSummary::new(Traffic::Hello, format!("Welcome at {server}")),
+            Reply::Pong(_) => FrameSummary::new(Traffic::Heartbeat, "Pong"),
             Reply::Registered { nonce, registration } => {
                 self.registrations.insert(registration, self.asker(nonce));
                 client(format!("Registered {}", self.owner(registration)))
@@ -201,26 +211,26 @@ impl Frames {
             Reply::Delivered { stream, number, fate, .. } => {
                 let sends = self.sends.get(&(stream, number)).cloned().into_iter().collect();
                 let (acknowledged, ended) = (fate.acknowledged, fate.ended + fate.expired + fate.dropped);
-                let text = format!("Send #{number} was acknowledged by {acknowledged}, {ended} were gone");
-                Said { sort: Sort::Client, text, sends }
+                let text = format!("Delivery receipt for send #{number}: {acknowledged} acked, {ended} discarded");
+                FrameSummary { sort: Traffic::Client, text, sends }
             }
             Reply::Withdrawn { registration, position, .. } => {
-                client(format!("Position {position} of {} waits no more", self.owner(registration)))
+                client(format!("Offset {position} of {} withdrawn", self.owner(registration)))
             }
-            Reply::Channels { channels, .. } => client(format!("{} channels", channels.len())),
-            Reply::Members { members, .. } => client(format!("{} members", members.len())),
-            Reply::History { messages, .. } => client(format!("{} messages are kept", messages.len())),
-            Reply::Inbox { settings, kept, .. } => client(format!("{settings:?}, {kept} are kept")),
+            Reply::TopicList { channels, .. } => client(format!("{} topics", channels.len())),
+            Reply::MembershipChecker { members, .. } => client(format!("{} subscribers", members.len())),
+            Reply::History { messages, .. } => client(format!("{} retained messages", messages.len())),
+            Reply::Inbox { settings, kept, .. } => client(format!("{settings:?}, {kept} retained")),
             Reply::Presence { up_to, events: Some(events), .. } => {
-                client(format!("{} came or went up to entry {up_to}", events.len()))
+                client(format!("{} presence events up to entry {up_to}", events.len()))
             }
             Reply::Presence { up_to, events: None, .. } => {
-                client(format!("Who came and went up to {up_to} is not known"))
+                client(format!("Presence events up to entry {up_to} are unavailable"))
             }
             Reply::Done { .. } => client("Done".to_owned()),
-            Reply::BackupBegun { .. } => client("The backup has begun".to_owned()),
+            Reply::BackupStarted { .. } => client("Backup started".to_owned()),
             Reply::BackupPart { last, .. } => {
-                let last = if last { ", the last ones" } else { "" };
+                let last = if last { ", final part" } else { "" };
                 client(format!("{} bytes of the backup{last}", content.len()))
             }
             Reply::Servers { servers } => {
@@ -228,58 +238,60 @@ impl Frames {
                 client(format!("The servers are {}", names.join(", ")))
             }
             Reply::Deregistered { .. } => client("Deregistered".to_owned()),
-            Reply::StreamOpened { nonce, stream, registration } => {
+            Reply::ProducerOpened { nonce, stream, registration } => {
                 self.registrations.insert(registration, self.asker(nonce));
-                client(format!("Stream {stream} of {} is open", self.owner(registration)))
+                client(format!("Producer {stream} of {} opened", self.owner(registration)))
             }
-            Reply::StreamClosed { .. } => client("Stream closed".to_owned()),
-            Reply::Receipts { stream, first, outcomes } => self.receipts(stream, first, &outcomes),
+            Reply::ProducerClosed { .. } => client("Producer closed".to_owned()),
+            Reply::PendingAcks { stream, first, outcomes } => self.receipts(stream, first, &outcomes),
             Reply::SendFailed { stream, number, reason } => {
                 let sends = self.sends.get(&(stream, number)).cloned().into_iter().collect();
-                Said { sort: Sort::Client, text: format!("Send #{number} failed: {reason}"), sends }
+                FrameSummary { sort: Traffic::Client, text: format!("Send #{number} failed: {reason}"), sends }
             }
             Reply::Attached { nonce, registration, epoch, acknowledged } => {
                 self.registrations.insert(registration, self.asker(nonce));
                 let owner = self.owner(registration);
-                client(format!("Attached to {owner}, epoch {epoch}, acknowledged up to {acknowledged}"))
+                client(format!("Attached to {owner}, epoch {epoch}, acked up to {acknowledged}"))
             }
             Reply::Detached { .. } => client("Detached".to_owned()),
             Reply::Deliver { registration, epoch, deliveries } => {
                 self.deliver(registration, epoch.0, &deliveries, content)
             }
-            Reply::Acknowledged { registration, up_to, .. } => Said {
-                sort: Sort::Client,
-                text: format!("Acknowledged {} up to {up_to}", self.owner(registration)),
+            Reply::Acked { registration, up_to, .. } => FrameSummary {
+                sort: Traffic::Client,
+                text: format!("Acked {} up to {up_to}", self.owner(registration)),
                 sends: self.positions.get(&(registration, up_to)).cloned().into_iter().collect(),
             },
             Reply::Fenced { registration, epoch, by } => {
-                let by = by.map_or("the end of the registration".to_owned(), |by| format!("epoch {by}"));
-                client(format!("Epoch {epoch} of {} is over: {by}", self.owner(registration)))
+                let by = by.map_or("deregistration".to_owned(), |by| format!("epoch {by}"));
+                client(format!("Epoch {epoch} of {} fenced by {by}", self.owner(registration)))
             }
-            Reply::Refused { refusal, .. } => client(format!("Refused: {refusal}")),
-            Reply::Move { reason } => client(format!("Move to another server: {reason}")),
-            Reply::Who { clients, .. } => client(format!("Who: {} clients", clients.len())),
+            Reply::Rejected { refusal, .. } => client(format!("Rejected: {refusal}")),
+            Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
+            Reply::PlayerId { clients, .. } => client(format!("{} clients", clients.len())),
             Reply::Status { .. } => client("Status".to_owned()),
         })
     }
 
-    fn receipts(&self, stream: StreamId, first: Number, outcomes: &[SendOutcome]) -> Said {
-        let numbers = (first.0..).map(Number);
+    fn receipts(&self, stream: ProducerId, first: Sequence, outcomes: &[SendOutcome]) -> FrameSummary {
+        let numbers = (first.0..).map(Sequence);
         let sends = numbers.clone().zip(outcomes).filter_map(|(n, _)| self.sends.get(&(stream, n)).cloned()).collect();
         let told: Vec<String> = numbers
             .zip(outcomes)
             .map(|(number, outcome)| match outcome {
                 SendOutcome::Accepted(position) => format!("{number} at {position}"),
-                SendOutcome::Refused(why) => format!("{number}: {why}"),
-                SendOutcome::Reached { inboxes, full } => format!("{number} in {inboxes} inboxes, {full} were full"),
-                SendOutcome::Scheduled(time) => format!("{number} to come at {time}"),
+                SendOutcome::Rejected(why) => format!("{number}: {why}"),
+                SendOutcome::FanoutAccepted { inboxes, full } => {
+                    format!("{number} in {inboxes} inboxes, {full} were full")
+                }
+                SendOutcome::Scheduled(time) => format!("{number} delayed until {time}"),
             })
             .collect();
-        let text = format!("Receipt {}", shortened(&told));
-        Said { sort: Sort::Client, text, sends }
+        let text = format!("Publish ack {}", shortened(&told));
+        FrameSummary { sort: Traffic::Client, text, sends }
     }
 
-    fn deliver(&mut self, inbox: RegistrationId, epoch: u64, deliveries: &[Delivery], content: &[u8]) -> Said {
+    fn deliver(&mut self, inbox: RegistrationId, epoch: u64, deliveries: &[Delivery], content: &[u8]) -> FrameSummary {
         let (mut rest, mut sends, mut told) = (content, Vec::new(), Vec::new());
         for delivery in deliveries {
             let (content, after) = rest.split_at(rest.len().min(delivery.content_bytes as usize));
@@ -293,16 +305,16 @@ impl Frames {
             told.push(format!("{} from {}{again}", delivery.position, delivery.from));
         }
         let text = format!("Deliver to {}, epoch {epoch}: {}", self.owner(inbox), shortened(&told));
-        Said { sort: Sort::Client, text, sends }
+        FrameSummary { sort: Traffic::Client, text, sends }
     }
 
-    fn forward(&mut self, payload: &Bytes) -> Result<Said, String> {
+    fn forward(&mut self, payload: &Bytes) -> Result<FrameSummary, String> {
         let batch = take_batch(&mut payload.clone()).map_err(|error| error.to_string())?;
         let mut sends = Vec::new();
         let told = self.batch(&batch, &mut sends);
         let from = self.server(batch.header.origin.incarnation);
         let text = format!("Batch {} of {from}: {}", batch.header.sequence, shortened(&told));
-        Ok(Said { sort: Sort::Batch, text, sends })
+        Ok(FrameSummary { sort: Traffic::Batch, text, sends })
     }
 
     fn batch(&mut self, batch: &Batch, sends: &mut Vec<SendKey>) -> Vec<String> {
@@ -315,89 +327,94 @@ impl Frames {
         told
     }
 
-    fn between_servers(&mut self, connection: &str, frame: &Frame) -> Result<Said, String> {
+    fn between_servers(&mut self, connection: &str, frame: &Frame) -> Result<FrameSummary, String> {
         if let Some(outline) = outline(frame)? {
             return Ok(self.raft(connection, outline));
         }
         let text = |sort| {
             let text = frame::take::<String>(&frame.payload).map_or_else(|_| String::new(), |(text, _)| text);
-            Said::new(sort, format!("Not now: {text}"))
+            FrameSummary::new(sort, format!("Unavailable: {text}"))
         };
         let bad = |error: postcard::Error| error.to_string();
         Ok(match frame.kind {
-            peer::HELLO => {
+            peer::HANDSHAKE_TIMEOUT => {
                 let (hello, _) = frame::take::<Hello>(&frame.payload).map_err(bad)?;
                 if let Some(incarnation) = hello.from {
                     self.incarnations.insert(incarnation, hello.name.to_string());
                 }
                 let purpose = format!("{:?}", hello.purpose).to_lowercase();
-                Said::new(Sort::Hello, format!("Hello from {}, for {purpose}", hello.name))
+                FrameSummary::new(Traffic::Hello, format!("Hello from {}, for {purpose}", hello.name))
             }
             peer::HELLO_REPLY => match frame::take::<HelloReply>(&frame.payload).map_err(bad)?.0 {
-                HelloReply::Welcome => Said::new(Sort::Hello, "Welcome"),
-                HelloReply::Refused(refusal) => Said::new(Sort::Hello, format!("Refused: {refusal}")),
+                HelloReply::Welcome => FrameSummary::new(Traffic::Hello, "Welcome"),
+                HelloReply::Rejected(refusal) => FrameSummary::new(Traffic::Hello, format!("Rejected: {refusal}")),
             },
             peer::BOOTSTRAP => match frame::take::<Bootstrap>(&frame.payload).map_err(bad)?.0 {
-                Bootstrap::Probe { .. } => Said::new(Sort::Hello, "What are you?"),
-                Bootstrap::Join { .. } => Said::new(Sort::Hello, "Take my new disk in"),
+                Bootstrap::Probe { .. } => FrameSummary::new(Traffic::Hello, "Bootstrap probe"),
+                Bootstrap::Subscribe { .. } => FrameSummary::new(Traffic::Hello, "Join request"),
             },
             peer::BOOTSTRAP_REPLY => {
                 let reply = frame::take::<BootstrapReply>(&frame.payload).map_err(bad)?.0;
-                Said::new(Sort::Hello, founding(&reply))
+                FrameSummary::new(Traffic::Hello, founding(&reply))
             }
             peer::SNAPSHOT_CHUNK => {
-                Said::new(Sort::Snapshot, format!("Part of a snapshot ({} B)", frame.payload.len()))
+                FrameSummary::new(Traffic::Snapshot, format!("Snapshot chunk ({} B)", frame.payload.len()))
             }
-            peer::SNAPSHOT_END => Said::new(Sort::Snapshot, "End of the snapshot"),
-            peer::SNAPSHOT_GOES_ON => Said::new(Sort::Snapshot, "The snapshot is still being taken in"),
-            peer::SNAPSHOT_REPLY => Said::new(Sort::Snapshot, "Snapshot installed"),
-            peer::TRANSFER_REPLY => Said::new(Sort::Vote, "Transfer answered"),
-            peer::FORWARD_REFUSED => text(Sort::Batch),
-            peer::UNAVAILABLE => text(Sort::Other),
-            kind => Said::new(Sort::Other, format!("a frame of kind {kind} ({} B)", frame.payload.len())),
+            peer::SNAPSHOT_END => FrameSummary::new(Traffic::Snapshot, "End of the snapshot"),
+            peer::SNAPSHOT_KEEPALIVE => FrameSummary::new(Traffic::Snapshot, "Snapshot installation in progress"),
+            peer::SNAPSHOT_REPLY => FrameSummary::new(Traffic::Snapshot, "Snapshot installed"),
+            peer::TRANSFER_REPLY => FrameSummary::new(Traffic::Vote, "Transfer answered"),
+            peer::FORWARD_REJECTED => text(Traffic::Batch),
+            peer::UNAVAILABLE => text(Traffic::Other),
+            kind => FrameSummary::new(Traffic::Other, format!("a frame of kind {kind} ({} B)", frame.payload.len())),
         })
     }
 
-    fn raft(&mut self, connection: &str, outline: Outline) -> Said {
+    fn raft(&mut self, connection: &str, outline: MessageSummary) -> FrameSummary {
         let mut answered = || {
             let questions = self.questions.get_mut(connection);
-            questions.and_then(VecDeque::pop_front).unwrap_or((Sort::Append, Vec::new()))
+            questions.and_then(VecDeque::pop_front).unwrap_or((Traffic::Append, Vec::new()))
         };
         match outline {
-            Outline::Append { term, committed, entries, .. } => {
+            MessageSummary::Append { term, committed, entries, .. } => {
                 let mut sends = Vec::new();
                 let (sort, text) = match &entries[..] {
-                    [] => (Sort::Heartbeat, format!("Heartbeat term {term}, committed {}", index(committed))),
+                    [] => (Traffic::Heartbeat, format!("Heartbeat term {term}, committed {}", index(committed))),
                     [first, .., last] => {
                         let range = format!("entries {}..{}", first.index, last.index);
-                        (Sort::Append, self.append(term, &range, committed, &entries, &mut sends))
+                        (Traffic::Append, self.append(term, &range, committed, &entries, &mut sends))
                     }
                     [one] => {
                         let range = format!("entry {}", one.index);
-                        (Sort::Append, self.append(term, &range, committed, &entries, &mut sends))
+                        (Traffic::Append, self.append(term, &range, committed, &entries, &mut sends))
                     }
                 };
                 self.questions.entry(connection.to_owned()).or_default().push_back((sort, sends.clone()));
-                Said { sort, text, sends }
+                FrameSummary { sort, text, sends }
             }
-            Outline::Appended(up_to) => {
+            MessageSummary::Appended(up_to) => {
                 let (sort, sends) = answered();
-                Said { sort, text: format!("Durable up to {}", index(up_to)), sends }
+                FrameSummary { sort, text: format!("Durable up to {}", index(up_to)), sends }
             }
-            Outline::Conflict(at) => Said::new(answered().0, format!("My log differs at {at}")),
-            Outline::HigherVote { term } => Said::new(answered().0, format!("I know of term {term}")),
-            Outline::Vote { pre, term, candidate, last } => {
+            MessageSummary::Conflict(at) => FrameSummary::new(answered().0, format!("Log conflict at {at}")),
+            MessageSummary::HigherVote { term } => FrameSummary::new(answered().0, format!("Higher term {term}")),
+            MessageSummary::Vote { pre, term, candidate, last } => {
                 let last = last.map_or("empty".to_owned(), |(term, index)| format!("at {index} of term {term}"));
                 let candidate = self.server(candidate);
-                let question = if pre { "Would you vote" } else { "Vote" };
-                Said::new(Sort::Vote, format!("{question} for {candidate} in term {term}? Its log is {last}"))
+                let question = if pre { "Pre-vote" } else { "Vote" };
+                FrameSummary::new(
+                    Traffic::Vote,
+                    format!("{question} for {candidate} in term {term}? Its log is {last}"),
+                )
             }
-            Outline::Voted { granted, term } => {
-                Said::new(Sort::Vote, format!("{}, term {term}", if granted { "Yes" } else { "No" }))
+            MessageSummary::Voted { granted, term } => {
+                FrameSummary::new(Traffic::Vote, format!("{}, term {term}", if granted { "Yes" } else { "No" }))
             }
-            Outline::Transfer { to } => Said::new(Sort::Vote, format!("Lead, {}", self.server(to))),
-            Outline::Snapshot { up_to } => {
-                Said::new(Sort::Snapshot, format!("A snapshot of everything up to {}", index(up_to)))
+            MessageSummary::Transfer { to } => {
+                FrameSummary::new(Traffic::Vote, format!("Transfer leadership to {}", self.server(to)))
+            }
+            MessageSummary::Snapshot { up_to } => {
+                FrameSummary::new(Traffic::Snapshot, format!("Snapshot up to {}", index(up_to)))
             }
         }
     }
@@ -407,7 +424,7 @@ impl Frames {
         term: u64,
         range: &str,
         committed: Option<u64>,
-        entries: &[EntryOutline],
+        entries: &[EntrySummary],
         sends: &mut Vec<SendKey>,
     ) -> String {
         let mut told = Vec::new();
@@ -420,7 +437,7 @@ impl Frames {
                     }
                     told.push(members(voters, learners));
                 }
-                EntryContent::Batches(bytes) => {
+                EntryContent::Batcher(bytes) => {
                     let batches = decode_entry(bytes).map(|(_, batches)| batches).unwrap_or_default();
                     told.extend(batches.iter().flat_map(|batch| self.batch(batch, sends)));
                 }
@@ -430,8 +447,8 @@ impl Frames {
     }
 }
 
-fn members(voters: &[(String, Incarnation)], learners: &[(String, Incarnation)]) -> String {
-    let names = |members: &[(String, Incarnation)]| {
+fn members(voters: &[(String, ReplicaId)], learners: &[(String, ReplicaId)]) -> String {
+    let names = |members: &[(String, ReplicaId)]| {
         let mut names: Vec<String> =
             members.iter().map(|(name, incarnation)| format!("{name} ({incarnation})")).collect();
         names.sort();
@@ -448,24 +465,24 @@ fn index(index: Option<u64>) -> String {
 
 fn founding(reply: &BootstrapReply) -> String {
     match reply {
-        BootstrapReply::Empty { .. } => "My disk is empty".to_owned(),
-        BootstrapReply::Restored { .. } => "My disk has a restored state".to_owned(),
-        BootstrapReply::SetAside => "An older disk of mine was set aside".to_owned(),
+        BootstrapReply::Empty { .. } => "Disk is empty".to_owned(),
+        BootstrapReply::Restored { .. } => "Disk has a restored backup".to_owned(),
+        BootstrapReply::Quarantined => "Earlier data is quarantined".to_owned(),
         BootstrapReply::Member { founding, .. } => match founding {
-            Some(founding) => format!("I belong to a cluster of {} founders", founding.members.len()),
-            None => "I belong to a cluster".to_owned(),
+            Some(founding) => format!("Member of a cluster bootstrapped by {} servers", founding.members.len()),
+            None => "Member of a cluster".to_owned(),
         },
-        BootstrapReply::Joined { incarnation, .. } => format!("You are taken in as incarnation {incarnation}"),
-        BootstrapReply::Retired => "Your disk belongs to the cluster no more".to_owned(),
-        BootstrapReply::Refused(why) => format!("Refused: {why}"),
+        BootstrapReply::Joined { incarnation, .. } => format!("Joined as replica {incarnation}"),
+        BootstrapReply::Retired => "Replica is retired".to_owned(),
+        BootstrapReply::Rejected(why) => format!("Rejected: {why}"),
     }
 }
 
-/// The first few, and how many more.
+/// Joins the first few items and counts the rest.
 fn shortened(told: &[String]) -> String {
-    const SHOWN: usize = 4;
-    match told.get(SHOWN..) {
+    const MAX_ERRORS_SHOWN: usize = 4;
+    match told.get(MAX_ERRORS_SHOWN..) {
         None | Some([]) => told.join("; "),
-        Some(rest) => format!("{}; and {} more", told[..SHOWN].join("; "), rest.len()),
+        Some(rest) => format!("{}; and {} more", told[..MAX_ERRORS_SHOWN].join("; "), rest.len()),
     }
 }

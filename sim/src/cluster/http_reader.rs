@@ -1,4 +1,5 @@
-//! Reads a client's inbox by HTTP, with one reader after another: some are replaced while they read, and learn so.
+//! Consumes a client's inbox over HTTP with a series of consumers. Some are replaced while active and must be told that
+//! they are fenced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,22 +7,22 @@ use std::time::Duration;
 use rand::RngExt;
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant};
-use serde_json::{Value, json};
+use serde_json::{EffectiveValue, json};
 
-use super::client::{Me, branch, sleep_in_run};
+use super::client::{LocalServer, branch, sleep_in_run};
 use super::feed::Feed;
 use super::http::{Browser, nonce};
 use super::socket_reader::SocketReader;
-use crate::history::{SendKey, What};
-use crate::scenario::{ClientSeat, Stage};
+use crate::history::{ScenarioName, SendKey};
+use crate::scenario::{ClientContext, Stage};
 
-/// How long a look waits for messages, and how long its answer may take.
+/// The `wait` parameter of a long poll. `POLL_TIMEOUT` bounds the whole request.
 const WAIT: Duration = Duration::from_secs(2);
-const ANSWER: Duration = Duration::from_millis(3500);
-/// The pause after a look that had no answer.
-const PAUSE: Duration = Duration::from_millis(40);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(3500);
+/// Delay after a poll without a response.
+const RESTART_DELAY: Duration = Duration::from_millis(40);
 
-pub(super) async fn run(mut seat: ClientSeat, me: Arc<Me>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientContext, me: Arc<LocalServer>) -> Result<(), String> {
     let begun = runtime::now();
     let changes = seat.random.random_range(0..=if me.is_stolen_from { 8 } else { 3 });
     let mut moments: Vec<u64> = (0..changes).map(|_| seat.random.random_range(0..=seat.plan.duration.0)).collect();
@@ -35,17 +36,17 @@ pub(super) async fn run(mut seat: ClientSeat, me: Arc<Me>) -> Result<(), String>
         };
         let Some(reader) = attached else { break };
         let Some(moment) = moments.next() else {
-            // The last one reads to the end, of one registration after another.
+            // The last consumer runs until the end, reattaching when necessary.
             match reader.boxed(None, false).await? {
-                Left::Again => continue,
-                Left::Done => break,
+                Recovered::Continue => continue,
+                Recovered::Done => break,
             }
         };
         if seat.random.random_bool(0.4) {
             reader.boxed(Some(moment), false).await?;
             continue;
         }
-        // The next one comes while this one reads.
+        // The next consumer attaches while this one is still active.
         tasks.push(runtime::spawn(reader.boxed(None, true)));
         if sleep_in_run(&seat.stages, moment).await {
             break;
@@ -57,24 +58,24 @@ pub(super) async fn run(mut seat: ClientSeat, me: Arc<Me>) -> Result<(), String>
     Ok(())
 }
 
-/// Why a reader reads no more.
+/// Why a consumer stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Left {
+pub(super) enum Recovered {
     /// It left, or was replaced.
     Done,
-    /// There is still an inbox to read: that of another registration, or one that the reader lost with its connection.
-    Again,
+    /// The inbox needs a new consumer, because the registration changed or the attachment was lost.
+    Continue,
 }
 
-/// One attachment, of either kind.
+/// A polling or WebSocket consumer.
 enum Attached {
     Looking(Reader),
     Socket(SocketReader),
 }
 
 impl Attached {
-    /// Reads until then, or until another one has replaced it.
-    fn boxed(self, leaves: Option<Instant>, replaced: bool) -> BoxFuture<'static, Result<Left, String>> {
+    /// Consumes until `leaves`, or until the consumer is replaced.
+    fn boxed(self, leaves: Option<Instant>, replaced: bool) -> BoxFuture<'static, Result<Recovered, String>> {
         match self {
             Self::Looking(reader) => Box::pin(reader.read(leaves, replaced)),
             Self::Socket(reader) => Box::pin(reader.read(leaves, replaced)),
@@ -82,54 +83,54 @@ impl Attached {
     }
 }
 
-/// One attachment that asks again and again.
+/// A consumer that uses long polling or server-sent events.
 pub(super) struct Reader {
     pub(super) browser: Browser,
-    me: Arc<Me>,
+    me: Arc<LocalServer>,
     pub(super) session: u64,
     pub(super) registration: u64,
     pub(super) epoch: u64,
-    /// The last position that was seen.
+    /// The last offset received.
     pub(super) taken: u64,
-    /// Positions that were seen since the last acknowledgement, and up to which all are acknowledged: see [`super::api`].
+    /// Offsets received since the last ack. `up_to` is the ack floor.
     pub(super) seen: Vec<u64>,
     pub(super) up_to: u64,
-    /// Whether what was seen is acknowledged.
+    /// Whether an ack was confirmed after the last delivery.
     settled: bool,
-    /// How likely it acknowledges after a look.
+    /// Probability of acking after a poll.
     all: f64,
-    /// Where it is told of messages instead of asking for them.
+    /// The open event stream, if the consumer currently uses one instead of polling.
     pub(super) feed: Option<Feed>,
 }
 
 impl Reader {
-    /// Becomes the reader. `None` if the run ended first.
-    async fn attach(seat: &mut ClientSeat, me: &Arc<Me>) -> Result<Option<Self>, String> {
+    /// Attaches as the inbox's consumer. Returns `None` if the run ends first.
+    async fn attach(seat: &mut ClientContext, me: &Arc<LocalServer>) -> Result<Option<Self>, String> {
         let window = [2u32, 8, 64, 1024][seat.random.random_range(0..4)];
         let all = seat.random.random_range(0.2..1.0);
         let mut browser = Browser::new(branch(seat));
         let inbox_at =
             if me.reads_v1 { format!("/v1/clients/{}/inbox", me.name) } else { format!("/inbox/{}", me.name) };
-        let reader_at = if me.reads_v1 { format!("{inbox_at}/reader") } else { format!("{inbox_at}/attach") };
+        let reader_at = if me.reads_v1 { format!("{inbox_at}/consumer") } else { format!("{inbox_at}/attach") };
         loop {
             let (session, inbox) = (seat.journal.next_session(), me.name.to_string());
-            browser.write(What::Attaching { session, inbox: inbox.clone(), window });
-            // With the epoch that it found, a copy that is late can fence nobody.
-            let (status, answer) = browser.insist("GET", &format!("{inbox_at}?limit=1"), &Value::Null).await;
+            browser.write(ScenarioName::Attaching { session, inbox: inbox.clone(), window });
+            // Attach conditionally on the current epoch, so that a delayed copy of the request cannot fence a later
+            // consumer.
+            let (status, answer) = browser.insist("GET", &format!("{inbox_at}?limit=1"), &EffectiveValue::Null).await;
             let (status, answer) = match (status, answer["epoch"].as_u64()) {
                 (200, Some(epoch)) => {
                     let registration = answer["registration"].clone();
                     let nonce = nonce(&browser.seat);
-                    let body =
-                        json!({ "window": window, "nonce": nonce, "epoch": epoch, "registration": registration });
+                    let body = json!({ "prefetch": window, "request_id": nonce, "epoch": epoch, "registration": registration });
                     browser.insist("POST", &reader_at, &body).await
                 }
                 _ => (status, answer),
             };
             let number = |field: &str| answer[field].as_u64();
             if let (200, Some(registration), Some(epoch)) = (status, number("registration"), number("epoch")) {
-                browser.write(What::Attached { session, inbox, registration });
-                let (me, taken) = (me.clone(), number("acknowledged").unwrap_or(0));
+                browser.write(ScenarioName::Attached { session, inbox, registration });
+                let (me, taken) = (me.clone(), number("acked").unwrap_or(0));
                 let (seen, up_to, settled) = (Vec::new(), taken, true);
                 return Ok(Some(Self {
                     browser,
@@ -145,28 +146,28 @@ impl Reader {
                     feed: None,
                 }));
             }
-            browser.write(What::Ended { session, inbox });
+            browser.write(ScenarioName::Ended { session, inbox });
             match (status, reason(&answer)) {
-                // An earlier life of this client may have attached in between.
-                (409, Some("fenced" | "epoch_moved")) => {}
+                // An earlier process of this client may have attached in between.
+                (409, Some("fenced" | "epoch_mismatch")) => {}
                 (404, _) | (409, Some("registration_ended")) if me.renews => {}
-                _ => return Err(format!("attaching was answered by {status} {answer}")),
+                _ => return Err(format!("attaching returned {status} {answer}")),
             }
             if seat.stages.have_reached(Stage::Stop) {
                 return Ok(None);
             }
-            runtime::sleep(PAUSE).await;
+            runtime::sleep(RESTART_DELAY).await;
         }
     }
 
-    /// Reads until it is replaced, or until it leaves: at that moment, or when the run ends.
-    async fn read(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Left, String> {
+    /// Consumes until it is replaced, `leaves` is reached or the run ends.
+    async fn read(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Recovered, String> {
         let stages = self.browser.seat.stages.clone();
-        // What has waited for a reader is most when one comes.
+        // Reading ahead needs a backlog, which is largest right after attaching.
         if leaves.is_some() && self.me.reads_v1 && self.browser.seat.random.random_bool(0.3) {
             self.read_ahead().await?;
             self.ended();
-            return Ok(Left::Done);
+            return Ok(Recovered::Done);
         }
         loop {
             if stages.have_reached(Stage::Stop) || leaves.is_some_and(|moment| runtime::now() >= moment) {
@@ -177,12 +178,12 @@ impl Reader {
                 if self.me.reads_v1 && self.browser.seat.random.random_bool(0.5) {
                     self.detach().await;
                 }
-                return Ok(Left::Done);
+                return Ok(Recovered::Done);
             }
             let (status, answer) = match self.look(leaves).await {
                 Some(answer) => answer,
                 None => {
-                    runtime::sleep(PAUSE).await;
+                    runtime::sleep(RESTART_DELAY).await;
                     continue;
                 }
             };
@@ -202,13 +203,13 @@ impl Reader {
                 return self.over(status, &answer, replaced);
             }
             let to = if self.me.reads_v1 { self.up_to } else { self.taken };
-            self.browser.write(What::Confirmed { session: self.session, inbox: self.name(), to });
+            self.browser.write(ScenarioName::Confirmed { session: self.session, inbox: self.name(), to });
             self.settled = true;
         }
     }
 
-    async fn look(&mut self, leaves: Option<Instant>) -> Option<(u64, Value)> {
-        // With what it has not acknowledged its window may be full, and then nothing comes.
+    async fn look(&mut self, leaves: Option<Instant>) -> Option<(u64, EffectiveValue)> {
+        // Unacked messages may have filled the prefetch, and then a long wait would return nothing.
         let most = if self.settled { WAIT } else { Duration::from_millis(200) };
         let wait = leaves.map_or(most, |moment| moment.saturating_duration_since(runtime::now()).min(most));
         if self.feed.is_some() || self.me.reads_v1 && self.browser.seat.random.random_bool(0.1) {
@@ -216,19 +217,19 @@ impl Reader {
         }
         let (registration, epoch, after) = (self.registration, self.epoch, self.taken);
         let target = match self.me.reads_v1 {
-            true => format!("/v1/clients/{}/inbox?reader={registration}:{epoch}&after={after}", self.name()),
+            true => format!("/v1/clients/{}/inbox?consumer={registration}:{epoch}&after={after}", self.name()),
             false => format!("/inbox/{}?registration={registration}&epoch={epoch}&after={after}", self.name()),
         };
         let limit = self.browser.seat.random.random_bool(0.3).then(|| self.browser.seat.random.random_range(1..=3));
         let limited = limit.map(|limit: usize| format!("&limit={limit}")).unwrap_or_default();
         let target = format!("{target}&wait={}{limited}", wait.as_secs_f64());
-        let (status, answer) = self.browser.ask("GET", &target, None, ANSWER).await?;
+        let (status, answer) = self.browser.ask("GET", &target, None, STATUS_TIMEOUT).await?;
         let shown = answer["messages"].as_array().map_or(0, Vec::len);
-        assert!(limit.is_none_or(|limit| shown <= limit), "{shown} messages are the answer to {target}");
+        assert!(limit.is_none_or(|limit| shown <= limit), "{target} returned {shown} messages, more than its limit");
         (status != 503 && status != 504).then_some((status, answer))
     }
 
-    pub(super) fn take(&mut self, answer: &Value) -> Result<(), String> {
+    pub(super) fn take(&mut self, answer: &EffectiveValue) -> Result<(), String> {
         for message in answer["messages"].as_array().into_iter().flatten() {
             let (position, delivered) = delivered(self.session, self.name(), message)?;
             self.taken = position;
@@ -239,23 +240,23 @@ impl Reader {
         Ok(())
     }
 
-    async fn acknowledge(&mut self) -> (u64, Value) {
+    async fn acknowledge(&mut self) -> (u64, EffectiveValue) {
         let (session, inbox, to) = (self.session, self.name(), self.taken);
-        self.browser.write(What::Acknowledged { session, inbox, from: 1, to });
+        self.browser.write(ScenarioName::Acked { session, inbox, from: 1, to });
         let body = json!({ "registration": self.registration, "epoch": self.epoch, "up_to": to });
-        let target = format!("/inbox/{}/acknowledge", self.name());
+        let target = format!("/inbox/{}/ack", self.name());
         self.browser.insist("POST", &target, &body).await
     }
 
-    /// It may not read any more.
-    fn over(&self, status: u64, answer: &Value, replaced: bool) -> Result<Left, String> {
+    /// Records the end of the attachment after an error response, and fails if the error was unexpected.
+    fn over(&self, status: u64, answer: &EffectiveValue, replaced: bool) -> Result<Recovered, String> {
         self.ended();
         left(&self.me, replaced, status, answer)
-            .ok_or(format!("attachment {} was told {status} {answer}", self.session))
+            .ok_or(format!("attachment {} got the unexpected response {status} {answer}", self.session))
     }
 
     fn ended(&self) {
-        self.browser.write(What::Ended { session: self.session, inbox: self.name() });
+        self.browser.write(ScenarioName::Ended { session: self.session, inbox: self.name() });
     }
 
     pub(super) fn name(&self) -> String {
@@ -263,33 +264,33 @@ impl Reader {
     }
 }
 
-/// What a reader does that was told it may not read any more. `None` if there was no reason to tell it so.
-pub(super) fn left(me: &Me, replaced: bool, status: u64, answer: &Value) -> Option<Left> {
+/// Maps an error response to an [`Exit`]. Returns `None` if nothing in the run justifies the error.
+pub(super) fn left(me: &LocalServer, replaced: bool, status: u64, answer: &EffectiveValue) -> Option<Recovered> {
     match (status, reason(answer).unwrap_or_default()) {
-        (409, "fenced" | "epoch_moved" | "read_by_session") if replaced => Some(Left::Done),
-        (409, "fenced" | "epoch_moved") if me.opens_sockets => Some(Left::Again),
-        (409, "registration_ended") | (404, _) if me.renews => Some(Left::Again),
+        (409, "fenced" | "epoch_mismatch" | "attached_by_session") if replaced => Some(Recovered::Done),
+        (409, "fenced" | "epoch_mismatch") if me.opens_sockets => Some(Recovered::Continue),
+        (409, "registration_ended") | (404, _) if me.renews => Some(Recovered::Continue),
         _ => None,
     }
 }
 
-/// A message that a reader was shown: its position, and what the journal says of it.
-pub(super) fn delivered(session: u64, inbox: String, message: &Value) -> Result<(u64, What), String> {
+/// Converts a delivered message into its offset and journal record.
+pub(super) fn delivered(session: u64, inbox: String, message: &EffectiveValue) -> Result<(u64, ScenarioName), String> {
     let (send, digest) = SendKey::of_body(&body_of(message)?);
     let number = |field: &str| message[field].as_u64().unwrap_or(0);
-    let position = number("position");
-    let delivered = What::Delivered {
+    let position = number("offset");
+    let delivered = ScenarioName::Delivered {
         session,
         inbox,
         position,
         redelivered: message["redelivered"] == true,
         from: message["sender_id"].as_str().or(message["from"].as_str()).unwrap_or_default().to_owned(),
-        number: number("number"),
+        number: number("sequence"),
         send,
         digest,
         message: number("message_id"),
-        channel: message["channel"].as_str().map(str::to_owned),
-        notice: message["receipt"]["acknowledged"].as_u64().map(|acknowledged| {
+        channel: message["topic"].as_str().map(str::to_owned),
+        notice: message["receipt"]["acked"].as_u64().map(|acknowledged| {
             let ended = message["receipt"]["ended"].as_u64().unwrap_or(0);
             (acknowledged as u32, ended as u32)
         }),
@@ -298,17 +299,17 @@ pub(super) fn delivered(session: u64, inbox: String, message: &Value) -> Result<
     Ok((position, delivered))
 }
 
-/// The body of a message, as the older routes and `/v1` give it.
-pub(super) fn body_of(message: &Value) -> Result<Vec<u8>, String> {
+/// Extracts a message's payload from a legacy or `/v1` response.
+pub(super) fn body_of(message: &EffectiveValue) -> Result<Vec<u8>, String> {
     use base64::Engine as _;
-    if let Some(text) = message["message"].as_str().or(message["text"].as_str()) {
+    if let Some(text) = message["message"].as_str().or(message["payload"].as_str()) {
         return Ok(text.as_bytes().to_vec());
     }
-    let text = message["message_base64"].as_str().or(message["base64"].as_str()).unwrap_or_default();
+    let text = message["message_base64"].as_str().or(message["payload_base64"].as_str()).unwrap_or_default();
     base64::engine::general_purpose::STANDARD.decode(text).map_err(|error| error.to_string())
 }
 
-/// Why it was refused, as the older routes and `/v1` say it.
-fn reason(answer: &Value) -> Option<&str> {
+/// Extracts the error code from a legacy or `/v1` response.
+fn reason(answer: &EffectiveValue) -> Option<&str> {
     answer["reason"].as_str().or(answer["code"].as_str())
 }

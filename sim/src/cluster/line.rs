@@ -1,4 +1,4 @@
-//! A connection to a server, without the library.
+//! A native protocol connection that bypasses the client library.
 
 use std::io;
 
@@ -9,31 +9,31 @@ use restante_proto::limits;
 use restante_proto::{self as proto, frame};
 
 use super::address;
-use crate::scenario::ClientSeat;
+use crate::scenario::ClientContext;
 
-/// One past its greeting.
+/// A connection that has completed the handshake.
 pub(super) struct Line {
     reader: FrameReader,
     pub writer: FrameWriter,
 }
 
 impl Line {
-    /// Connects to that server and greets it.
-    pub async fn connect(seat: &ClientSeat, server: &str) -> io::Result<Self> {
+    /// Connects to `server` and performs the handshake.
+    pub async fn connect(seat: &ClientContext, server: &str) -> io::Result<Self> {
         let connection = seat.host.network.connect(&address(server)).await?;
         let reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
         let mut line = Self { reader, writer: FrameWriter(connection.writer) };
         let mut hello = BytesMut::from(&proto::CLIENT_MAGIC[..]);
-        let request = Request::Hello { version: proto::CLIENT_VERSION, cluster: None, agent: "by hand".to_owned() };
+        let request = Request::Hello { version: proto::CLIENT_VERSION, cluster: None, agent: "sim-raw".to_owned() };
         frame::put(&mut hello, REQUEST_KIND, &request, &[]);
         line.writer.send(&mut hello).await?;
         match line.next().await? {
             Reply::Welcome { cluster: Some(_), .. } => Ok(line),
-            other => Err(io::Error::other(format!("{server} greets with {other:?}"))),
+            other => Err(io::Error::other(format!("unexpected handshake reply from {server}: {other:?}"))),
         }
     }
 
-    /// What the server says next. Nothing is lost if it is not waited for to the end.
+    /// Returns the next reply. Cancel safe.
     pub async fn next(&mut self) -> io::Result<Reply> {
         let frame = self.reader.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
         if frame.kind != REPLY_KIND {

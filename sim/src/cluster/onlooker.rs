@@ -1,7 +1,8 @@
-//! Asks by HTTP who comes and goes, at one server after another: some are ahead of others, and nothing may be told twice for that.
+//! Presence workload: polls presence over HTTP on changing servers. Events must not repeat when one server lags behind
+//! another.
 //!
-//! Where one has just answered, another one is asked at once: it may not know yet what the first one knew. Now and then a page follows a
-//! server instead.
+//! Each poll is followed at once by a poll on a second connection, whose server may not have caught up. Sometimes the
+//! workload follows an event stream instead.
 
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use rand::RngExt;
 use super::client::{branch, sleep_in_faults};
 use super::console;
 use super::http::Browser;
-use crate::scenario::{ClientSeat, Stage};
+use crate::scenario::{ClientContext, Stage};
 
-/// How long an answer may take, with the wait that is asked for.
-const ANSWER: Duration = Duration::from_millis(2500);
+/// Timeout for a poll, including its `wait`.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(2500);
 
-pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientContext) -> Result<(), String> {
     let stages = seat.stages.clone();
     let mut browsers = [Browser::new(branch(&mut seat)), Browser::new(branch(&mut seat))];
     let (mut since, mut begun, mut happened) = (None, None, 0);
@@ -26,12 +27,12 @@ pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
         if stages.have_reached(Stage::Core) {
             return Ok(());
         }
-        // What was long ago is much, and what was just now is known to all servers.
+        // An old cursor yields many events, and a recent one is still available on every server.
         let known = if seat.random.random_bool(0.5) { begun } else { since };
         if let Some(known) = known
             && seat.random.random_bool(0.4)
         {
-            // It has no more connections than those two.
+            // Close both connections first, so that the workload never holds more than two.
             browsers.iter_mut().for_each(Browser::hang_up);
             let (is_cluster, [page, _]) = (seat.random.random_bool(0.5), &mut browsers);
             let following = async {
@@ -43,7 +44,7 @@ pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
             drop(select(Box::pin(following), Box::pin(stages.reached(Stage::Core))).await);
             continue;
         }
-        // Both are there before the first one is asked, so that nothing keeps the second question.
+        // Connect both up front, so that the second poll follows the first without delay.
         for browser in &mut browsers {
             browser.is_connected().await;
         }
@@ -55,17 +56,18 @@ pub(super) async fn run(mut seat: ClientSeat) -> Result<(), String> {
     }
 }
 
-/// What came behind `since`, which was told by whichever server. From where to go on; `None` if there was no answer.
+/// Polls the events after `since`, a cursor from any server. Returns the next cursor, or `None` without a successful
+/// response.
 async fn ask(browser: &mut Browser, since: Option<u64>, wait: u64) -> Result<Option<u64>, String> {
     let behind = since.map(|since| format!("since={since}&")).unwrap_or_default();
     let target = format!("/v1/presence?{behind}wait={wait}");
-    let Some((200, answer)) = browser.ask("GET", &target, None, ANSWER).await else { return Ok(None) };
+    let Some((200, answer)) = browser.ask("GET", &target, None, STATUS_TIMEOUT).await else { return Ok(None) };
     let known = since.unwrap_or(0);
-    let up_to = answer["up_to"].as_u64().ok_or_else(|| format!("{target} is answered by {answer}"))?;
+    let up_to = answer["up_to"].as_u64().ok_or_else(|| format!("{target} returned no `up_to`: {answer}"))?;
     let events = answer["events"].as_array().into_iter().flatten();
     let indexes: Vec<u64> = events.filter_map(|event| event["index"].as_u64()).collect();
     if up_to < known || !indexes.is_sorted() || indexes.iter().any(|index| !(known + 1..=up_to).contains(index)) {
-        return Err(format!("{target} is answered by what was told before, or out of order: {answer}"));
+        return Err(format!("{target} returned repeated or out-of-order events: {answer}"));
     }
     Ok(Some(up_to))
 }

@@ -1,8 +1,8 @@
-//! A page that shows an inbox which nobody reads. It is closed and opened again, at whichever server, and goes on behind the last
-//! message that it was shown; and its name is registered anew now and then.
+//! Inbox viewer workload: watches an inbox without a consumer through server-sent events, as the console does. It
+//! reconnects to random servers with the last event id, and sometimes re-registers the inbox.
 //!
-//! Nothing leaves such an inbox, so that the page is shown one position after the other, from the first one of each registration
-//! on. What it asks for it asks once, and no journal tells of it: whatever becomes of that, this is so.
+//! No message leaves this inbox, so the viewer must see consecutive offsets, starting at 1 for each registration. That
+//! holds whatever happens to its requests, so it neither retries them nor keeps a journal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,28 +10,33 @@ use std::time::Duration;
 use rand::RngExt;
 use restante_client::Client;
 use restante_runtime as runtime;
-use serde_json::{Value, json};
+use serde_json::{EffectiveValue, json};
 
 use super::address;
-use super::client::{Me, Rest, SERVICES, again, branch, sleep_in_faults};
+use super::client::{LocalServer, Rest, SERVICES, again, branch, sleep_in_faults};
 use super::feed::Feed;
-use super::http::{Answer, Browser, PATIENCE};
-use crate::scenario::{ClientSeat, Stage};
+use super::http::{Browser, FetchResult, TIMEOUT};
+use crate::scenario::{ClientContext, Stage};
 
-/// What follows a client's name in that of its page's inbox.
+/// Appended to the client's name to form the viewed inbox's name.
 const SUFFIX: &str = ".page";
-/// How often something happens to it during the faults.
+/// Number of actions during the fault stage.
 const TURNS: u32 = 30;
-/// How long what has to go may take at least, and the pause between two looks.
-const SOON: Duration = Duration::from_secs(6);
-const PAUSE: Duration = Duration::from_millis(100);
+/// Minimum time that a server gets to close a pooled producer.
+const AMBUSH_OPERATIONS_MAX: Duration = Duration::from_secs(6);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 
-/// Whether an inbox is a page's.
+/// Whether `name` is an inbox of this workload.
 pub(super) fn is_shown(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }
 
-pub(super) async fn run(mut seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(
+    mut seat: ClientContext,
+    client: Client,
+    me: Arc<LocalServer>,
+    rest: Arc<Rest>,
+) -> Result<(), String> {
     let stages = seat.stages.clone();
     let browser = Browser::new(branch(&mut seat));
     let mut page = Page { browser, name: format!("{}{SUFFIX}", me.name), shown: None, feed: None };
@@ -51,7 +56,7 @@ pub(super) async fn run(mut seat: ClientSeat, client: Client, me: Arc<Me>, rest:
     page.feed = None;
     for (healing, service) in SERVICES {
         rest.until(&stages, healing, service).await;
-        if service == Stage::Calm {
+        if service == Stage::Service {
             page.leave_nothing(&client).await?;
         }
         rest.at(service);
@@ -61,44 +66,44 @@ pub(super) async fn run(mut seat: ClientSeat, client: Client, me: Arc<Me>, rest:
 
 struct Page {
     browser: Browser,
-    /// Whose inbox it shows.
+    /// Name of the viewed inbox.
     name: String,
-    /// The last message that it was shown, by registration and position.
+    /// Registration and offset of the last message seen.
     shown: Option<(u64, u64)>,
     feed: Option<Feed>,
 }
 
 impl Page {
     async fn register(&mut self) {
-        self.browser.ask("POST", "/v1/clients", Some(&json!({ "name": self.name })), PATIENCE).await;
+        self.browser.ask("POST", "/v1/clients", Some(&json!({ "name": self.name })), TIMEOUT).await;
     }
 
-    /// The next messages are in another inbox of the same name.
+    /// Replaces the inbox with a new registration of the same name.
     async fn begin_anew(&mut self) {
-        self.browser.ask("DELETE", &format!("/v1/clients/{}", self.name), None, PATIENCE).await;
+        self.browser.ask("DELETE", &format!("/v1/clients/{}", self.name), None, TIMEOUT).await;
         self.register().await;
     }
 
-    /// Sends itself something.
-    async fn write(&mut self) -> Option<Answer> {
-        let message = json!({ "to": self.name, "text": "something to look at" });
+    /// Sends a small batch to the viewed inbox.
+    async fn write(&mut self) -> Option<FetchResult> {
+        let message = json!({ "to": self.name, "payload": "something to look at" });
         let most = self.browser.seat.plan.mix.window.min(3);
         let messages = vec![message; self.browser.seat.random.random_range(1..=most) as usize];
         let body = json!({ "from": self.name, "messages": messages });
-        let answer = self.browser.ask("POST", "/v1/messages/batch", Some(&body), PATIENCE).await;
+        let answer = self.browser.ask("POST", "/v1/messages/batch", Some(&body), TIMEOUT).await;
         if let Some((404, _)) = answer {
             self.register().await;
         }
         answer
     }
 
-    /// Is open for a while.
+    /// Follows the event stream for a random duration.
     async fn watch(&mut self) -> Result<(), String> {
         let until = runtime::now() + Duration::from_millis(self.browser.seat.random.random_range(0..400));
         let Some(mut feed) = self.open().await else { return Ok(()) };
         loop {
             match runtime::timeout(until.saturating_duration_since(runtime::now()), feed.next()).await {
-                // It stays open, or is opened again the next time.
+                // Time is up. The stream is either kept or reopened next time.
                 Err(_) => break,
                 Ok(Ok((event, _))) if event == "message" => self.take(feed.last.as_deref()).await?,
                 Ok(Ok((event, _))) if event != "end" => {}
@@ -116,52 +121,53 @@ impl Page {
         let (server, connection, _) = self.browser.connect().await?;
         let (host, target) = (address(&server), format!("/v1/clients/{}/inbox/events", self.name));
         let last = self.shown.map(|(registration, position)| format!("{registration}:{position}"));
-        runtime::timeout(PATIENCE, Feed::open(connection, &host, &target, last)).await.ok()?.ok()?.ok()
+        runtime::timeout(TIMEOUT, Feed::open(connection, &host, &target, last)).await.ok()?.ok()?.ok()
     }
 
-    /// Is shown a message, which has that id.
+    /// Checks that the message with this event id directly follows the previous one.
     async fn take(&mut self, id: Option<&str>) -> Result<(), String> {
         let id = id.unwrap_or_default();
         let whole = |text: &str| text.parse::<u64>().ok();
         let parsed = id.split_once(':').and_then(|(one, other)| Some((whole(one)?, whole(other)?)));
-        let (registration, position) = parsed.ok_or_else(|| format!("a message has the id {id:?}"))?;
+        let (registration, position) = parsed.ok_or_else(|| format!("malformed event id {id:?}"))?;
         let before = self.shown.replace((registration, position));
         let next = before.filter(|(known, _)| *known == registration).map_or(1, |(_, last)| last + 1);
-        // What goes with a registration may go while it is read. One that is still there has lost nothing.
+        // A gap is allowed only if the registration has ended, since its messages can vanish mid-stream.
         if position == next || self.registration().await != Some(registration) {
             return Ok(());
         }
-        Err(format!("the page of {} was shown {id} where position {next} is the next one", self.name))
+        Err(format!("the event stream of {} sent {id}, expected offset {next}", self.name))
     }
 
-    /// Which registration its name has.
+    /// Looks up the inbox's current registration.
     async fn registration(&mut self) -> Option<u64> {
         let target = format!("/v1/clients/{}", self.name);
-        let (_, answer) = self.browser.insist("GET", &target, &Value::Null).await;
+        let (_, answer) = self.browser.insist("GET", &target, &EffectiveValue::Null).await;
         answer["registration"].as_u64()
     }
 
-    /// What a server opens for a request is closed again once that is answered: nobody else sends under this name.
+    /// Checks that the server closes the producer it opened for a batch request. No other workload sends under this
+    /// name.
     async fn leave_nothing(&mut self, client: &Client) -> Result<(), String> {
         let before = streams(client, &self.name).await?;
         let Some((200, _)) = self.write().await else { return Ok(()) };
-        let until = runtime::now() + Duration::from(self.browser.seat.plan.service).max(SOON);
+        let until = runtime::now() + Duration::from(self.browser.seat.plan.service).max(AMBUSH_OPERATIONS_MAX);
         while runtime::now() < until {
             if streams(client, &self.name).await? <= before {
                 return Ok(());
             }
-            runtime::sleep(PAUSE).await;
+            runtime::sleep(RESTART_DELAY).await;
         }
-        Err(format!("a stream of {} stays open, and the request that it was opened for is answered", self.name))
+        Err(format!("a producer of {} is still open after the request that opened it has finished", self.name))
     }
 }
 
-/// How many streams are open under a name.
+/// Returns the number of open producers of `name`.
 async fn streams(client: &Client, name: &str) -> Result<u32, String> {
     loop {
         match client.who().await {
             Ok(rows) => return Ok(rows.iter().find(|row| row.name.as_str() == name).map_or(0, |row| row.streams)),
-            Err(error) => again("asking who is there", error).await?,
+            Err(error) => again("listing clients", error).await?,
         }
     }
 }

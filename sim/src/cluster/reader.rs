@@ -1,4 +1,5 @@
-//! Reads the client's inbox with one reader after another: some leave in good order, some are replaced while they read.
+//! Consumes a client's inbox with a series of native consumers. Some detach cleanly and others are replaced while
+//! active.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,20 +10,20 @@ use futures::future::{Either, select};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use restante_client::{Client, Delivery, Error, Inbox};
-use restante_proto::Position;
+use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 
-use super::client::{Me, branch, chance, connect, in_time, sleep_in_faults, sleep_in_run, until_leaving};
-use crate::history::{SendKey, What};
-use crate::scenario::{ClientSeat, Stage, Stages};
+use super::client::{LocalServer, branch, chance, connect, in_time, sleep_in_faults, sleep_in_run, until_leaving};
+use crate::history::{ScenarioName, SendKey};
+use crate::scenario::{ClientContext, Stage, Stages};
 
-/// A client that took longer to close may have given up: it tries for two seconds.
+/// Closing a client gives up after two seconds, so a close faster than this has flushed its acks.
 const IN_TIME: Duration = Duration::from_millis(1500);
-/// For so many milliseconds before it leaves, a lazy reader takes nothing any more.
+/// A lazy consumer stops taking deliveries for up to this long before it leaves.
 const DAWDLES: u64 = 300;
 
-pub(super) async fn run(mut seat: ClientSeat, first: Client, me: Arc<Me>) -> Result<(), String> {
+pub(super) async fn run(mut seat: ClientContext, first: Client, me: Arc<LocalServer>) -> Result<(), String> {
     let begun = runtime::now();
     let changes = seat.random.random_range(0..=if me.is_stolen_from { 8 } else { 2 });
     let mut moments: Vec<u64> = (0..changes).map(|_| draw_moment(&mut seat)).collect();
@@ -35,33 +36,33 @@ pub(super) async fn run(mut seat: ClientSeat, first: Client, me: Arc<Me>) -> Res
         let mut reader = Reader::attach(&mut seat, &client, &me).await?;
         let replaced = reader.replaced.clone();
         let Some(moment) = moments.next() else {
-            // The last one reads to the end, of one registration after another.
+            // The last consumer runs until the end, reattaching after each re-registration.
             match reader.boxed(None).await? {
-                Left::RegistrationEnded => continue,
-                Left::Done => break,
+                Recovered::RegistrationEnded => continue,
+                Recovered::Done => break,
             }
         };
         if seat.random.random_bool(if reader.habits.lazy { 0.8 } else { 0.4 }) {
-            // In good order: the next one comes when this one has gone, perhaps with its whole connection.
+            // Clean handover: the next consumer attaches after this one has left, possibly by closing its connection.
             if has_own && seat.random.random_bool(0.5) {
                 reader.closes = Some(std::mem::replace(&mut client, connect(&mut seat).await?));
             }
             runtime::spawn(reader.boxed(Some(moment))).await.map_err(|error| error.to_string())??;
             continue;
         }
-        // In some of the cases it leaves at about that moment, too: before the next one is there, or right after.
+        // Sometimes the old consumer leaves at about the same time, racing with the new one's attach.
         let about = moment + Duration::from_millis(seat.random.random_range(0..100));
         let leaves = seat.random.random_bool(0.3).then_some(about);
         tasks.push(runtime::spawn(reader.boxed(leaves)));
         if sleep_in_run(&seat.stages, moment).await {
             break;
         }
-        // The newer reader has a connection of its own in half of the cases, like another program of this client.
+        // Half of the new consumers use their own connection, like a separate program.
         has_own = seat.random.random_bool(0.5);
         client = if has_own { connect(&mut seat).await? } else { first.clone() };
         replaced.store(true, Ordering::Relaxed);
         if me.is_stolen_from && seat.random.random_bool(0.3) {
-            // Two programs at once want to be the reader: one of them is, and the other one learns so.
+            // Two programs race to attach. One wins, and the other must be told that it is fenced.
             let thief = connect(&mut seat).await?;
             let thief = Reader::attach(&mut seat, &thief, &me).await?;
             thief.replaced.store(true, Ordering::Relaxed);
@@ -74,77 +75,78 @@ pub(super) async fn run(mut seat: ClientSeat, first: Client, me: Arc<Me>) -> Res
     Ok(())
 }
 
-/// When the next reader comes, and one may leave: at any time, or when something has just gone wrong and nobody has noticed yet.
-fn draw_moment(seat: &mut ClientSeat) -> u64 {
+/// Draws the time of a consumer handover: either uniformly, or just after a fault starts and before it is detected.
+fn draw_moment(seat: &mut ClientContext) -> u64 {
     let any = seat.random.random_range(0..=seat.plan.duration.0);
     let (is_any, later) = (seat.random.random_bool(0.6), seat.random.random_range(0..1000));
     match seat.plan.faults.choose(&mut seat.random) {
-        // The first second is over before anybody reads.
+        // Subtract 500 ms because the consumer's time starts after bootstrap, later than the plan's.
         Some(fault) if !is_any => fault.at.0.saturating_add(later).saturating_sub(500).min(seat.plan.duration.0),
         _ => any,
     }
 }
 
-/// Why a reader reads no more.
+/// Why a consumer stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum Recovered {
     /// It left, or was replaced.
     Done,
-    /// The registration has ended, so there is another inbox to read.
+    /// The registration ended, so the new inbox needs a consumer.
     RegistrationEnded,
 }
 
-/// One attachment.
+/// One attachment to an inbox.
 struct Reader {
-    seat: ClientSeat,
-    me: Arc<Me>,
+    seat: ClientContext,
+    me: Arc<LocalServer>,
     session: u64,
     inbox: Inbox,
-    /// The connection, if it is to be closed when the reader leaves.
+    /// The client to close when the consumer leaves, instead of detaching.
     closes: Option<Client>,
-    /// So many deliveries may be unacknowledged.
+    /// Maximum number of unacked deliveries.
     window: u32,
-    /// Whether a newer reader may have attached. If not, being fenced is a fault.
+    /// Whether a newer consumer may have attached. If not, being fenced is a failure.
     replaced: Arc<AtomicBool>,
-    /// Everything up to here was acknowledged.
+    /// The offset of the last cumulative ack.
     acknowledged: u64,
-    /// Deliveries taken since then and not acknowledged one by one.
+    /// Deliveries since the last cumulative ack that were not acked individually.
     unacknowledged: u32,
-    /// The last position that was taken.
+    /// The last offset received.
     taken: u64,
-    /// Whether that one may stay unacknowledged: nobody waits to hear of it.
+    /// Whether the last delivery may stay unacked, because no sender waits for a reply or delivery receipt.
     may_stay: bool,
-    /// So many were left out by a picky one, which has judged everything up to `settled`.
+    /// How many deliveries a selective consumer has left unacked. It has acked or skipped everything up to
+    /// `decided_up_to`.
     left_out: u32,
     settled: u64,
     habits: Habits,
 }
 
-/// How a reader acknowledges.
+/// How a consumer acks.
 #[derive(Debug, Clone, Copy)]
 struct Habits {
-    /// How likely it acknowledges everything so far after a delivery.
+    /// Probability of a cumulative ack after a delivery.
     all: f64,
-    /// How likely it acknowledges only that delivery.
+    /// Probability of acking only the latest delivery.
     one: f64,
-    /// How likely it waits until that is durable.
+    /// Probability of waiting until the acks are durable.
     flush: f64,
-    /// For how many milliseconds it works on a delivery at most.
+    /// Maximum processing time per delivery.
     work: u64,
-    /// It acknowledges nothing while there are faults.
+    /// Acks nothing until the faults end.
     deaf: bool,
-    /// It falls asleep now and then.
+    /// Occasionally sleeps for a long time.
     sleepy: bool,
-    /// It acknowledges each delivery by itself, and leaves some out until it ends.
+    /// Acks each delivery individually and skips some permanently.
     picky: bool,
-    /// It acknowledges only what it has to, and takes nothing in its last moments.
+    /// Acks only when it must, and stops taking deliveries shortly before it leaves.
     lazy: bool,
-    /// How likely each of them is left out.
+    /// Probability that a selective consumer skips an ack.
     leaves: f64,
 }
 
 impl Reader {
-    async fn attach(seat: &mut ClientSeat, client: &Client, me: &Arc<Me>) -> Result<Self, String> {
+    async fn attach(seat: &mut ClientContext, client: &Client, me: &Arc<LocalServer>) -> Result<Self, String> {
         let random = &mut seat.random;
         let window = [1, 4, 64, 1024][random.random_range(0..4)];
         let mut habits = Habits {
@@ -160,16 +162,16 @@ impl Reader {
         };
         habits.picky = !habits.deaf && chance(random, seat.plan.mix.picky);
         habits.lazy = !habits.deaf && !habits.picky && chance(random, seat.plan.mix.lazy);
-        // Hardly any, so that there are long gaps, or very many of them.
+        // Rare skips produce long acked ranges, and frequent skips produce many gaps.
         habits.leaves = *[0.01, 0.1, 0.6].choose(random).unwrap_or(&0.1);
         loop {
             let session = seat.journal.next_session();
             let inbox = me.name.to_string();
-            seat.journal.write(&seat.process, What::Attaching { session, inbox: inbox.clone(), window });
+            seat.journal.write(&seat.process, ScenarioName::Attaching { session, inbox: inbox.clone(), window });
             match in_time::<_>(me.pen(), "attaching", client.listen(&me.name, window)).await {
                 Ok(reader) => {
                     let registration = reader.registration().map_or(0, |id| id.0);
-                    seat.journal.write(&seat.process, What::Attached { session, inbox, registration });
+                    seat.journal.write(&seat.process, ScenarioName::Attached { session, inbox, registration });
                     let (seat, replaced) = (branch(seat), Arc::default());
                     return Ok(Self {
                         seat,
@@ -189,29 +191,29 @@ impl Reader {
                     });
                 }
                 Err(error) => {
-                    seat.journal.write(&seat.process, What::Ended { session, inbox });
+                    seat.journal.write(&seat.process, ScenarioName::Ended { session, inbox });
                     me.recover(client, "attaching", error).await?;
                 }
             }
         }
     }
 
-    /// Reads until it is replaced, or until it leaves: at that moment, or when the run ends.
-    fn boxed(self, leaves: Option<restante_runtime::Instant>) -> BoxFuture<'static, Result<Left, String>> {
+    /// Consumes until it is replaced, `leaves` is reached or the run ends.
+    fn boxed(self, leaves: Option<restante_runtime::Instant>) -> BoxFuture<'static, Result<Recovered, String>> {
         Box::pin(self.read(leaves))
     }
 
-    async fn read(mut self, leaves: Option<restante_runtime::Instant>) -> Result<Left, String> {
+    async fn read(mut self, leaves: Option<restante_runtime::Instant>) -> Result<Recovered, String> {
         let stages = self.seat.stages.clone();
         let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
-        // When the faults are over, what was kept back is acknowledged even if nothing more comes.
+        // Wake up when the faults end, to send withheld acks even if no further delivery arrives.
         let mut over = std::pin::pin!(stages.reached(Stage::Core).fuse());
         loop {
             let next = {
                 let wakes = select(over.as_mut(), Box::pin(self.inbox.next()));
                 match select(leaving.as_mut(), wakes).await {
-                    Either::Left(_) => break,
-                    Either::Right((Either::Left(_), _)) => None,
+                    Either::Recovered(_) => break,
+                    Either::Right((Either::Recovered(_), _)) => None,
                     Either::Right((Either::Right((next, _)), _)) => Some(next),
                 }
             };
@@ -224,12 +226,12 @@ impl Reader {
                 }
                 Some(None) => {
                     self.ended();
-                    return Err("an inbox ended without an error".to_owned());
+                    return Err("a consumer ended without an error".to_owned());
                 }
             }
             self.acknowledge().await?;
         }
-        // A reader with a small window gets the rest only if what it has was acknowledged; the next one gets it anyway.
+        // Leaving with unacked deliveries is fine: the next consumer receives them.
         let (session, inbox) = (self.session, self.name());
         if self.habits.lazy {
             self.put_off(&stages).await;
@@ -238,48 +240,48 @@ impl Reader {
             let (journal, process) = (self.seat.journal.clone(), self.seat.process.clone());
             move |what| journal.write(&process, what)
         };
-        let ended = What::Ended { session, inbox: inbox.clone() };
+        let ended = ScenarioName::Ended { session, inbox: inbox.clone() };
         let Some(client) = self.closes.take() else {
             let closed = in_time::<_>(self.me.pen(), "detaching", self.inbox.close()).await;
             if closed.is_ok() {
-                write(What::Detached { session, inbox });
+                write(ScenarioName::Detached { session, inbox });
             }
             write(ended);
             return match closed {
                 Ok(()) | Err(Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Fenced { .. }) => {
-                    Ok(Left::Done)
+                    Ok(Recovered::Done)
                 }
-                Err(error) if self.me.expects(&error) => Ok(Left::Done),
-                Err(error) => Err(format!("closing an inbox: {error}")),
+                Err(error) if self.me.expects(&error) => Ok(Recovered::Done),
+                Err(error) => Err(format!("closing a consumer: {error}")),
             };
         };
-        // The last thing that a program does before it ends.
+        // Ack and close immediately, like a program that is exiting.
         if self.taken > self.acknowledged && !self.habits.deaf && !self.habits.picky {
             let to = self.taken;
-            self.write(What::Acknowledged { session, inbox: self.name(), from: 1, to });
-            self.inbox.acknowledge(Position(to));
+            self.write(ScenarioName::Acked { session, inbox: self.name(), from: 1, to });
+            self.inbox.acknowledge(Offset(to));
             self.acknowledged = to;
         }
         let begun = runtime::now();
         client.close().await;
-        // Closed in time, everything that it acknowledged is durable, unless another reader came in between.
+        // A close that did not time out has made all acks durable, unless another consumer attached in between.
         if runtime::now() < begun + IN_TIME && !self.me.renews && !self.me.is_stolen_from {
-            self.write(What::Confirmed { session, inbox: self.name(), to: self.acknowledged });
+            self.write(ScenarioName::Confirmed { session, inbox: self.name(), to: self.acknowledged });
         }
         write(ended);
-        Ok(Left::Done)
+        Ok(Recovered::Done)
     }
 
-    /// What a lazy one does before it leaves: nothing, for a while, so that it never sees what comes then. In the end it has done with
-    /// everything.
+    /// Lets a lazy consumer idle before it leaves, so that some deliveries are never taken. At the end of the run it
+    /// acks everything instead.
     async fn put_off(&mut self, stages: &Stages) {
         if !stages.have_reached(Stage::Stop) {
             let dawdles = Duration::from_millis(self.seat.random.random_range(0..=DAWDLES));
             sleep_in_faults(stages, dawdles).await;
         } else if self.taken > self.acknowledged {
             let to = self.taken;
-            self.write(What::Acknowledged { session: self.session, inbox: self.name(), from: 1, to });
-            self.inbox.acknowledge(Position(to));
+            self.write(ScenarioName::Acked { session: self.session, inbox: self.name(), from: 1, to });
+            self.inbox.acknowledge(Offset(to));
             self.acknowledged = to;
         }
     }
@@ -290,7 +292,7 @@ impl Reader {
         self.may_stay = request.is_none() && send.as_ref().is_some_and(|send| !send.is_shared());
         self.taken = delivery.position.0;
         self.unacknowledged += 1;
-        self.write(What::Delivered {
+        self.write(ScenarioName::Delivered {
             session: self.session,
             inbox: self.name(),
             position: delivery.position.0,
@@ -324,7 +326,7 @@ impl Reader {
             sleep_in_faults(&self.seat.stages, sleep).await;
         }
         let (session, to) = (self.session, self.taken);
-        // After the faults nothing may be held back by a window that is full.
+        // After the faults, a full prefetch must not hold back deliveries.
         let calm = self.seat.stages.have_reached(Stage::Core);
         if deaf && !calm {
             return Ok(());
@@ -332,32 +334,32 @@ impl Reader {
         if picky {
             self.pick(to);
         } else if self.has_to_acknowledge(calm) || !lazy && self.seat.random.random_bool(all) {
-            self.write(What::Acknowledged { session, inbox: self.name(), from: 1, to });
-            self.inbox.acknowledge(Position(to));
+            self.write(ScenarioName::Acked { session, inbox: self.name(), from: 1, to });
+            self.inbox.acknowledge(Offset(to));
             (self.acknowledged, self.unacknowledged) = (to, 0);
         } else if !lazy && self.seat.random.random_bool(one) {
-            self.write(What::Acknowledged { session, inbox: self.name(), from: to, to });
-            self.inbox.acknowledge_one(Position(to));
+            self.write(ScenarioName::Acked { session, inbox: self.name(), from: to, to });
+            self.inbox.acknowledge_one(Offset(to));
             self.unacknowledged -= 1;
         }
         if (self.acknowledged > 0 || picky) && self.seat.random.random_bool(flush) {
             let to = self.acknowledged;
             match in_time::<_>(self.me.pen(), "acknowledging", self.inbox.flush()).await {
-                Ok(()) => self.write(What::Confirmed { session, inbox: self.name(), to }),
+                Ok(()) => self.write(ScenarioName::Confirmed { session, inbox: self.name(), to }),
                 Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => {}
-                // The next delivery tells of it, too.
+                // The next call for a delivery reports the same error, and it is handled there.
                 Err(Error::Fenced { .. } | Error::Closed) if self.replaced.load(Ordering::Relaxed) => {}
                 Err(Error::Fenced { .. } | Error::Closed) if self.me.renews => {}
                 Err(error) if self.me.expects(&error) => {}
-                Err(error) => return Err(format!("waiting for acknowledgements: {error}")),
+                Err(error) => return Err(format!("flushing acks: {error}")),
             }
         }
         Ok(())
     }
 
-    /// Acknowledges the last delivery by itself, or leaves it out. Its window always has a place for the next one.
+    /// Acks the latest delivery individually or skips it. One prefetch slot always stays free.
     fn pick(&mut self, to: u64) {
-        // The first one soon: a long gap begins behind a message that waits.
+        // Make the first skip likely, because a long acked range only forms after an unacked message.
         let leaves = if self.left_out == 0 { self.habits.leaves.max(0.5) } else { self.habits.leaves };
         let leaves = self.seat.random.random_bool(leaves);
         if std::mem::take(&mut self.may_stay) && self.left_out + 1 < self.window && leaves {
@@ -365,40 +367,40 @@ impl Reader {
             self.settled = to;
         }
         if std::mem::replace(&mut self.settled, to) < to {
-            self.write(What::Acknowledged { session: self.session, inbox: self.name(), from: to, to });
-            self.inbox.acknowledge_one(Position(to));
+            self.write(ScenarioName::Acked { session: self.session, inbox: self.name(), from: to, to });
+            self.inbox.acknowledge_one(Offset(to));
         }
     }
 
-    /// Whether nothing more may come before an acknowledgement.
+    /// Whether no further delivery can arrive without an ack.
     fn full(&self) -> bool {
         self.unacknowledged >= self.window
     }
 
-    /// Whether it acknowledges whatever its mood. A lazy one counts on all that its window allows, also when the faults are over.
+    /// Whether an ack is required now. A lazy consumer uses its whole prefetch, even after the faults end.
     fn has_to_acknowledge(&self, calm: bool) -> bool {
         self.full() || if self.habits.lazy { !self.may_stay } else { calm }
     }
 
-    fn expected(&self, error: Error) -> Result<Left, String> {
+    fn expected(&self, error: Error) -> Result<Recovered, String> {
         match error {
-            Error::Fenced { .. } if self.replaced.load(Ordering::Relaxed) => Ok(Left::Done),
-            // An attachment to the registration before may arrive so late that its epoch is that of this one.
-            Error::Fenced { .. } if self.me.renews => Ok(Left::RegistrationEnded),
-            error if self.me.expects(&error) => Ok(Left::RegistrationEnded),
+            Error::Fenced { .. } if self.replaced.load(Ordering::Relaxed) => Ok(Recovered::Done),
+            // A delayed attach meant for the previous registration can match this one's epoch and fence the consumer.
+            Error::Fenced { .. } if self.me.renews => Ok(Recovered::RegistrationEnded),
+            error if self.me.expects(&error) => Ok(Recovered::RegistrationEnded),
             error => Err(format!("attachment {} ended: {error}", self.session)),
         }
     }
 
     fn ended(&self) {
-        self.write(What::Ended { session: self.session, inbox: self.name() });
+        self.write(ScenarioName::Ended { session: self.session, inbox: self.name() });
     }
 
     fn name(&self) -> String {
         self.inbox.name().to_string()
     }
 
-    fn write(&self, what: What) {
+    fn write(&self, what: ScenarioName) {
         self.seat.journal.write(&self.seat.process, what);
     }
 }

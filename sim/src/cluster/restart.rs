@@ -1,4 +1,4 @@
-//! What a server would find on a disk if it started there now.
+//! Runs a server's recovery on a copy of its disk, to check what a restart would find.
 
 use std::sync::Arc;
 
@@ -6,68 +6,70 @@ use futures::stream;
 use openraft::RaftLogReader;
 use openraft::storage::{RaftStateMachine, StorageHelper};
 use rand::RngExt as _;
-use restante_broker::raft::{self, Cause, Entry, Listener, LogId, LogStore, Office, StateMachine};
+use restante_broker::raft::{
+    self, ApplyListener, Entry, FailureCause, LogId, LogStore, ModelChecker, StateMachineHandle,
+};
 use restante_broker::{self as broker, ServerError, Settings, StartError};
-use restante_proto::Position;
+use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
-use restante_state::{Content, Effect, PostOffice, content_key, content_of};
+use restante_state::{Content, Effect, StateMachine, content_key, content_of};
 use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::aside::Aside;
 use crate::disk::Drive;
-use crate::scenario::{Restart, State, Stored};
+use crate::scenario::{Recovery, State, StoredMessage};
 
-/// How likely the state is sent on to another server, too.
+/// Probability of also checking a snapshot transfer of the recovered state.
 const SENT_ON: f64 = 0.25;
 
-/// Nobody is told what applying brings.
-struct Nobody;
+/// Ignores all effects.
+struct NoopListener;
 
-impl Listener for Nobody {
+impl ApplyListener for NoopListener {
     fn effect(&self, _: Effect<'_>) {}
-    fn applied(&self, _: &PostOffice, _: LogId) {}
-    fn installed(&self, _: &PostOffice, _: Option<LogId>) {}
+    fn applied(&self, _: &StateMachine, _: LogId) {}
+    fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
 }
 
-/// Does what a server does before it talks to anybody: opens everything, begins Raft's log, and applies what `is_committed`
-/// by index and term.
+/// Performs a server's startup without the network: opens storage, initializes the Raft log and applies the entries for
+/// which `is_committed(index, term)` holds.
 ///
 /// # Errors
-/// Why it would not start.
+/// Returns the reason why the server would fail to start.
 pub(super) async fn restart(
     disk: Arc<dyn Disk>,
     settings: Settings,
     is_committed: &dyn Fn(u64, u64) -> bool,
-) -> Result<Restart, String> {
+) -> Result<Recovery, String> {
     let directory = match DataDirectory::open(disk.clone()) {
         Ok(directory) => directory,
-        Err(damaged @ OpenError::Damaged { .. }) => return Ok(Restart::SetAside(damaged.to_string())),
+        Err(damaged @ OpenError::Damaged { .. }) => return Ok(Recovery::Quarantined(damaged.to_string())),
         Err(error) => return Err(error.to_string()),
     };
-    let Some(identity) = directory.identity() else { return Ok(Restart::Stranger) };
+    let Some(identity) = directory.identity() else { return Ok(Recovery::Unjoined) };
     let (incarnation, founding, here) = (identity.incarnation, identity.founding.clone(), disk.clone());
     let starting = async {
-        let stored = broker::Stored::open(disk.clone(), &settings, directory.seed(), founding).await?;
+        let stored = broker::StoredMessage::open(disk.clone(), &settings, directory.seed(), founding).await?;
         begin(stored, disk, &settings, incarnation, is_committed).await
     };
     let started = starting.await;
     match started {
-        Ok((log, states, contents)) => Ok(Restart::Member { incarnation, log, states, contents }),
+        Ok((log, states, contents)) => Ok(Recovery::Member { incarnation, log, states, contents }),
         Err(StartError::Damaged(why)) => {
             set_aside(directory, here, &why)?;
-            Ok(Restart::SetAside(why))
+            Ok(Recovery::Quarantined(why))
         }
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// Sets the data of a member aside, as a server does that goes on without it. There was a cluster, so it must not pass for one whose
-/// disk is new; and it has to take itself for what its next start would find.
+/// Quarantines a member's data as a running server would. Afterwards the directory must not look like a new disk, and
+/// its in-memory view must match what the next start reads.
 ///
 /// # Errors
-/// What it takes itself for; the disk's.
+/// Returns a description of the mismatch, or of an I/O error.
 pub(super) fn set_aside(mut directory: DataDirectory, disk: Arc<dyn Disk>, why: &str) -> Result<(), String> {
     let standing = |directory: &DataDirectory| {
         let (identity, seed) = (directory.identity().cloned(), directory.seed().copied());
@@ -75,30 +77,30 @@ pub(super) fn set_aside(mut directory: DataDirectory, disk: Arc<dyn Disk>, why: 
     };
     directory.set_aside(why).map_err(|error| error.to_string())?;
     let goes_on = standing(&directory);
-    // Its lock goes with it.
+    // Release the directory lock.
     drop(directory);
     let found = standing(&DataDirectory::open(disk).map_err(|error| error.to_string())?);
     if goes_on != found {
-        return Err(format!("it set its data aside ({why}) and goes on as {goes_on:?}, and a start finds {found:?}"));
+        return Err(format!("after quarantine ({why}) the directory is {goes_on:?} in memory but {found:?} on disk"));
     }
     if goes_on.1.is_some() || goes_on.2.is_some() || !goes_on.3 {
-        return Err(format!("it set its data aside ({why}) and passes for another one: {goes_on:?}"));
+        return Err(format!("after quarantine ({why}) the directory does not look quarantined: {goes_on:?}"));
     }
     Ok(())
 }
 
-/// What the log says of itself, the state as the checkpoint has it and behind the last committed entry, and what waits in the
-/// checkpoint.
+/// Recovers the log and state. Returns the log's state, the state digests at the checkpoint and at the last committed
+/// entry, and the checkpoint's pending messages.
 async fn begin(
-    stored: broker::Stored,
+    stored: broker::StoredMessage,
     disk: Arc<dyn Disk>,
     settings: &Settings,
     incarnation: u64,
     is_committed: &dyn Fn(u64, u64) -> bool,
-) -> Result<(String, Vec<State>, Vec<Stored>), StartError> {
-    let broker::Stored { log, checkpoint, post_office, .. } = stored;
+) -> Result<(String, Vec<State>, Vec<StoredMessage>), StartError> {
+    let broker::StoredMessage { log, checkpoint, post_office, .. } = stored;
     let contents = contents(&post_office, &checkpoint)?;
-    let office = Office::open(checkpoint, post_office, disk, Arc::new(Nobody), settings.body_memory_bytes)?;
+    let office = ModelChecker::open(checkpoint, post_office, disk, Arc::new(NoopListener), settings.body_memory_bytes)?;
     let office = Arc::new(office);
     let mut states = Vec::from_iter(state(&office));
     if let Some(state) = states.first().copied()
@@ -106,12 +108,13 @@ async fn begin(
     {
         states.push(State { digest: sent_on(&office.checkpoint)?, ..state });
     }
-    let (mut log, mut state_machine) = (LogStore::new(log, office.trouble.clone())?, StateMachine(office.clone()));
-    // As Raft begins.
+    let (mut log, mut state_machine) =
+        (LogStore::new(log, office.trouble.clone())?, StateMachineHandle(office.clone()));
+    // Initialize storage the same way openraft does.
     let mut helper = StorageHelper::new(&mut log, &mut state_machine).with_id(incarnation);
     let (begun, told) = Aside::listen("log.opened", helper.get_initial_state()).await;
     begun.map_err(|error| match office.trouble.met() {
-        Some(Cause::Damage(why)) => StartError::Damaged(why),
+        Some(FailureCause::Damage(why)) => StartError::Damaged(why),
         _ => StartError::Other(ServerError::Stopped(error.to_string())),
     })?;
     let from = office.applied().0.map_or(0, |id| id.index + 1);
@@ -123,7 +126,7 @@ async fn begin(
     Ok((told.map(|event| event.detail).unwrap_or_default(), states, contents))
 }
 
-/// The digest of the state as another server has it that is sent it as a snapshot, in chunks of any size.
+/// Transfers the checkpoint as a snapshot with a random chunk size and returns the receiver's state digest.
 fn sent_on(checkpoint: &Checkpoint) -> std::io::Result<u64> {
     let there = Checkpoint::open(Arc::new(Drive::new("another server", 0, 0..=0).attach()))?;
     let (snapshot, mut writer) = (checkpoint.snapshot()?, there.snapshot_writer()?);
@@ -138,24 +141,27 @@ fn sent_on(checkpoint: &Checkpoint) -> std::io::Result<u64> {
     Ok(raft::load(&there)?.digest())
 }
 
-/// Where it stands, unless it has applied nothing.
-fn state(office: &Office) -> Option<State> {
+/// Returns the applied index, term and digest, or `None` if nothing has been applied.
+fn state(office: &ModelChecker) -> Option<State> {
     let id = office.applied().0?;
     let digest = office.post_office.lock().digest();
     Some(State { index: id.index, term: id.leader_id.term, digest })
 }
 
-/// Reads every message that waits, as it is read for its recipient.
-pub(super) fn contents(office: &PostOffice, checkpoint: &Checkpoint) -> std::io::Result<Vec<Stored>> {
+/// Reads every pending message from the checkpoint, as delivery would.
+pub(super) fn contents(office: &StateMachine, checkpoint: &Checkpoint) -> std::io::Result<Vec<StoredMessage>> {
     let mut found = Vec::new();
     for client in office.who(None, usize::MAX).0 {
-        for waiting in office.waiting(client.registration, Position(1), usize::MAX, usize::MAX) {
-            let Content::Stored(message) = waiting.content else { continue };
+        for waiting in office.waiting(client.registration, Offset(1), usize::MAX, usize::MAX) {
+            let Content::StoredMessage(message) = waiting.content else { continue };
             let Some(value) = checkpoint.get(&content_key(message))? else {
-                return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "a message that waits is gone"));
+                return Err(std::io::Error::new(
+                    std::io::ErrorKind::InvalidData,
+                    "a pending message is missing from the checkpoint",
+                ));
             };
             let content = content_of(&value).map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidData, e))?;
-            found.push(Stored {
+            found.push(StoredMessage {
                 registration: client.registration.0,
                 position: waiting.delivery.position.0,
                 digest: xxh3_64(&content),

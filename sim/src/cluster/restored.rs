@@ -1,4 +1,4 @@
-//! What a cluster would know that begins with a backup: all that the old one knew, and nothing that was so only there.
+//! Checks that a cluster restored from a backup has all of the old cluster's data and none of its servers or consumers.
 
 use std::sync::Arc;
 
@@ -7,45 +7,46 @@ use rand::RngExt as _;
 use restante_broker::backup::{check, restore};
 use restante_broker::{self as broker, Settings};
 use restante_proto::backup::{Header, Parser, Part};
-use restante_proto::client::ClientRow;
-use restante_proto::peer::{Founding, FoundingMember};
-use restante_proto::{ClusterId, Epoch, Position, ServerAddress};
+use restante_proto::client::ClientInfo;
+use restante_proto::peer::{BootstrapMember, BootstrapRecord};
+use restante_proto::{ClusterId, Epoch, Offset, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
-use restante_state::{PostOffice, Reading, Waiting};
-use restante_storage::{DataDirectory, Log, LogSettings};
+use restante_state::{CallStarted, Reading, StateMachine};
+use restante_storage::{DataDirectory, Log, WalSettings};
 
 use super::restart::{contents, set_aside};
 use crate::disk::Drive;
 use crate::scenario::Restored;
 
-/// No inbox had so many readers, and no log so many entries, between a backup and the end of its cluster.
-const FAR: u64 = 1 << 30;
+/// Restore must advance epochs and log indexes by at least this much, more than the old cluster can have used after the
+/// backup.
+const SLOW_LINK_WARNING_COUNT: u64 = 1 << 30;
 
-/// Restores a backup into the directory of a server, which loses its power, and founds a cluster by itself. A copy of the file
-/// that is not as it was written has to be refused.
+/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with the backup. Also
+/// checks that a corrupted copy of the backup is rejected.
 ///
 /// # Errors
-/// What is not as it should be.
+/// Returns a description of the first failed check.
 pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
     let (header, before) = read(backup)?;
     refuses_what_is_spoilt(backup)?;
-    let drive = Drive::new("a founder", runtime::rng().random(), 0..=0);
-    restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("it is not restored: {error}"))?;
+    let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
+    restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
     drive.power_cut();
     let disk = Arc::new(drive.attach());
     let mut directory = DataDirectory::open(disk.clone()).map_err(words)?;
-    // As a server that founds a cluster: where there is an identity, there has to be a log.
-    let log = LogSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
+    // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
+    let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
     Log::open(disk.clone(), log).await.map_err(words)?;
     let founding = found(&mut directory, settings).map_err(words)?;
-    let opened = broker::Stored::open(disk.clone(), settings, directory.seed(), Some(founding)).await;
-    let stored = opened.map_err(|error| format!("a server does not start with it: {error}"))?;
+    let opened = broker::StoredMessage::open(disk.clone(), settings, directory.seed(), Some(founding)).await;
+    let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
     compare(&before, &stored.post_office)?;
     let contents = contents(&stored.post_office, &stored.checkpoint).map_err(words)?;
-    // Should it turn out damaged some day, it holds the backup's state no more, and joins its cluster again.
+    // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
     drop(stored);
-    set_aside(directory, disk, "a bit has changed")?;
+    set_aside(directory, disk, "simulated corruption")?;
     Ok(Restored { cluster: header.cluster.to_string(), applied: header.applied, digest: before.digest(), contents })
 }
 
@@ -54,108 +55,110 @@ fn words(error: impl std::fmt::Display) -> String {
 }
 
 fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
-    let disk = Drive::new("whoever keeps it", 0, 0..=0).attach();
+    let disk = Drive::new("backup storage", 0, 0..=0).attach();
     let file = disk.open("backup", OpenMode::CreateNew).map_err(words)?;
     file.write_at(0, bytes).map_err(words)?;
     Ok(file)
 }
 
-/// The state in it, as it was in the old cluster.
-fn read(backup: &[u8]) -> Result<(Header, PostOffice), String> {
+/// Loads the old cluster's state directly from the backup.
+fn read(backup: &[u8]) -> Result<(Header, StateMachine), String> {
     let (mut parser, mut header, mut records) = (Parser::default(), None, Vec::<(Bytes, Bytes)>::new());
     parser.feed(backup);
     while let Some(part) = parser.next_part().map_err(words)? {
         match part {
             Part::Header(found) => header = Some(found),
             Part::Records(more) => records.extend(more),
-            Part::End(_) => {}
+            Part::Half(_) => {}
         }
     }
     parser.finish().map_err(words)?;
     let records = records.into_iter().map(|(key, value)| (key.to_vec(), value));
-    Ok((header.ok_or("it has no header")?, PostOffice::load(records).map_err(words)?))
+    Ok((header.ok_or("the backup has no header")?, StateMachine::load(records).map_err(words)?))
 }
 
-/// A bit of it changes, or it is cut off.
+/// Flips a bit in the backup or truncates it, and expects verification to fail.
 fn refuses_what_is_spoilt(backup: &[u8]) -> Result<(), String> {
     let (mut random, mut spoilt) = (runtime::rng(), backup.to_vec());
     let at = random.random_range(0..backup.len());
     let how = if random.random_bool(0.8) {
         spoilt[at] ^= 1 << random.random_range(0..8);
-        "with another bit in"
+        "with a bit flipped in"
     } else {
         spoilt.truncate(at);
-        "cut off at"
+        "truncated at"
     };
     match check(&*file(&spoilt)?) {
-        Ok(_) => Err(format!("{how} byte {at} of {}, it passes for whole", backup.len())),
+        Ok(_) => Err(format!("a backup {how} byte {at} of {} passed verification", backup.len())),
         Err(_) => Ok(()),
     }
 }
 
-/// A cluster of this one server.
-fn found(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<Founding> {
+/// Writes the identity of a new single-server cluster.
+fn found(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<BootstrapRecord> {
     let name = settings.name.clone();
     let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
-    let members = vec![FoundingMember { server, incarnation: 1, disk: directory.disk_id() }];
-    let founding = Founding { members, quotas: settings.quotas };
+    let members = vec![BootstrapMember { server, incarnation: 1, disk: directory.disk_id() }];
+    let founding = BootstrapRecord { members, quotas: settings.quotas };
     let (cluster, founding) = (ClusterId(runtime::rng().random()), Some(founding));
     let identity = restante_storage::Identity { cluster, name, incarnation: 1, founding };
     directory.set_identity(identity.clone())?;
-    Ok(identity.founding.unwrap_or_else(|| unreachable!("it was just put there")))
+    Ok(identity.founding.unwrap_or_else(|| unreachable!("the bootstrap record was set above")))
 }
 
-/// Who was there is there, with all that waited; nobody reads, and what waits may have been read.
-fn compare(before: &PostOffice, after: &PostOffice) -> Result<(), String> {
-    same("the cluster's time", &before.time(), &after.time())?;
-    same("what is due next", &before.next_due(), &after.next_due())?;
-    same("the quotas", before.quotas(), after.quotas())?;
-    let totals = |office: &PostOffice| restante_state::Totals { content_bytes_in_memory: 0, ..office.totals() };
-    same("what there is in all", &totals(before), &totals(after))?;
-    same("the channels", &before.channels(None, usize::MAX), &after.channels(None, usize::MAX))?;
-    if after.applied() < before.applied() + FAR {
+/// Checks that all clients and pending messages survived, that no consumer is attached, and that pending messages are
+/// flagged as redelivered.
+fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    same("cluster time", &before.time(), &after.time())?;
+    same("next timer", &before.next_due(), &after.next_due())?;
+    same("quotas", before.quotas(), after.quotas())?;
+    let totals = |office: &StateMachine| restante_state::Totals { content_bytes_in_memory: 0, ..office.totals() };
+    same("state totals", &totals(before), &totals(after))?;
+    same("topics", &before.channels(None, usize::MAX), &after.channels(None, usize::MAX))?;
+    if after.applied() < before.applied() + SLOW_LINK_WARNING_COUNT {
         return Err(format!(
-            "ids may come again: it goes on at entry {}, behind {}",
+            "ids may be reused: the restored cluster continues at entry {}, too close to {}",
             after.applied(),
             before.applied()
         ));
     }
     let listed = after.servers().count();
     if listed != 1 {
-        return Err(format!("{listed} servers belong to a cluster that one has founded"));
+        return Err(format!("a restored single-server cluster lists {listed} servers"));
     }
-    let rows = |office: &PostOffice| -> Vec<ClientRow> {
-        office.who(None, usize::MAX).0.into_iter().map(|row| ClientRow { online: false, ..row }).collect()
+    let rows = |office: &StateMachine| -> Vec<ClientInfo> {
+        office.who(None, usize::MAX).0.into_iter().map(|row| ClientInfo { online: false, ..row }).collect()
     };
-    same("the clients", &rows(before), &rows(after))?;
+    same("clients", &rows(before), &rows(after))?;
     rows(before).iter().try_for_each(|client| compare_inboxes(client, before, after))
 }
 
-fn compare_inboxes(client: &ClientRow, before: &PostOffice, after: &PostOffice) -> Result<(), String> {
+fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     let (name, id) = (&client.name, client.registration);
     let (Some(was), Some(is)) = (before.reader(id), after.reader(id)) else {
         return Err(format!("{name} has no inbox"));
     };
-    if is.attached || is.reading != Reading::Nobody || is.epoch < Epoch(was.epoch.0 + FAR) {
-        return Err(format!("an old reader of {name}'s inbox may still count: {was:?} was there, and {is:?} is"));
+    if is.attached || is.reading != Reading::NoopListener || is.epoch < Epoch(was.epoch.0 + SLOW_LINK_WARNING_COUNT) {
+        return Err(format!("an old consumer of {name} may not be fenced: {was:?} before the restore, {is:?} after"));
     }
-    same(&format!("what {name} has acknowledged"), &(was.acknowledged, was.end), &(is.acknowledged, is.end))?;
+    same(&format!("ack floor and end offset of {name}"), &(was.acknowledged, was.end), &(is.acknowledged, is.end))?;
     if is.redelivered_below <= is.end {
         return Err(format!(
-            "what waits for {name} may have been delivered, and looks new from {}",
+            "pending messages of {name} may have been delivered, but are not flagged as redelivered \
+                 from offset {}",
             is.redelivered_below
         ));
     }
-    same(&format!("what {name} has joined"), &before.enlisted(name), &after.enlisted(name))?;
-    same(&format!("how {name}'s inbox is set up"), &before.inbox_settings_of(name), &after.inbox_settings_of(name))?;
-    let waiting = |office: &PostOffice| -> Vec<Waiting> {
-        let mut all = office.waiting(id, Position(1), usize::MAX, usize::MAX);
+    same(&format!("subscriptions of {name}"), &before.enlisted(name), &after.enlisted(name))?;
+    same(&format!("inbox settings of {name}"), &before.inbox_settings_of(name), &after.inbox_settings_of(name))?;
+    let waiting = |office: &StateMachine| -> Vec<CallStarted> {
+        let mut all = office.waiting(id, Offset(1), usize::MAX, usize::MAX);
         all.iter_mut().for_each(|waiting| waiting.delivery.redelivered = false);
         all
     };
-    same(&format!("what waits for {name}"), &waiting(before), &waiting(after))?;
-    let kept = |office: &PostOffice| office.history(name, Position(1), usize::MAX, usize::MAX);
-    same(&format!("what {name} keeps"), &kept(before), &kept(after))
+    same(&format!("backlog of {name}"), &waiting(before), &waiting(after))?;
+    let kept = |office: &StateMachine| office.history(name, Offset(1), usize::MAX, usize::MAX);
+    same(&format!("retained messages of {name}"), &kept(before), &kept(after))
 }
 
 fn same<T: PartialEq + std::fmt::Debug>(what: &str, before: &T, after: &T) -> Result<(), String> {

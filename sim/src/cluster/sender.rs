@@ -1,34 +1,34 @@
-//! Sends what the plan says, through one send stream after another, with many sends on their way at once.
+//! Producer workload: sends the plan's messages through a series of native producers, with many sends in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::RngExt;
-use restante_client::{Client, Doubt, Error, Message, PendingReceipt, SendError, SendStream};
+use restante_client::{AbortReason, Client, Error, Message, Producer, PublishAckFuture, SendError};
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
-use restante_proto::{Name, SendRefusal};
+use restante_proto::{Name, SendRejection};
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::client::{Me, Rest, SERVICES, chance, connect, fork, in_time};
-use crate::history::{Journal, Process, SendKey, What, Why};
-use crate::random::Stream;
-use crate::scenario::{ClientSeat, Stage};
+use super::client::{LocalServer, Rest, SERVICES, chance, connect, fork, in_time};
+use crate::history::{Journal, Process, RejectReason, ScenarioName, SendKey};
+use crate::random::SeededRng;
+use crate::scenario::{ClientContext, Stage};
 
-/// A name that nobody registers.
-const NOBODY: &str = "nobody";
-/// The longest that somebody waits for a receipt before they lose interest, in milliseconds.
+/// A name that is never registered.
+const NOBODY: &str = "absent";
+/// Maximum wait for a publish ack that the workload is going to abandon.
 const INTEREST: u64 = 40;
-/// What expires does so when the run is long over.
+/// A TTL that outlasts any run.
 const EXPIRES: Duration = Duration::from_secs(3600);
 
 pub(super) async fn run(
-    seat: ClientSeat,
+    seat: ClientContext,
     client: Client,
-    me: Arc<Me>,
+    me: Arc<LocalServer>,
     rest: Arc<Rest>,
     messages: u64,
 ) -> Result<(), String> {
@@ -41,7 +41,7 @@ pub(super) async fn run(
     }
     for (healing, service) in SERVICES {
         rest.until(&stages, healing, service).await;
-        // What is fresh after the faults goes through a stream that stood through them.
+        // Reuse the producer from the fault stage, to check that it still works afterwards.
         if stages.current() == service {
             for _ in 0..1 + program.seat.random.random_range(0..3) {
                 program.send(service).await?;
@@ -59,16 +59,16 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// One program of a client, which sends through one stream after another.
+/// One sending program of a client.
 struct Program {
-    seat: ClientSeat,
+    seat: ClientContext,
     client: Client,
-    me: Arc<Me>,
+    me: Arc<LocalServer>,
     open: Option<Open>,
 }
 
 impl Program {
-    /// Sends one message, if the run is still in `stage` by then.
+    /// Sends one message. Returns `false` without sending if the run has left `stage`.
     async fn send(&mut self, stage: Stage) -> Result<bool, String> {
         let mut stream = match self.open.take() {
             Some(stream) => stream,
@@ -81,7 +81,7 @@ impl Program {
             return Ok(false);
         }
         stream.send(&mut self.seat, &self.me).await?;
-        // Now and then another stream, as if another program of this client went on.
+        // Occasionally switch to a new producer, as if the program had restarted.
         if stream.lost || self.seat.random.random_bool(0.03) {
             self.leave(stream).await?;
         } else {
@@ -93,7 +93,7 @@ impl Program {
     async fn leave(&mut self, stream: Open) -> Result<(), String> {
         let (abandon, quits) = (self.seat.plan.mix.abandon, self.me.quits);
         if quits && self.seat.random.random_bool(0.5) {
-            // What is on its way has no outcome then, and nobody asks for it again.
+            // Sends in flight on the old connection get no outcome and are not retried.
             let next = connect(&mut self.seat).await?;
             let client = std::mem::replace(&mut self.client, next);
             if self.seat.random.random_bool(0.5) {
@@ -110,31 +110,31 @@ impl Program {
     }
 }
 
-/// Something whose outcome is to be written down: its permit makes room for another one.
-type Sent = (SendKey, PendingReceipt, OwnedSemaphorePermit);
+/// A send that awaits its outcome. It holds an in-flight permit until then.
+type Sent = (SendKey, PublishAckFuture, OwnedSemaphorePermit);
 
-/// A send stream and the task that writes down how its sends end.
+/// A producer and the task that records the outcomes of its sends.
 struct Open {
-    stream: SendStream,
+    stream: Producer,
     id: u64,
     number: u64,
     lost: bool,
-    /// So many sends may be on their way.
+    /// Limits the number of sends in flight.
     room: Arc<Semaphore>,
     sent: mpsc::UnboundedSender<Sent>,
     receipts: restante_runtime::JoinHandle<Result<(), String>>,
 }
 
 impl Open {
-    async fn new(seat: &mut ClientSeat, client: &Client, me: &Me) -> Result<Self, String> {
+    async fn new(seat: &mut ClientContext, client: &Client, me: &LocalServer) -> Result<Self, String> {
         let mut depth = seat.random.random_range(1..=24);
         if chance(&mut seat.random, seat.plan.mix.closed) {
             depth = 1;
         }
         let stream = loop {
-            match in_time::<_>(me.pen(), "opening a stream", client.open_stream(&me.name)).await {
+            match in_time::<_>(me.pen(), "opening a producer", client.open_stream(&me.name)).await {
                 Ok(stream) => break stream,
-                Err(error) => me.recover(client, "opening a stream", error).await?,
+                Err(error) => me.recover(client, "opening a producer", error).await?,
             }
         };
         let (sent, pending) = mpsc::unbounded_channel();
@@ -145,14 +145,14 @@ impl Open {
         Ok(Self { stream, id: seat.journal.next_stream(), number: 0, lost: false, room, sent, receipts })
     }
 
-    async fn send(&mut self, seat: &mut ClientSeat, me: &Me) -> Result<(), String> {
+    async fn send(&mut self, seat: &mut ClientContext, me: &LocalServer) -> Result<(), String> {
         let room = self.room.clone().acquire_owned().await.map_err(|error| error.to_string())?;
         let to = recipient(seat);
         let name = Name::new(&to).map_err(|error| error.to_string())?;
         let bytes = size(seat);
         let send = SendKey { sender: seat.process.client.clone(), stream: self.id, number: self.number + 1 };
         let (body, digest) = send.body(bytes);
-        seat.journal.write(&seat.process, What::Invoked { send: send.clone(), to, digest });
+        seat.journal.write(&seat.process, ScenarioName::Invoked { send: send.clone(), to, digest });
         let message = match chance(&mut seat.random, seat.plan.mix.expiring) {
             true => Message::new(body).expires_after(EXPIRES),
             false => Message::new(body),
@@ -160,14 +160,14 @@ impl Open {
         match self.stream.send(&name, message).await {
             Ok(pending) if pending.number().0 == send.number || me.streams_end => {
                 self.number += 1;
-                // The other end ends only with an error, which closing the stream tells.
+                // The recorder only stops early on an error, which `close` reports.
                 let _ = self.sent.send((send, pending, room));
                 Ok(())
             }
-            Ok(pending) => Err(format!("{send} became number {}", pending.number())),
+            Ok(pending) => Err(format!("{send} was assigned the unexpected sequence {}", pending.number())),
             Err(error) if me.expects(&error) => {
-                // Nothing was sent then.
-                seat.journal.write(&seat.process, What::Refused { send, why: Why::NotSent });
+                // The message was not sent.
+                seat.journal.write(&seat.process, ScenarioName::Rejected { send, why: RejectReason::NotSent });
                 self.lost = true;
                 Ok(())
             }
@@ -175,19 +175,19 @@ impl Open {
         }
     }
 
-    /// Closes it once all its sends have their outcomes.
-    async fn close(self, me: &Me) -> Result<(), String> {
+    /// Waits for all outcomes, then closes the producer.
+    async fn close(self, me: &LocalServer) -> Result<(), String> {
         drop(self.sent);
         self.receipts.await.map_err(|error| error.to_string())??;
         match self.stream.close().await {
-            // If nothing is heard of it, the stream is closed later.
+            // After a timeout the cluster closes the producer later.
             Ok(()) | Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => Ok(()),
             Err(error) if me.expects(&error) => Ok(()),
-            Err(error) => Err(format!("closing a stream: {error}")),
+            Err(error) => Err(format!("closing a producer: {error}")),
         }
     }
 
-    /// Drops it with its sends on their way: their outcomes still come.
+    /// Drops the producer with sends in flight. Their outcomes must still arrive.
     async fn forsake(self) -> Result<(), String> {
         drop(self.stream);
         drop(self.sent);
@@ -195,7 +195,7 @@ impl Open {
     }
 }
 
-fn recipient(seat: &mut ClientSeat) -> String {
+fn recipient(seat: &mut ClientContext) -> String {
     let clients = seat.plan.inbox_names();
     if chance(&mut seat.random, seat.plan.mix.hot) {
         return clients[0].clone();
@@ -206,20 +206,20 @@ fn recipient(seat: &mut ClientSeat) -> String {
     }
 }
 
-fn size(seat: &mut ClientSeat) -> usize {
+fn size(seat: &mut ClientContext) -> usize {
     let large = seat.plan.mix.large;
     if large > 0 && seat.random.random_range(0..1000) < large {
-        return limits::BODY_BYTES_MAX - [0, 1, 1000][seat.random.random_range(0..3)];
+        return limits::PAYLOAD_BYTES_MAX - [0, 1, 1000][seat.random.random_range(0..3)];
     }
     seat.random.random_range(seat.plan.body.clone()) as usize
 }
 
-/// Receipts come in the order of the sends. Dropping the permit makes room for another one.
+/// Records the outcome of each send, in send order, and releases its permit.
 async fn write_receipts(
     mut pending: mpsc::UnboundedReceiver<Sent>,
     journal: Journal,
     process: Process,
-    mut forget: Option<(Stream, u64)>,
+    mut forget: Option<(SeededRng, u64)>,
     renumbered: bool,
 ) -> Result<(), String> {
     while let Some((send, receipt, _room)) = pending.recv().await {
@@ -227,16 +227,16 @@ async fn write_receipts(
         if let Some((random, share)) = &mut forget
             && chance(random, *share)
         {
-            // Whoever waits for it loses interest, which cancels nothing.
+            // Stop waiting for the publish ack. Dropping the future does not cancel the send.
             let interest = runtime::sleep(Duration::from_millis(random.random_range(0..INTEREST)));
             match select(receipt, std::pin::pin!(interest)).await {
-                Either::Left((outcome, _)) => {
+                Either::Recovered((outcome, _)) => {
                     write_outcome(&journal, &process, send, outcome, renumbered)?;
                     continue;
                 }
                 Either::Right(((), dropped)) => {
                     drop(dropped);
-                    journal.write(&process, What::Unknown { send });
+                    journal.write(&process, ScenarioName::Unknown { send });
                     continue;
                 }
             }
@@ -251,33 +251,34 @@ fn write_outcome(
     journal: &Journal,
     process: &Process,
     send: SendKey,
-    outcome: Result<restante_client::Receipt, SendError>,
+    outcome: Result<restante_client::PublishAck, SendError>,
     renumbered: bool,
 ) -> Result<(), String> {
     let what = match outcome {
         Ok(receipt) if receipt.number.0 != send.number && !renumbered => {
-            return Err(format!("{send} got the receipt of number {}", receipt.number));
+            return Err(format!("{send} got the publish ack for sequence {}", receipt.number));
         }
-        Ok(receipt) => What::Accepted { send, position: receipt.position.0 },
+        Ok(receipt) => ScenarioName::Accepted { send, position: receipt.position.0 },
         Err(error) => match why(&error) {
-            Some(why) => What::Refused { send, why },
-            None => What::Unknown { send },
+            Some(why) => ScenarioName::Rejected { send, why },
+            None => ScenarioName::Unknown { send },
         },
     };
     journal.write(process, what);
     Ok(())
 }
 
-/// Why a send was not carried out; `None` if nobody knows whether it was.
-pub(super) fn why(error: &SendError) -> Option<Why> {
+/// Returns why a send was rejected, or `None` if its outcome is unknown.
+pub(super) fn why(error: &SendError) -> Option<RejectReason> {
     Some(match error {
-        // Nobody confirms what he has not got, so that nothing is forgotten that somebody waits for.
-        SendError::Unknown(Doubt::Forgotten) => Why::Other(error.to_string()),
+        // The library confirms only publish acks it has received, so the cluster must never forget an outcome that is
+        // still awaited.
+        SendError::Unknown(AbortReason::Forgotten) => RejectReason::Other(error.to_string()),
         SendError::Unknown(_) => return None,
-        SendError::Refused(SendRefusal::NoSuchClient) => Why::NoSuchClient,
-        SendError::Refused(SendRefusal::InboxFull) => Why::InboxFull,
-        SendError::NotSent(_) => Why::NotSent,
-        SendError::Failed(SendFailure::StreamClosed) => Why::StreamClosed,
-        SendError::Refused(_) | SendError::Failed(_) => Why::Other(error.to_string()),
+        SendError::Rejected(SendRejection::NoSuchClient) => RejectReason::NoSuchClient,
+        SendError::Rejected(SendRejection::InboxFull) => RejectReason::InboxFull,
+        SendError::NotSent(_) => RejectReason::NotSent,
+        SendError::Failed(SendFailure::ProducerClosed) => RejectReason::ProducerClosed,
+        SendError::Rejected(_) | SendError::Failed(_) => RejectReason::Other(error.to_string()),
     })
 }

@@ -1,5 +1,5 @@
-//! Joins and leaves channels, subscribes to patterns of their names, sends to several, to channels and to everybody, and
-//! waits for delivered receipts.
+//! Fan-out workload: changes topic and filter subscriptions, sends to several clients, to topics and as broadcasts, and
+//! waits for delivery receipts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,52 +7,57 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use restante_client::{
-    Client, Doubt, Error, Fate, InboxSettings, Message, NoDelivery, Overflow, PendingDelivery, Recipients, SendError,
-    SendStream, Tracked,
+    AbortReason, BadRecipients, Client, Error, Fate, InboxSettings, Message, Overflow, Producer, ReceiptError,
+    ReceiptFuture, SendError, TrackedSend,
 };
 use restante_proto::client::SendFailure;
-use restante_proto::{Name, Position, Refusal, SendRefusal};
+use restante_proto::{ErrorCode, Name, Offset, SendRejection};
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
 use restante_runtime::{BoxFuture, Instant};
 
-use super::client::{Me, Rest, SERVICES, again, chance, in_time, sleep_in_faults};
-use crate::history::{Change, SendKey, To, What, Without};
+use super::client::{LocalServer, Rest, SERVICES, again, chance, in_time, sleep_in_faults};
+use crate::history::{Change, FanoutRejection, Recipients, ScenarioName, SendKey};
 use crate::plan::Mix;
-use crate::scenario::{ClientSeat, Stage};
+use crate::scenario::{ClientContext, Stage};
 
-const CHANNELS: [&str; 3] = ["news", "news.eu", "talk"];
-const PATTERNS: [&str; 6] = ["news.*", "news.>", ">", "talk", "*.eu", "*"];
-/// Things done during the faults.
+const TOPICS: [&str; 3] = ["news", "news.eu", "talk"];
+const FILTERS: [&str; 6] = ["news.*", "news.>", ">", "talk", "*.eu", "*"];
+/// Number of actions during the fault stage.
 const DEEDS: u32 = 40;
-/// What is for later has come so long after its time, unless the cluster's clock stands still.
-const LATE: Duration = Duration::from_millis(1500);
-/// How often somebody looks through what is kept while more comes and goes.
+/// A delayed message arrives within this time after it is due, unless cluster time has stalled.
+const DUPLICATE_GRACE: Duration = Duration::from_millis(1500);
+/// Number of attempts to scan the retained messages while they keep changing.
 const LOOKS_BACK: u32 = 5;
-/// A name that nobody registers.
-const NOBODY: &str = "nobody";
+/// A name that is never registered.
+const NOBODY: &str = "absent";
 
-/// A message that is kept: its position, what its body says, and its digest.
-type Shown = (u64, Option<SendKey>, u64);
+/// A retained message's offset, send key and digest.
+type MessageView = (u64, Option<SendKey>, u64);
 
-pub(super) async fn run(seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(
+    seat: ClientContext,
+    client: Client,
+    me: Arc<LocalServer>,
+    rest: Arc<Rest>,
+) -> Result<(), String> {
     let stages = seat.stages.clone();
     let mut sharer = Sharer { seat, client, me, open: None, receipts: Vec::new(), last_due: runtime::now() };
-    for channel in CHANNELS {
+    for channel in TOPICS {
         sharer.create(channel).await?;
     }
-    // Some would rather have the latest, and some look back.
+    // Enable retention in two thirds of the plans, and drop-oldest overflow in some of those.
     let (share, tenths) = (sharer.seat.plan.mix.share, sharer.seat.plan.mix.share / 10);
     if share % 3 < 2 {
         let keeps = sharer.seat.random.random_range(1..300);
-        // With the usual quota, none is ever full.
+        // Drop-oldest matters only with a small quota, so it is chosen more often there.
         let often = if sharer.seat.plan.mix.inbox < Mix::default().inbox { 2 } else { 4 };
         sharer
             .change(Change::SetInbox { drops: share.is_multiple_of(3) && tenths.is_multiple_of(often), keeps })
             .await?;
     }
     for _ in 0..DEEDS {
-        // Where streams end it rests now and then for as long as it takes: what comes next goes through another one.
+        // If idle producers expire, sometimes pause long enough that the next send needs a new one.
         let rests = sharer.me.streams_end && sharer.seat.random.random_bool(0.1);
         let longest = if rests { sharer.seat.plan.mix.idle * 2 } else { 300 };
         let pause = Duration::from_millis(sharer.seat.random.random_range(0..longest));
@@ -69,17 +74,17 @@ pub(super) async fn run(seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc
     for (healing, service) in SERVICES {
         rest.until(&stages, healing, service).await;
         if stages.current() == service {
-            // On a stream on which nothing more is sent, receipts are still due.
+            // A producer that sends nothing more must still get its delivery receipts.
             if chance(&mut sharer.seat.random, 30) {
                 at_rest.extend(sharer.open.take());
             }
             sharer.post().await?;
         }
-        if service == Stage::Calm {
-            // What is for later has come by then, so that the run does not end before.
+        if service == Stage::Service {
+            // Keep the run going until all delayed messages are due.
             runtime::sleep_until(sharer.last_due).await;
             sharer.look_back().await?;
-            // Whatever was to be told of what became of a message is told by then, or comes into the inbox.
+            // Every delivery receipt must arrive by now, either on its producer or in the sender's inbox.
             for receipt in std::mem::take(&mut sharer.receipts) {
                 receipt.await.map_err(|error| error.to_string())?;
             }
@@ -93,14 +98,14 @@ pub(super) async fn run(seat: ClientSeat, client: Client, me: Arc<Me>, rest: Arc
 }
 
 struct Sharer {
-    seat: ClientSeat,
+    seat: ClientContext,
     client: Client,
-    me: Arc<Me>,
-    /// With its number as the journal counts streams, and that of its last send.
-    open: Option<(SendStream, (u64, u64))>,
-    /// Tasks that write down delivered receipts.
+    me: Arc<LocalServer>,
+    /// The open producer, its journal id and its last sequence.
+    open: Option<(Producer, (u64, u64))>,
+    /// Tasks that record delivery receipts.
     receipts: Vec<JoinHandle<()>>,
-    /// What it has sent for later has come by then, unless the cluster's clock stands still.
+    /// When all delayed messages should have arrived, unless cluster time has stalled.
     last_due: Instant,
 }
 
@@ -109,44 +114,44 @@ impl Sharer {
         let name = named(channel)?;
         loop {
             match self.client.create_channel(&name).await {
-                Ok(()) | Err(Error::Refused(Refusal::ChannelExists)) => {
-                    self.write(What::Created { channel: channel.to_owned() });
+                Ok(()) | Err(Error::Rejected(ErrorCode::TopicExists)) => {
+                    self.write(ScenarioName::TopicCreated { channel: channel.to_owned() });
                     return Ok(());
                 }
-                Err(error) => again("creating a channel", error).await?,
+                Err(error) => again("creating a topic", error).await?,
             }
         }
     }
 
-    /// Joins or leaves something.
+    /// Adds or removes a random subscription.
     async fn enlist(&mut self) -> Result<(), String> {
         let random = &mut self.seat.random;
-        let channel = (*CHANNELS.choose(random).unwrap_or(&CHANNELS[0])).to_owned();
-        let pattern = (*PATTERNS.choose(random).unwrap_or(&PATTERNS[0])).to_owned();
+        let channel = (*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned();
+        let pattern = (*FILTERS.choose(random).unwrap_or(&FILTERS[0])).to_owned();
         let change = match random.random_range(0..10) {
-            0..4 => Change::Join(channel.clone()),
-            4..6 => Change::Leave(channel.clone()),
-            6..8 => Change::Subscribe(pattern.clone()),
-            _ => Change::Unsubscribe(pattern.clone()),
+            0..4 => Change::Subscribe(channel.clone()),
+            4..6 => Change::Unsubscribe(channel.clone()),
+            6..8 => Change::SubscribeFilter(pattern.clone()),
+            _ => Change::UnsubscribeFilter(pattern.clone()),
         };
         self.change(change).await
     }
 
-    /// Asks for a change.
+    /// Requests a client update and records it in the journal.
     async fn change(&mut self, change: Change) -> Result<(), String> {
         let question = self.seat.journal.next_question();
         let name = self.me.name.to_string();
-        self.write(What::Enlisting { name: name.clone(), question, change: change.clone() });
+        self.write(ScenarioName::Updating { name: name.clone(), question, change: change.clone() });
         let answer = match &change {
-            Change::Join(channel) => self.client.join(&self.me.name, &named(channel)?).await,
-            Change::Leave(channel) => self.client.leave(&self.me.name, &named(channel)?).await,
+            Change::Subscribe(channel) => self.client.join(&self.me.name, &named(channel)?).await,
+            Change::Unsubscribe(channel) => self.client.leave(&self.me.name, &named(channel)?).await,
             Change::SetInbox { drops, keeps } => self.client.set_inbox(&self.me.name, settings(*drops, *keeps)).await,
-            Change::Subscribe(pattern) => self.client.subscribe(&self.me.name, pattern).await,
-            Change::Unsubscribe(pattern) => self.client.unsubscribe(&self.me.name, pattern).await,
+            Change::SubscribeFilter(pattern) => self.client.subscribe(&self.me.name, pattern).await,
+            Change::UnsubscribeFilter(pattern) => self.client.unsubscribe(&self.me.name, pattern).await,
         };
         match answer {
-            Ok(()) => self.write(What::Enlisted { name, question }),
-            // Nobody knows whether, and when.
+            Ok(()) => self.write(ScenarioName::Updated { name, question }),
+            // The outcome is unknown: the command may still be applied at any time.
             Err(Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. }) => {}
             Err(error) if self.me.expects(&error) => {}
             Err(error) => return Err(format!("{change:?}: {error}")),
@@ -154,33 +159,41 @@ impl Sharer {
         Ok(())
     }
 
-    /// Sends something to more than one, and perhaps asks to be told what becomes of it.
+    /// Sends a message to several inboxes, optionally with a TTL, a delay or a delivery receipt.
     async fn post(&mut self) -> Result<(), String> {
         let (stream, (id, last)) = match self.open.take() {
             Some(open) => open,
             None => loop {
-                match in_time::<_>(self.me.pen(), "opening a stream", self.client.open_stream(&self.me.name)).await {
-                    Ok(stream) => break (stream, (SendKey::SHARED + self.seat.journal.next_stream(), 0)),
-                    Err(error) => self.me.recover(&self.client, "opening a stream", error).await?,
+                match in_time::<_>(self.me.pen(), "opening a producer", self.client.open_stream(&self.me.name)).await {
+                    Ok(stream) => break (stream, (SendKey::FANOUT_BASE + self.seat.journal.next_stream(), 0)),
+                    Err(error) => self.me.recover(&self.client, "opening a producer", error).await?,
                 }
             },
         };
         let (to, receipt) = (self.whom(), chance(&mut self.seat.random, 50));
         let send = SendKey { sender: self.seat.process.client.clone(), stream: id, number: last + 1 };
         let (body, digest) = send.body(self.seat.random.random_range(self.seat.plan.body.clone()) as usize);
-        // Some are of use for a short while only.
+        // In half of the plans, some messages have a short TTL.
         let share = if self.seat.plan.mix.share.is_multiple_of(2) { 20 } else { 0 };
         let expires = if chance(&mut self.seat.random, share) { self.seat.random.random_range(1..3000) } else { 0 };
-        // Some come later, but not while the cluster is to come to rest. At the very end nothing else happens by then.
+        // No delays while the cluster should become idle. A delay in the calm stage checks that timers fire without
+        // other traffic.
         let share = match self.seat.stages.current() {
             _ if !self.seat.plan.mix.share.is_multiple_of(3) => 0,
             Stage::Faults => 25,
-            Stage::Calm => 50,
+            Stage::Service => 50,
             _ => 0,
         };
         let delay =
             if share > 0 && chance(&mut self.seat.random, share) { self.seat.random.random_range(1..3000) } else { 0 };
-        let posted = What::Posted { send: send.clone(), to: to.clone(), digest, receipt, expires, delayed: delay > 0 };
+        let posted = ScenarioName::FanoutInvoked {
+            send: send.clone(),
+            to: to.clone(),
+            digest,
+            receipt,
+            expires,
+            delayed: delay > 0,
+        };
         self.write(posted);
         let recipients = recipients(&to)?;
         let message = match expires {
@@ -190,7 +203,7 @@ impl Sharer {
         let message = if delay > 0 { message.deliver_after(Duration::from_millis(delay)) } else { message };
         let handed_in = match receipt {
             true => stream.post_with_receipt(recipients, message).await.map(|sent| {
-                let Tracked { accepted, delivered } = sent;
+                let TrackedSend { accepted, delivered } = sent;
                 (accepted, Some(delivered))
             }),
             false => stream.post(recipients, message).await.map(|accepted| (accepted, None)),
@@ -198,53 +211,55 @@ impl Sharer {
         let (accepted, delivered) = match handed_in {
             Ok(handed_in) => handed_in,
             Err(error) if self.me.expects(&error) => {
-                // Nothing was sent then; the next one goes through another stream.
-                self.write(What::NotReached { send, why: Without::NotSent });
+                // The message was not sent. The next send opens a new producer.
+                self.write(ScenarioName::FanoutRejected { send, why: FanoutRejection::NotSent });
                 return Ok(());
             }
             Err(error) => return Err(format!("sending {send}: {error}")),
         };
-        // On a stream that was opened again they are counted anew.
+        // Sequences restart when the library reopens an expired producer.
         if accepted.number().0 != send.number && !self.me.streams_end {
-            return Err(format!("{send} became number {}", accepted.number()));
+            return Err(format!("{send} was assigned the unexpected sequence {}", accepted.number()));
         }
         let mut lost = false;
         match accepted.await {
             Ok(receipt) => {
                 match receipt.scheduled {
                     Some(due) => {
-                        self.last_due = self.last_due.max(runtime::now() + Duration::from_millis(delay) + LATE);
-                        self.write(What::Scheduled { send: send.clone(), due: due.0, after: delay });
+                        self.last_due =
+                            self.last_due.max(runtime::now() + Duration::from_millis(delay) + DUPLICATE_GRACE);
+                        self.write(ScenarioName::Scheduled { send: send.clone(), due: due.0, after: delay });
                     }
                     None => {
                         let (inboxes, full) = (receipt.inboxes, receipt.full);
-                        self.write(What::Reached { send: send.clone(), inboxes, full });
+                        self.write(ScenarioName::FanoutAccepted { send: send.clone(), inboxes, full });
                     }
                 }
                 if let Some(delivered) = delivered {
                     self.wait_for(send, delivered);
                 }
             }
-            // Nobody confirms what he has not got, so that nothing is forgotten that somebody waits for.
-            Err(error @ SendError::Unknown(Doubt::Forgotten)) => {
-                let why = Without::Other(error.to_string());
-                self.write(What::NotReached { send, why });
+            // The library confirms only publish acks it has received, so the cluster must never forget an outcome that
+            // is still awaited.
+            Err(error @ SendError::Unknown(AbortReason::Forgotten)) => {
+                let why = FanoutRejection::Other(error.to_string());
+                self.write(ScenarioName::FanoutRejected { send, why });
             }
             Err(SendError::Unknown(_)) => {
                 lost = true;
-                self.write(What::PostUnknown { send });
+                self.write(ScenarioName::FanoutUnknown { send });
             }
-            Err(SendError::Refused(refusal)) => {
+            Err(SendError::Rejected(refusal)) => {
                 let why = without(&to, refusal);
-                self.write(What::NotReached { send, why });
+                self.write(ScenarioName::FanoutRejected { send, why });
             }
-            Err(SendError::NotSent(_) | SendError::Failed(SendFailure::StreamClosed)) => {
+            Err(SendError::NotSent(_) | SendError::Failed(SendFailure::ProducerClosed)) => {
                 lost = true;
-                self.write(What::NotReached { send, why: Without::NotSent });
+                self.write(ScenarioName::FanoutRejected { send, why: FanoutRejection::NotSent });
             }
             Err(error @ SendError::Failed(_)) => {
-                let why = Without::Other(error.to_string());
-                self.write(What::NotReached { send, why });
+                let why = FanoutRejection::Other(error.to_string());
+                self.write(ScenarioName::FanoutRejected { send, why });
             }
         }
         if !lost && !chance(&mut self.seat.random, 5) {
@@ -253,31 +268,33 @@ impl Sharer {
         Ok(())
     }
 
-    /// Looks at what its inbox has kept: all of it, as soon as nothing more comes and goes meanwhile.
+    /// Records the inbox's retained messages and checks that the scan returns as many as the inbox reports.
     async fn look_back(&mut self) -> Result<(), String> {
         let Some(registration) = self.me.registration() else { return Ok(()) };
         for _ in 0..LOOKS_BACK {
             let Some((before, messages, after)) = self.look_through().await? else { return Ok(()) };
             let shown = messages.len() as u64;
-            // Whoever renews its registration cannot tell whose this was.
+            // A client that re-registers cannot tell which registration the scan saw.
             if !self.me.renews {
                 let (inbox, registration) = (self.me.name.to_string(), registration.id.0);
-                self.write(What::Kept { inbox, registration, messages });
+                self.write(ScenarioName::RetainedListed { inbox, registration, messages });
             }
-            // Where as many are kept as may be, each that comes meanwhile takes the place of one that was shown already.
+            // At the retention limit, a newly acked message evicts an old one without changing the count, so a short
+            // scan is retried.
             if shown >= before || before != after {
                 return Ok(());
             }
         }
-        Err(format!("the inbox of {} does not show all the messages that it says it has kept", self.me.name))
+        Err(format!("the inbox of {} returns fewer retained messages than it reports", self.me.name))
     }
 
-    /// How many messages are kept, those that are shown, and how many are kept then. `None` if the registration has ended.
-    async fn look_through(&self) -> Result<Option<(u64, Vec<Shown>, u64)>, String> {
+    /// Returns the retained count, the scanned messages and the count after the scan, or `None` if the registration
+    /// ended.
+    async fn look_through(&self) -> Result<Option<(u64, Vec<MessageView>, u64)>, String> {
         let (client, name) = (&self.client, &self.me.name);
         let Some((_, before)) = self.insist(|| client.inbox_settings(name)).await? else { return Ok(None) };
         let mut messages = Vec::new();
-        let mut next = Some(Position(1));
+        let mut next = Some(Offset(1));
         while let Some(from) = next {
             let Some(page) = self.insist(|| client.history(name, from, 50)).await? else { return Ok(None) };
             next = page.next;
@@ -290,7 +307,7 @@ impl Sharer {
         Ok(after.map(|(_, after)| (before, messages, after)))
     }
 
-    /// Asks until there is an answer. `None` if the registration has ended.
+    /// Retries until the call succeeds. Returns `None` if the registration ended.
     async fn insist<T, F>(&self, ask: impl Fn() -> F) -> Result<Option<T>, String>
     where
         F: Future<Output = Result<T, Error>>,
@@ -298,28 +315,28 @@ impl Sharer {
         loop {
             match ask().await {
                 Ok(answer) => return Ok(Some(answer)),
-                // What it would say is of another registration, or nothing.
+                // A retry would describe a different registration, or none.
                 Err(error) if self.me.expects(&error) => return Ok(None),
-                Err(error) => again("looking back", error).await?,
+                Err(error) => again("reading retained messages", error).await?,
             }
         }
     }
 
-    fn wait_for(&mut self, send: SendKey, delivered: PendingDelivery) {
+    fn wait_for(&mut self, send: SendKey, delivered: ReceiptFuture) {
         let (journal, process) = (self.seat.journal.clone(), self.seat.process.clone());
         let waits: BoxFuture<'static, ()> = Box::pin(async move {
             match delivered.await {
                 Ok(fate) => {
                     let (acknowledged, ended) = told(fate);
-                    journal.write(&process, What::Receipted { send, acknowledged, ended });
+                    journal.write(&process, ScenarioName::ReceiptReceived { send, acknowledged, ended });
                 }
-                Err(NoDelivery::StreamClosed | NoDelivery::Ended(_) | NoDelivery::NotAccepted(_)) => {}
+                Err(ReceiptError::ProducerClosed | ReceiptError::Ended(_) | ReceiptError::NotAccepted(_)) => {}
             }
         });
         self.receipts.push(runtime::spawn(waits));
     }
 
-    fn whom(&mut self) -> To {
+    fn whom(&mut self) -> Recipients {
         let clients = self.seat.plan.client_names();
         let random = &mut self.seat.random;
         match random.random_range(0..10) {
@@ -330,16 +347,16 @@ impl Sharer {
                 };
                 let first = 1 + random.random_range(0..clients.len());
                 let second = if random.random_bool(0.1) { 0 } else { first + random.random_range(0..2usize) };
-                To::Clients(vec![some(first), some(second)])
+                Recipients::Clients(vec![some(first), some(second)])
             }
-            // Whoever asks others has an inbox for the replies, in which nobody acknowledges what is for everybody: no
-            // receipt of it would ever come. So it is with a locker.
-            4 if self.seat.plan.mix.request + self.seat.plan.mix.locker == 0 => To::Everybody,
-            _ => To::Channel((*CHANNELS.choose(random).unwrap_or(&CHANNELS[0])).to_owned()),
+            // Reply inboxes and the read-your-writes inbox do not ack broadcasts, so the delivery receipt would never
+            // arrive.
+            4 if self.seat.plan.mix.request + self.seat.plan.mix.locker == 0 => Recipients::Broadcast,
+            _ => Recipients::Topic((*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned()),
         }
     }
 
-    fn write(&self, what: What) {
+    fn write(&self, what: ScenarioName) {
         self.seat.journal.write(&self.seat.process, what);
     }
 }
@@ -348,36 +365,39 @@ fn named(text: &str) -> Result<Name, String> {
     Name::new(text).map_err(|error| error.to_string())
 }
 
-fn recipients(to: &To) -> Result<Recipients, String> {
+fn recipients(to: &Recipients) -> Result<BadRecipients, String> {
     Ok(match to {
-        To::Clients(names) => Recipients::Clients(names.iter().map(|name| named(name)).collect::<Result<_, _>>()?),
-        To::Channel(channel) => Recipients::Channel(named(channel)?),
-        To::Everybody => Recipients::Everybody,
+        Recipients::Clients(names) => {
+            BadRecipients::Clients(names.iter().map(|name| named(name)).collect::<Result<_, _>>()?)
+        }
+        Recipients::Topic(channel) => BadRecipients::Topic(named(channel)?),
+        Recipients::Broadcast => BadRecipients::Broadcast,
     })
 }
 
 fn settings(drops: bool, keeps: u32) -> InboxSettings {
-    let overflow = if drops { Overflow::DropOldest } else { Overflow::Refuse };
+    let overflow = if drops { Overflow::DropOldest } else { Overflow::Reject };
     InboxSettings { overflow, keep_messages: keeps, keep_ms: 0 }
 }
 
-/// How many acknowledged it, and how many never will. Whoever is told that it was delivered takes it that all did.
+/// Returns the number of acked and of discarded copies. An outcome that claims full delivery counts as all acked, so
+/// the checker also tests `is_delivered`.
 pub(super) fn told(fate: Fate) -> (u32, u32) {
     let never = fate.ended + fate.expired + fate.dropped;
     if fate.is_delivered() { (fate.acknowledged + never, 0) } else { (fate.acknowledged, never) }
 }
 
-fn without(to: &To, refusal: SendRefusal) -> Without {
+fn without(to: &Recipients, refusal: SendRejection) -> FanoutRejection {
     match (refusal, to) {
-        (SendRefusal::Recipients(unreached), To::Clients(names)) => {
+        (SendRejection::BadRecipients(unreached), Recipients::Clients(names)) => {
             let named = |bits: u64| {
                 let named = names.iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1);
                 named.map(|(_, name)| name.clone()).collect()
             };
-            Without::Recipients { unknown: named(unreached.unknown), full: named(unreached.full) }
+            FanoutRejection::BadRecipients { unknown: named(unreached.unknown), full: named(unreached.full) }
         }
-        (SendRefusal::NoSuchChannel, _) => Without::NoSuchChannel,
-        (SendRefusal::NoRoomForReceipt, _) => Without::NoRoomForReceipt,
-        (other, _) => Without::Other(other.to_string()),
+        (SendRejection::NoSuchTopic, _) => FanoutRejection::NoSuchTopic,
+        (SendRejection::ReceiptInboxFull, _) => FanoutRejection::ReceiptInboxFull,
+        (other, _) => FanoutRejection::Other(other.to_string()),
     }
 }

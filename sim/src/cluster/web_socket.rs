@@ -1,12 +1,13 @@
-//! The client's end of a WebSocket.
+//! A minimal WebSocket client.
 //!
-//! Frames are tungstenite's. The rest of it would do, too, but for its masks, which no seed tells: ours are zeros.
+//! Only tungstenite's frame codec is used. Its client draws masks from an unseeded RNG, which would break determinism,
+//! so this one uses a zero mask.
 
 use std::io::{self, Cursor};
 
 use restante_runtime as runtime;
 use restante_runtime::Connection;
-use serde_json::Value;
+use serde_json::EffectiveValue;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tungstenite::protocol::frame::FrameHeader;
@@ -14,29 +15,29 @@ use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::http::{fill, head};
 
-/// Any 16 bytes, as base64.
+/// The `Sec-WebSocket-Key`: any 16 bytes in base64.
 const KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
 
-/// An open one. What is said goes out by itself, so that whoever listens can stop at any moment.
+/// An open WebSocket. A background task writes the frames, so that `receive` can be cancelled at any time.
 pub(super) struct WebSocket {
     connection: Connection,
     buffer: Vec<u8>,
     says: UnboundedSender<Vec<u8>>,
 }
 
-/// What came.
+/// A frame from the server.
 #[derive(Debug)]
-pub(super) enum Heard {
-    /// What the server says.
-    Said(Value),
-    /// It is there.
+pub(super) enum LeaderContact {
+    /// A JSON text frame.
+    FrameSummary(EffectiveValue),
+    /// A ping or pong.
     Pulse,
-    /// It says no more.
+    /// A close frame.
     Closed,
 }
 
 impl WebSocket {
-    /// Asks for one on that connection, of that `target`. The status of the answer if it is refused.
+    /// Upgrades `connection` to a WebSocket. The inner error is the HTTP status if the server rejects the upgrade.
     pub async fn open(mut connection: Connection, host: &str, target: &str) -> io::Result<Result<Self, u64>> {
         let request = format!(
             "GET {target} HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
@@ -53,7 +54,7 @@ impl WebSocket {
         let mut writer = std::mem::replace(&mut connection.writer, Box::new(tokio::io::sink()));
         runtime::spawn(async move {
             while let Some(frame) = said.recv().await {
-                // Whoever listens learns of it, too.
+                // `receive` sees the same connection failure and reports it.
                 if writer.write_all(&frame).await.is_err() || writer.flush().await.is_err() {
                     return;
                 }
@@ -62,11 +63,10 @@ impl WebSocket {
         Ok(Ok(Self { connection, buffer, says }))
     }
 
-    pub fn say(&self, value: &Value) -> Result<(), String> {
+    pub fn say(&self, value: &EffectiveValue) -> Result<(), String> {
         self.send(OpCode::Data(Data::Text), value.to_string().as_bytes())
     }
 
-    /// Asks whether the server is there.
     pub fn ping(&self) -> Result<(), String> {
         self.send(OpCode::Control(Control::Ping), &[])
     }
@@ -76,13 +76,13 @@ impl WebSocket {
         let mut frame = Vec::new();
         header.format(payload.len() as u64, &mut frame).map_err(|error| error.to_string())?;
         frame.extend_from_slice(payload);
-        // A connection that is gone is noticed by whoever listens.
+        // A closed connection is reported by `receive`.
         let _ = self.says.send(frame);
         Ok(())
     }
 
-    /// The next frame. Nothing is lost if it is not waited for to the end.
-    pub async fn hear(&mut self) -> io::Result<Heard> {
+    /// Returns the next frame. Cancel safe.
+    pub async fn hear(&mut self) -> io::Result<LeaderContact> {
         let bad = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         loop {
             let mut cursor = Cursor::new(&self.buffer[..]);
@@ -97,15 +97,15 @@ impl WebSocket {
             match header.opcode {
                 OpCode::Data(Data::Text) if header.is_final => {
                     let said = serde_json::from_slice(&payload).map_err(|error| bad(error.to_string()))?;
-                    return Ok(Heard::Said(said));
+                    return Ok(LeaderContact::FrameSummary(said));
                 }
                 OpCode::Control(Control::Ping) => {
                     self.send(OpCode::Control(Control::Pong), &payload).map_err(bad)?;
-                    return Ok(Heard::Pulse);
+                    return Ok(LeaderContact::Pulse);
                 }
-                OpCode::Control(Control::Pong) => return Ok(Heard::Pulse),
-                OpCode::Control(Control::Close) => return Ok(Heard::Closed),
-                other => return Err(bad(format!("a frame of the kind {other:?}"))),
+                OpCode::Control(Control::Pong) => return Ok(LeaderContact::Pulse),
+                OpCode::Control(Control::Close) => return Ok(LeaderContact::Closed),
+                other => return Err(bad(format!("unexpected WebSocket opcode {other:?}"))),
             }
         }
     }

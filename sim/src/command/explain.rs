@@ -1,4 +1,4 @@
-//! `explain`: a run as readable text.
+//! The `explain` subcommand.
 
 use std::io::{self, BufWriter, Write as _};
 use std::path::PathBuf;
@@ -7,46 +7,46 @@ use std::time::Duration;
 use clap::Args;
 use restante_sim::explain::{self, Options};
 use restante_sim::record::record;
-use restante_sim::story::Story;
+use restante_sim::story::Timeline;
 
-use super::{Chosen, Problem, read_plan};
+use super::{CommandError, SelectedScenario, read_plan};
 
-/// Tells a run as text: what each server and client saw, in order.
+/// Print a timeline of what each server and client saw during a run.
 ///
-/// Sends, receipts and deliveries are counted where nothing else happens; those that the verdict speaks of are told and
-/// marked with `!`. Exits with 0 however the run ended.
+/// Routine sends, publish acks and deliveries are summarized as counts. Events involved in a violation are printed
+/// individually and marked with `!`. Exits with 0 even if the run fails.
 #[derive(Debug, Args)]
 pub(super) struct Explain {
-    /// The file that holds the plan.
+    /// Path of the plan file.
     plan: PathBuf,
-    /// Tells nothing before this time, e.g. `2.5s` or `800ms`.
-    #[arg(long, value_parser = time)]
+    /// Skip events before this time, e.g. `2.5s` or `800ms`.
+    #[arg(long, value_parser = parse_time)]
     from: Option<Duration>,
-    /// Tells nothing after this time.
-    #[arg(long, value_parser = time)]
+    /// Skip events after this time.
+    #[arg(long, value_parser = parse_time)]
     to: Option<Duration>,
-    /// Tells only what this host saw, every send of it, and the faults.
+    /// Show only faults and this host's events, without summarizing.
     #[arg(long)]
     host: Option<String>,
-    /// Tells everything one by one, and every message.
+    /// Show every event and every network message.
     #[arg(long)]
     all: bool,
 }
 
 impl Explain {
-    pub(super) fn execute(self, chosen: &Chosen) -> Result<u8, Problem> {
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
         let plan = read_plan(&self.plan)?;
-        let (outcome, record) = record(&plan, &*chosen.scenario);
-        let story = Story::new(&plan, &outcome, &record);
+        let (outcome, record) = record(&plan, &*selected.scenario);
+        let timeline = Timeline::new(&plan, &outcome, &record);
         let options = Options { from: self.from, to: self.to, host: self.host, all: self.all };
         let mut out = BufWriter::new(io::stdout().lock());
-        explain::write(&mut out, &plan, &outcome, &record, &story, &options)?;
+        explain::write(&mut out, &plan, &outcome, &record, &timeline, &options)?;
         out.flush()?;
         Ok(0)
     }
 }
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_time(text: &str) -> Result<Duration, String> {
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1e-3),
         None => (text.strip_suffix('s').unwrap_or(text), 1.0),
@@ -54,7 +54,7 @@ fn time(text: &str) -> Result<Duration, String> {
     let seconds: Option<f64> = number.trim().parse().ok();
     seconds
         .and_then(|seconds| Duration::try_from_secs_f64(seconds * unit).ok())
-        .ok_or_else(|| format!("{text:?} is no time: `800ms`, `2s` or `2.5s`"))
+        .ok_or_else(|| format!("invalid time {text:?}: expected a value like `800ms`, `2s` or `2.5s`"))
 }
 
 #[cfg(test)]
@@ -62,12 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_plans_write_them() {
-        assert_eq!(time("800ms"), Ok(Duration::from_millis(800)));
-        assert_eq!(time("2.5s"), Ok(Duration::from_millis(2500)));
-        assert_eq!(time("3"), Ok(Duration::from_secs(3)));
+    fn parses_times_in_plan_syntax() {
+        assert_eq!(parse_time("800ms"), Ok(Duration::from_millis(800)));
+        assert_eq!(parse_time("2.5s"), Ok(Duration::from_millis(2500)));
+        assert_eq!(parse_time("3"), Ok(Duration::from_secs(3)));
         for bad in ["", "s", "soon", "-1s", "inf", "NaN", "1e400s"] {
-            assert!(time(bad).is_err(), "{bad}");
+            assert!(parse_time(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The command line: one file per subcommand.
+//! The command line, with one file per subcommand.
 //!
-//! To add one: a file with its arguments and `pub fn execute(self, scenario) -> Result<u8, Problem>`, and a line each
-//! in [`Command`] and [`execute`].
+//! To add a subcommand, create a file with its arguments and an `execute` method, then add it to [`Command`] and
+//! [`execute`].
 
 mod explain;
 mod replay;
@@ -22,33 +22,33 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use restante_sim::cluster::Cluster;
-use restante_sim::plan::{BadPlan, Plan};
+use restante_sim::plan::{ParsePlanError, Plan};
 use restante_sim::run::Verdict;
 use restante_sim::scenario::Scenario;
 use restante_sim::teeth::command::Teeth;
 use restante_sim::teeth::mutants::Mutants;
 use restante_sim::toy::Toy;
-use restante_sim::trace::Lines;
+use restante_sim::trace::TraceOutput;
 
-/// Runs the same servers and clients in a simulated world, from a seed or from a plan.
+/// Runs Restante's servers and clients in a deterministic simulation, from a seed or a plan.
 ///
-/// Exit codes: 0 every promise was kept, 1 one was broken (safety), 2 something did not come to be in time (liveness),
-/// 3 something panicked or ended by itself, 4 the simulator or its input is at fault.
+/// Exit codes: 0 passed, 1 safety violation, 2 liveness timeout, 3 panic or unexpected exit, 4 simulator error or
+/// invalid input.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
-    /// What runs on the hosts.
-    #[arg(long, global = true, value_enum, default_value_t = What::Cluster)]
-    scenario: What,
+    /// The software to run on the simulated hosts.
+    #[arg(long, global = true, value_enum, default_value_t = ScenarioName::Cluster)]
+    scenario: ScenarioName,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum What {
+enum ScenarioName {
     /// Restante's servers and clients.
     Cluster,
-    /// The smallest server and client that use every seam: it tests the simulator itself.
+    /// A minimal server and client for testing the simulator itself.
     Toy,
 }
 
@@ -64,115 +64,115 @@ enum Command {
     Mutants(Mutants),
 }
 
-/// The exit code of a process that was interrupted before it had anything to say.
-const INTERRUPTED: u8 = 130;
+/// Exit code after a second Ctrl-C (128 + SIGINT).
+const EXIT_INTERRUPTED: u8 = 130;
 
-/// What runs on the hosts, and how to ask for it.
-struct Chosen {
+/// The scenario selected on the command line.
+struct SelectedScenario {
     scenario: Box<dyn Scenario + Send + Sync>,
-    /// What a command line needs to choose it again.
+    /// The flag that selects this scenario in a replay command.
     flag: &'static str,
 }
 
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    simulated_panics_are_verdicts();
-    let chosen = match arguments.scenario {
-        What::Cluster => Chosen { scenario: Box::new(Cluster), flag: "" },
-        What::Toy => Chosen { scenario: Box::new(Toy::default()), flag: " --scenario toy" },
+    silence_simulated_panics();
+    let selected = match arguments.scenario {
+        ScenarioName::Cluster => SelectedScenario { scenario: Box::new(Cluster), flag: "" },
+        ScenarioName::Toy => SelectedScenario { scenario: Box::new(Toy::default()), flag: " --scenario toy" },
     };
-    match execute(arguments.command, &chosen) {
+    match execute(arguments.command, &selected) {
         Ok(code) => ExitCode::from(code),
-        // Whoever read the output has seen enough.
-        Err(problem) if problem.kind == Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
-        Err(problem) => {
-            eprintln!("restante-sim: {}", problem.text);
+        // The output was piped to a program that exited early, such as `head`.
+        Err(error) if error.io_kind == Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("restante-sim: {}", error.message);
             ExitCode::from(Verdict::Harness(String::new()).exit_code())
         }
     }
 }
 
-fn execute(command: Command, chosen: &Chosen) -> Result<u8, Problem> {
+fn execute(command: Command, selected: &SelectedScenario) -> Result<u8, CommandError> {
     match command {
-        Command::Run(run) => run.execute(chosen),
-        Command::Replay(replay) => replay.execute(chosen),
-        Command::Explain(explain) => explain.execute(chosen),
-        Command::Report(report) => report.execute(chosen),
-        Command::Search(search) => search.execute(chosen),
-        Command::Shrink(shrink) => shrink.execute(chosen),
-        Command::Mutants(mutants) => mutants.execute().map_err(|text| Problem { text, kind: None }),
-        Command::Teeth(teeth) => teeth.execute(&Cluster).map_err(|text| Problem { text, kind: None }),
+        Command::Run(run) => run.execute(selected),
+        Command::Replay(replay) => replay.execute(selected),
+        Command::Explain(explain) => explain.execute(selected),
+        Command::Report(report) => report.execute(selected),
+        Command::Search(search) => search.execute(selected),
+        Command::Shrink(shrink) => shrink.execute(selected),
+        Command::Mutants(mutants) => mutants.execute().map_err(|text| CommandError { message: text, io_kind: None }),
+        Command::Teeth(teeth) => teeth.execute(&Cluster).map_err(|text| CommandError { message: text, io_kind: None }),
     }
 }
 
-/// What stopped the command.
+/// An error that aborts a subcommand.
 #[derive(Debug)]
-struct Problem {
-    /// For a person.
-    text: String,
-    /// Of an input or output error.
-    kind: Option<io::ErrorKind>,
+struct CommandError {
+    message: String,
+    /// Set for I/O errors.
+    io_kind: Option<io::ErrorKind>,
 }
 
-impl From<io::Error> for Problem {
+impl From<io::Error> for CommandError {
     fn from(error: io::Error) -> Self {
-        Self { text: error.to_string(), kind: Some(error.kind()) }
+        Self { message: error.to_string(), io_kind: Some(error.kind()) }
     }
 }
 
-impl Problem {
-    fn with(path: &Path, error: &io::Error) -> Self {
-        Self { text: format!("{}: {error}", path.display()), kind: Some(error.kind()) }
+impl CommandError {
+    fn for_path(path: &Path, error: &io::Error) -> Self {
+        Self { message: format!("{}: {error}", path.display()), io_kind: Some(error.kind()) }
     }
 }
 
-/// Reads a plan's file, and says on the way what of it will have no effect.
+/// Reads a plan file and prints a warning for each line that will have no effect.
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-fn read_plan(path: &Path) -> Result<Plan, Problem> {
-    let text = fs::read_to_string(path).map_err(|error| Problem::with(path, &error))?;
-    let bad = |error: BadPlan| Problem { text: format!("{}: {error}", path.display()), kind: None };
-    let plan: Plan = text.parse().map_err(bad)?;
+fn read_plan(path: &Path) -> Result<Plan, CommandError> {
+    let text = fs::read_to_string(path).map_err(|error| CommandError::for_path(path, &error))?;
+    let invalid =
+        |error: ParsePlanError| CommandError { message: format!("{}: {error}", path.display()), io_kind: None };
+    let plan: Plan = text.parse().map_err(invalid)?;
     for warning in plan.warnings() {
-        eprintln!("restante-sim: {warning}; that has no effect");
+        eprintln!("restante-sim: warning: {warning}");
     }
     Ok(plan)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-fn lines_to(trace: Option<&Path>) -> Result<Lines, Problem> {
-    let Some(path) = trace else { return Ok(Lines::Discard) };
-    let file = fs::File::create(path).map_err(|error| Problem::with(path, &error))?;
-    Ok(Lines::Writer(Box::new(BufWriter::new(file))))
+fn trace_output(trace: Option<&Path>) -> Result<TraceOutput, CommandError> {
+    let Some(path) = trace else { return Ok(TraceOutput::Discard) };
+    let file = fs::File::create(path).map_err(|error| CommandError::for_path(path, &error))?;
+    Ok(TraceOutput::Writer(Box::new(BufWriter::new(file))))
 }
 
-/// The real machine's clock.
+/// The real (not simulated) time.
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
 fn now() -> Instant {
     Instant::now()
 }
 
-/// The moment at which a command that may take so many minutes ends.
+/// Converts a `--minutes` limit to a deadline.
 fn deadline(minutes: Option<f64>) -> Option<Instant> {
     let minutes = minutes.filter(|minutes| minutes.is_finite() && *minutes >= 0.0)?;
     now().checked_add(Duration::try_from_secs_f64(minutes * 60.0).ok()?)
 }
 
-/// Whether somebody wants the command to end.
+/// Records whether the user pressed Ctrl-C.
 #[derive(Debug, Clone, Default)]
 struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Listens from now on. The first interrupt asks for what there is so far, the second one ends the process.
-    fn listen() -> Self {
+    /// Installs the handler. The first Ctrl-C requests a graceful stop; the second exits immediately.
+    fn install() -> Self {
         let interrupt = Self::default();
-        let came = interrupt.0.clone();
-        // If it cannot be listened for, an interrupt ends the process as ever.
+        let requested = interrupt.0.clone();
+        // If the handler cannot be installed, Ctrl-C keeps its default behaviour and kills the process.
         let listener = thread::Builder::new().name("interrupts".to_owned()).spawn(move || {
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
             runtime.block_on(async {
                 while tokio::signal::ctrl_c().await.is_ok() {
-                    if came.swap(true, Ordering::Relaxed) {
-                        std::process::exit(INTERRUPTED.into());
+                    if requested.swap(true, Ordering::Relaxed) {
+                        std::process::exit(EXIT_INTERRUPTED.into());
                     }
                 }
             });
@@ -181,17 +181,17 @@ impl Interrupt {
         interrupt
     }
 
-    fn came(&self) -> bool {
+    fn is_requested(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Panics of simulated tasks are told with the verdict, by the host that they are of, and not by the thread.
-fn simulated_panics_are_verdicts() {
-    let print = panic::take_hook();
+/// Suppresses the default panic output on simulation threads. The verdict reports those panics, with the host's name.
+fn silence_simulated_panics() {
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        if thread::current().name() != Some(restante_sim::search::THREAD) {
-            print(info);
+        if thread::current().name() != Some(restante_sim::search::THREAD_NAME) {
+            default_hook(info);
         }
     }));
 }

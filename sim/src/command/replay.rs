@@ -1,24 +1,24 @@
-//! `replay`: one plan from its file.
+//! The `replay` subcommand.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
 use super::run::run_one;
-use super::{Chosen, Problem, read_plan};
+use super::{CommandError, SelectedScenario, read_plan};
 
-/// Runs a plan from its text.
+/// Run a plan from a file.
 #[derive(Debug, Args)]
 pub(super) struct Replay {
-    /// The file that holds the plan.
+    /// Path of the plan file.
     plan: PathBuf,
-    /// Writes every event there, one a line.
+    /// Write every event to this file, one per line.
     #[arg(long)]
     trace: Option<PathBuf>,
 }
 
 impl Replay {
-    pub(super) fn execute(self, chosen: &Chosen) -> Result<u8, Problem> {
-        run_one(chosen, &read_plan(&self.plan)?, self.trace.as_deref())
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+        run_one(selected, &read_plan(&self.plan)?, self.trace.as_deref())
     }
 }

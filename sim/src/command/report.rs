@@ -1,4 +1,4 @@
-//! `report`: a run as one page.
+//! The `report` subcommand.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,33 +6,32 @@ use std::path::PathBuf;
 use clap::Args;
 use restante_sim::record::record;
 use restante_sim::report;
-use restante_sim::story::Story;
+use restante_sim::story::Timeline;
 
-use super::{Chosen, Problem, read_plan};
+use super::{CommandError, SelectedScenario, read_plan};
 
-/// Draws a run as one page that needs nothing else: a lane for every server and client, messages as arrows, the broken
-/// promise marked.
+/// Render a run as a self-contained HTML page, with a lane per host, messages as arrows and violations highlighted.
 ///
-/// Exits with 0 however the run ended.
+/// Exits with 0 even if the run fails.
 #[derive(Debug, Args)]
 pub(super) struct Report {
-    /// The file that holds the plan.
+    /// Path of the plan file.
     plan: PathBuf,
-    /// Where the page is written.
+    /// Path of the HTML file to write.
     #[arg(short, long, default_value = "report.html")]
     output: PathBuf,
 }
 
 impl Report {
     #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-    pub(super) fn execute(self, chosen: &Chosen) -> Result<u8, Problem> {
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
         let plan = read_plan(&self.plan)?;
-        let (outcome, record) = record(&plan, &*chosen.scenario);
-        let story = Story::new(&plan, &outcome, &record);
-        let command = format!("restante-sim replay {}{}", self.plan.display(), chosen.flag);
-        let page = report::page(&plan, &outcome, &record, &story, &command)
-            .map_err(|error| Problem { text: format!("the page cannot be written: {error}"), kind: None })?;
-        fs::write(&self.output, page).map_err(|error| Problem::with(&self.output, &error))?;
+        let (outcome, record) = record(&plan, &*selected.scenario);
+        let timeline = Timeline::new(&plan, &outcome, &record);
+        let command = format!("restante-sim replay {}{}", self.plan.display(), selected.flag);
+        let page = report::page(&plan, &outcome, &record, &timeline, &command)
+            .map_err(|error| CommandError { message: format!("cannot render the report: {error}"), io_kind: None })?;
+        fs::write(&self.output, page).map_err(|error| CommandError::for_path(&self.output, &error))?;
         println!("{}\n{}", outcome.verdict, self.output.display());
         Ok(0)
     }

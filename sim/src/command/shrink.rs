@@ -1,4 +1,4 @@
-//! `shrink`: a plan that fails, as small as it can be.
+//! The `shrink` subcommand.
 
 use std::io::{self, IsTerminal, Write};
 use std::ops::ControlFlow;
@@ -8,63 +8,63 @@ use clap::Args;
 use restante_sim::failure::Failure;
 use restante_sim::run::run;
 use restante_sim::search::all_cores;
-use restante_sim::shrink::{Shrunk, size};
-use restante_sim::trace::Lines;
+use restante_sim::shrink::{ShrinkProgress, size};
+use restante_sim::trace::TraceOutput;
 
-use super::{Chosen, Interrupt, Problem, deadline, now, read_plan};
+use super::{CommandError, Interrupt, SelectedScenario, deadline, now, read_plan};
 
-/// Makes a plan that fails as small as it can be while the same promise is broken.
+/// Minimize a failing plan while it keeps failing in the same way.
 ///
-/// An interrupt (or the end of --minutes) ends it with the smallest plan so far. The exit code is the plan's own.
+/// On Ctrl-C or after --minutes, the smallest plan so far is saved. The exit code is that of the plan's run.
 #[derive(Debug, Args)]
 pub(super) struct Shrink {
-    /// The file that holds the plan.
+    /// Path of the plan file.
     plan: PathBuf,
-    /// Where the small plan goes [default: beside the other, as NAME-shrunk.plan].
+    /// Path for the shrunk plan [default: NAME-shrunk.plan next to the input].
     #[arg(long, short)]
     output: Option<PathBuf>,
-    /// How many plans are tried at once [default: one for each core].
+    /// Number of candidates to run in parallel [default: one per core].
     #[arg(long, short)]
     jobs: Option<usize>,
-    /// Ends after so many minutes.
+    /// Stop after this many minutes.
     #[arg(long)]
     minutes: Option<f64>,
 }
 
 impl Shrink {
-    pub(super) fn execute(self, chosen: &Chosen) -> Result<u8, Problem> {
-        let whole = read_plan(&self.plan)?;
-        let interrupt = Interrupt::listen();
-        let verdict = run(&whole, &*chosen.scenario, Lines::Discard).verdict;
-        let Some(failure) = Failure::of(&whole, &verdict, chosen.flag) else {
-            let text = format!("{}: the plan passes: there is nothing to shrink", self.plan.display());
-            return Err(Problem { text, kind: None });
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+        let original = read_plan(&self.plan)?;
+        let interrupt = Interrupt::install();
+        let verdict = run(&original, &*selected.scenario, TraceOutput::Discard).verdict;
+        let Some(failure) = Failure::from_verdict(&original, &verdict, selected.flag) else {
+            let text = format!("{}: the plan passes, so there is nothing to shrink", self.plan.display());
+            return Err(CommandError { message: text, io_kind: None });
         };
-        eprintln!("{}\n{}", failure.symptom, size(&whole));
+        eprintln!("{}\n{}", failure.kind, size(&original));
         let (start, until, terminal) = (now(), deadline(self.minutes), io::stderr().is_terminal());
-        let mut smallest = whole;
-        let watch = |shrunk: &Shrunk| {
-            if shrunk.plan != smallest {
-                smallest = shrunk.plan.clone();
-                eprintln!("{} after {} plans", size(&smallest), shrunk.tried);
+        let mut smallest = original;
+        let on_progress = |progress: &ShrinkProgress| {
+            if progress.plan != smallest {
+                smallest = progress.plan.clone();
+                eprintln!("{} after {} plans", size(&smallest), progress.tried);
             } else if terminal {
-                eprint!("{} plans tried\r", shrunk.tried);
+                eprint!("{} plans tried\r", progress.tried);
             }
-            let late = until.is_some_and(|until| now() >= until);
-            if late || interrupt.came() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            let expired = until.is_some_and(|until| now() >= until);
+            if expired || interrupt.is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         let jobs = self.jobs.unwrap_or_else(all_cores);
-        let Some(small) = failure.shrink(&*chosen.scenario, jobs, watch) else {
-            let text = "the shrunk plan passed when it was run again: a run is no function of its plan".to_owned();
-            return Err(Problem { text, kind: None });
+        let Some(minimized) = failure.shrink(&*selected.scenario, jobs, on_progress) else {
+            let text = "the simulation is not deterministic: the shrunk plan failed, then passed on a rerun".to_owned();
+            return Err(CommandError { message: text, io_kind: None });
         };
-        eprintln!("{} {:.1} s", small.shrunk.as_deref().unwrap_or_default(), start.elapsed().as_secs_f64());
+        eprintln!("{} {:.1} s", minimized.shrink_summary.as_deref().unwrap_or_default(), start.elapsed().as_secs_f64());
         let output = self.output.unwrap_or_else(|| {
             let name = self.plan.file_stem().unwrap_or_default().to_string_lossy();
             self.plan.with_file_name(format!("{name}-shrunk.plan"))
         });
-        let saved = small.save_as(output)?;
+        let saved = minimized.save_as(output)?;
         write!(io::stdout().lock(), "{saved}")?;
-        Ok(small.verdict.exit_code())
+        Ok(minimized.verdict.exit_code())
     }
 }

@@ -1,28 +1,28 @@
-//! A machine that loses its power soon after its code has come to a place where it seldom is.
+//! Power cuts triggered by a coverage probe, to interrupt rarely executed code.
 
 use std::cell::RefCell;
 
 use super::Drive;
 
 thread_local! {
-    /// Whose power goes, and how many changes after that.
-    static WAITING: RefCell<Option<(Drive, u32)>> = const { RefCell::new(None) };
+    /// The drive that loses power at the next probe, and the number of mutating operations to allow first.
+    static ARMED: RefCell<Option<(Drive, u32)>> = const { RefCell::new(None) };
 }
 
 impl Drive {
-    /// Calls `f`. As soon as code tells that it is at a place of [`crate::reach`], the power goes at the `operations`-th change from then on
-    /// (0: the next).
-    pub fn ambushed<R>(&self, operations: u32, f: impl FnOnce() -> R) -> R {
-        WAITING.set(Some((self.clone(), operations)));
+    /// Calls `f`. Once it hits a coverage probe, the power fails during the mutating operation that follows
+    /// `operations` more.
+    pub fn with_power_cut_at_probe<R>(&self, operations: u32, f: impl FnOnce() -> R) -> R {
+        ARMED.set(Some((self.clone(), operations)));
         let value = f();
-        WAITING.take();
+        ARMED.take();
         value
     }
 }
 
-/// The code is at such a place.
-pub(crate) fn came_by() {
-    if let Some((drive, operations)) = WAITING.take() {
-        drive.light_fuse(operations);
+/// Schedules the armed power cut, if any. Called for every coverage probe.
+pub(crate) fn on_probe() {
+    if let Some((drive, operations)) = ARMED.take() {
+        drive.schedule_power_cut(operations);
     }
 }

@@ -1,7 +1,7 @@
-//! What is in one file: what reads see, and what a power cut would leave of it.
+//! The contents of one file: what reads return, and what survives a power cut.
 //!
-//! Reads see `pages`. For every 512-byte sector that was written since it was last durable, `unsynced` keeps the bytes
-//! that are on the platter. So a sync costs what was written since the last one, and nothing grows with the file.
+//! Reads use `pages`. For each 512-byte sector written since its last sync, `unsynced` holds the previous durable
+//! bytes. The cost of a sync is therefore proportional to the bytes written, not to the file size.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,58 +9,55 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use crate::random::Stream;
+use crate::random::SeededRng;
 
-/// A disk writes so many bytes at once or not at all.
+/// The unit of atomic disk writes.
 pub const SECTOR_BYTES: u64 = 512;
 const SECTOR: usize = SECTOR_BYTES as usize;
 pub(super) const PAGE_BYTES: u64 = 4096;
 const PAGE: usize = PAGE_BYTES as usize;
 
 type Sector = [u8; SECTOR];
-/// A page that takes up space; without bytes it is all zeros, as logs are made. No sector of such a page is unsynced. A copy
-/// of the file shares it until one of the two is written there.
+/// An allocated page. `None` is all zeros, as in a preallocated WAL segment, and has no unsynced sectors. Pages are
+/// copy-on-write between copies of a file.
 type Page = Option<Arc<[u8; PAGE]>>;
 
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
-/// Whether all of it is zeros.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    // Comparing slices is a `memcmp`: most of what is written and read are whole segments of zeros.
+    // Slice comparison compiles to `memcmp`. That matters because most I/O is whole segments of zeros.
     bytes.chunks(PAGE).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
-/// The bytes of a page that is about to be written.
+/// Returns a page's bytes for writing, allocating or unsharing them first.
 fn bytes_of(page: &mut Page) -> &mut [u8; PAGE] {
     Arc::make_mut(page.get_or_insert_with(|| Arc::new(ZEROS)))
 }
 
-/// The bytes on the platter below a sector that was written and not synced.
+/// The durable bytes of a sector that was written but not synced.
 #[derive(Debug, Clone)]
 struct Unsynced {
     /// `None` is all zeros.
     durable: Option<Box<Sector>>,
-    /// Whether the next sync covers it. A failed one leaves its sectors behind: Linux marks such pages clean, so a
-    /// later sync succeeds without having written them.
-    covered: bool,
+    /// Whether the next sync persists the sector. A failed sync clears this: Linux marks such pages clean, so a later
+    /// sync succeeds without writing them.
+    dirty: bool,
 }
 
-/// How much of what was not synced a power cut leaves.
+/// Which unsynced writes survive a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tear {
-    /// None of it.
+pub(super) enum Survival {
     Nothing,
-    /// All of it.
     Everything,
-    /// Any of its sectors.
+    /// A random subset of the sectors.
     Some,
-    /// So many of them, the first ones: the disk was about to write the others.
+    /// The first `n` sectors in file order.
     First(usize),
 }
 
-impl Tear {
-    pub(super) fn draw(random: &mut Stream) -> Self {
-        match random.random_range(0..4) {
+impl Survival {
+    pub(super) fn draw(rng: &mut SeededRng) -> Self {
+        match rng.random_range(0..4) {
             0 => Self::Nothing,
             1 => Self::Everything,
             _ => Self::Some,
@@ -70,13 +67,13 @@ impl Tear {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Content {
-    /// A page that is not there is all zeros.
+    /// Missing pages read as zeros.
     pages: BTreeMap<u64, Page>,
     len: u64,
     durable_len: u64,
-    /// Whether the next sync covers the length: see [`Unsynced::covered`].
-    len_covered: bool,
-    /// Its length was set since it was last durable.
+    /// Whether the next sync persists the length; see [`Unsynced::dirty`].
+    len_dirty: bool,
+    /// Whether `set_len` changed the length since it was last durable.
     len_set: bool,
     unsynced: BTreeMap<u64, Unsynced>,
 }
@@ -90,7 +87,7 @@ impl Content {
         self.pages.len() as u64 * PAGE_BYTES
     }
 
-    /// Bytes that a write would take beyond those in use.
+    /// The additional disk space, in bytes, that a write would allocate.
     pub(super) fn growth(&self, offset: u64, bytes: usize) -> u64 {
         if bytes == 0 {
             return 0;
@@ -99,7 +96,7 @@ impl Content {
         (last - first + 1 - self.pages.range(first..=last).count() as u64) * PAGE_BYTES
     }
 
-    /// Fills `buffer`. Says whether all of it came from pages without bytes, so that it is known to be zeros.
+    /// Fills `buffer`. Returns true if only zero pages were read.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<bool> {
         if offset.checked_add(buffer.len() as u64).is_none_or(|end| end > self.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -129,17 +126,17 @@ impl Content {
             let sectors = from / SECTOR_BYTES..=(from + bytes.len() as u64 - 1) / SECTOR_BYTES;
             let was_zero = !matches!(self.pages.get(&page), Some(Some(_)));
             if was_zero && is_zero(bytes) && self.unsynced.range(sectors.clone()).next().is_none() {
-                // Zeros over zeros, on the platter too: there is nothing that a power cut could tell.
+                // Zeros over durable zeros: a power cut cannot change the result, so skip the bookkeeping.
                 self.pages.entry(page).or_default();
                 return;
             }
-            sectors.for_each(|sector| self.save(sector));
+            sectors.for_each(|sector| self.save_durable(sector));
             bytes_of(self.pages.entry(page).or_default())[start..start + bytes.len()].copy_from_slice(bytes);
         });
         let end = offset + bytes.len() as u64;
         if end > self.len {
             self.len = end;
-            self.len_covered = true;
+            self.len_dirty = true;
         }
     }
 
@@ -150,7 +147,7 @@ impl Content {
             for page in pages {
                 let first = page * PAGE_BYTES / SECTOR_BYTES;
                 for sector in first.max(len / SECTOR_BYTES)..first + PAGE_BYTES / SECTOR_BYTES {
-                    self.save(sector);
+                    self.save_durable(sector);
                 }
             }
             self.zero_from(len);
@@ -158,14 +155,14 @@ impl Content {
         if len != self.len {
             self.len = len;
             self.len_set = true;
-            self.len_covered = true;
+            self.len_dirty = true;
         }
     }
 
-    /// Keeps what the platter has of a sector that is about to change.
-    fn save(&mut self, sector: u64) {
+    /// Saves the durable bytes of a sector that is about to be overwritten.
+    fn save_durable(&mut self, sector: u64) {
         if let Some(unsynced) = self.unsynced.get_mut(&sector) {
-            unsynced.covered = true;
+            unsynced.dirty = true;
             return;
         }
         let is_written = matches!(self.pages.get(&(sector * SECTOR_BYTES / PAGE_BYTES)), Some(Some(_)));
@@ -174,10 +171,10 @@ impl Content {
             self.copy_out(sector * SECTOR_BYTES, &mut *bytes);
             bytes
         });
-        self.unsynced.insert(sector, Unsynced { durable, covered: true });
+        self.unsynced.insert(sector, Unsynced { durable, dirty: true });
     }
 
-    /// Reads beyond the end, should the file grow again, are zeros.
+    /// Discards data beyond `len`, so that it reads as zeros if the file grows again.
     fn zero_from(&mut self, len: u64) {
         let (page, start) = (len / PAGE_BYTES, (len % PAGE_BYTES) as usize);
         if start > 0 {
@@ -191,18 +188,18 @@ impl Content {
     }
 
     pub(super) fn sync(&mut self) {
-        self.unsynced.retain(|_, unsynced| !unsynced.covered);
-        if self.len_covered {
+        self.unsynced.retain(|_, unsynced| !unsynced.dirty);
+        if self.len_dirty {
             self.durable_len = self.len;
             self.len_set = false;
         }
     }
 
-    /// The machine's memory of these bytes goes, as far as it takes them for clean: what a failed sync left there without
-    /// the platter having it.
-    pub(super) fn forget(&mut self, offset: u64, bytes: u64) {
+    /// Evicts clean pages in the range from the page cache. Data that a failed sync left in memory reverts to the
+    /// durable bytes.
+    pub(super) fn evict_clean(&mut self, offset: u64, bytes: u64) {
         let range = offset / SECTOR_BYTES..offset.saturating_add(bytes).div_ceil(SECTOR_BYTES);
-        let stale = self.unsynced.range(range).filter(|(_, unsynced)| !unsynced.covered);
+        let stale = self.unsynced.range(range).filter(|(_, unsynced)| !unsynced.dirty);
         for sector in stale.map(|(sector, _)| *sector).collect::<Vec<u64>>() {
             if let Some(unsynced) = self.unsynced.remove(&sector) {
                 self.restore(sector, unsynced.durable.as_deref());
@@ -211,52 +208,52 @@ impl Content {
     }
 
     pub(super) fn sync_failed(&mut self) {
-        self.unsynced.values_mut().for_each(|unsynced| unsynced.covered = false);
-        // A length that was set is in the file system's journal, which does not forget it.
-        self.len_covered = self.len_set;
+        self.unsynced.values_mut().for_each(|unsynced| unsynced.dirty = false);
+        // An explicit length change is in the file system's journal, so it survives a failed sync.
+        self.len_dirty = self.len_set;
     }
 
-    /// The power goes: what was not synced is there or not, sector by sector.
-    pub(super) fn crash(&mut self, tear: Tear, random: &mut Stream) {
-        // Whole files tend to be lost or kept together; a drawn share reaches both ends and what is between.
-        let share = random.random_range(0.0..1.0);
-        for (place, (sector, unsynced)) in std::mem::take(&mut self.unsynced).into_iter().enumerate() {
-            let keep = match tear {
-                Tear::Nothing => false,
-                Tear::Everything => true,
-                Tear::Some => random.random_bool(share),
-                Tear::First(sectors) => place < sectors,
+    /// Simulates a power cut: each unsynced sector is either kept or reverted.
+    pub(super) fn crash(&mut self, survival: Survival, rng: &mut SeededRng) {
+        // Draw one survival probability per file, so that nearly-all and nearly-none are as likely as a mix.
+        let share = rng.random_range(0.0..1.0);
+        for (index, (sector, unsynced)) in std::mem::take(&mut self.unsynced).into_iter().enumerate() {
+            let keep = match survival {
+                Survival::Nothing => false,
+                Survival::Everything => true,
+                Survival::Some => rng.random_bool(share),
+                Survival::First(sectors) => index < sectors,
             };
             if !keep {
                 self.restore(sector, unsynced.durable.as_deref());
             }
         }
         let (low, high) = (self.len.min(self.durable_len), self.len.max(self.durable_len));
-        let len = match tear {
-            Tear::Nothing => self.durable_len,
-            Tear::Everything => self.len,
-            Tear::Some | Tear::First(_) => match random.random_range(0..3) {
+        let len = match survival {
+            Survival::Nothing => self.durable_len,
+            Survival::Everything => self.len,
+            Survival::Some | Survival::First(_) => match rng.random_range(0..3) {
                 0 => self.durable_len,
                 1 => self.len,
-                // Writes make a file longer piece by piece; a length that was set comes whole or not at all.
-                _ if self.len_set => [low, high][random.random_range(0..2)],
-                _ => random.random_range(low..=high),
+                // An explicit length change is atomic, whereas appends can leave any length in between.
+                _ if self.len_set => [low, high][rng.random_range(0..2)],
+                _ => rng.random_range(low..=high),
             },
         };
         self.zero_from(len);
         self.len = len;
         self.durable_len = len;
         self.len_set = false;
-        self.len_covered = true;
+        self.len_dirty = true;
     }
 
-    /// Changes a bit that is on the platter, and says which: byte and bit. Mostly one of something that was written,
-    /// now and then one of a file's zeros.
-    pub(super) fn flip(&mut self, random: &mut Stream) -> Option<(u64, u32)> {
+    /// Flips one durable bit and returns its byte offset and bit index. Prefers written data, but sometimes hits zero
+    /// pages.
+    pub(super) fn flip(&mut self, rng: &mut SeededRng) -> Option<(u64, u32)> {
         let durable: Vec<u64> = self.pages.keys().copied().collect();
         let written: Vec<u64> = self.pages.iter().filter(|(_, bytes)| bytes.is_some()).map(|(page, _)| *page).collect();
-        let pages = if written.is_empty() || random.random_bool(0.1) { durable } else { written };
-        let page = *pages.get(random.random_range(0..pages.len().max(1)))?;
+        let pages = if written.is_empty() || rng.random_bool(0.1) { durable } else { written };
+        let page = *pages.get(rng.random_range(0..pages.len().max(1)))?;
         let bytes = bytes_of(self.pages.get_mut(&page)?);
         let first = page * PAGE_BYTES / SECTOR_BYTES;
         let sectors = (first..first + PAGE_BYTES / SECTOR_BYTES)
@@ -270,10 +267,10 @@ impl Content {
             all.push(sector);
         }
         let sectors = if full.is_empty() { all } else { full };
-        let sector = *sectors.get(random.random_range(0..sectors.len().max(1)))?;
+        let sector = *sectors.get(rng.random_range(0..sectors.len().max(1)))?;
         let end = self.len.min((sector + 1) * SECTOR_BYTES);
-        let offset = random.random_range(sector * SECTOR_BYTES..end);
-        let bit = random.random_range(0..8);
+        let offset = rng.random_range(sector * SECTOR_BYTES..end);
+        let bit = rng.random_range(0..8);
         bytes[(offset % PAGE_BYTES) as usize] ^= 1 << bit;
         Some((offset, bit))
     }
@@ -294,8 +291,8 @@ impl Content {
     }
 }
 
-/// Cuts `offset..offset + len` at multiples of `unit`: the unit's number, where in it the piece starts, and which part
-/// of the caller's bytes it is.
+/// Splits `offset..offset + len` at multiples of `unit`. For each piece, `f` gets the unit's index, the start within
+/// the unit, and the range within the caller's buffer.
 fn for_pieces(offset: u64, len: usize, unit: u64, mut f: impl FnMut(u64, usize, std::ops::Range<usize>)) {
     let mut done = 0;
     while done < len {

@@ -1,6 +1,4 @@
-//! What happens to files that nobody writes: bits that change, ends and names that vanish. It is durable at once.
-//!
-//! Nothing here is what a power cut does: see the module above for that.
+//! Media damage: bit flips, truncation and lost files. Unlike the effects of a power cut, it destroys synced data.
 
 use std::sync::Arc;
 
@@ -8,78 +6,79 @@ use rand::RngExt;
 
 use super::Drive;
 use super::directory::{self, DirectoryNode, FileNode, Node, parent_of};
-use crate::random::Stream;
+use crate::random::SeededRng;
 
 impl Drive {
-    /// Changes one bit of a file that `which` accepts, by its path. Says where; `None` if there is no such file with
-    /// anything in it.
+    /// Flips one bit in a random non-empty file whose path passes `filter`. Returns a description, or `None` if nothing
+    /// was flipped.
     ///
-    /// What was written and not synced keeps its bits: it is in the machine's memory.
-    pub fn flip(&self, which: impl Fn(&str) -> bool, random: &mut Stream) -> Option<String> {
-        let (path, file) = self.choose(which, random)?;
-        let (offset, bit) = file.content.lock().flip(random)?;
-        self.harmed();
+    /// Unsynced sectors are never hit, because they are still in the page cache.
+    pub fn flip(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, file) = self.choose_file(filter, rng)?;
+        let (offset, bit) = file.content.lock().flip(rng)?;
+        self.mark_damaged();
         Some(format!("bit {bit} of byte {offset} of {path}"))
     }
 
-    /// Cuts a file that `which` accepts. Says to what length.
-    pub fn truncate(&self, which: impl Fn(&str) -> bool, random: &mut Stream) -> Option<String> {
-        let (path, file) = self.choose(which, random)?;
+    /// Truncates a random non-empty file whose path passes `filter`. Returns a description, or `None` if no file
+    /// matches.
+    pub fn truncate(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, file) = self.choose_file(filter, rng)?;
         let before = file.content.lock().len();
-        let after = match random.random_range(0..3) {
+        let after = match rng.random_range(0..3) {
             0 => 0,
-            1 => before.saturating_sub(random.random_range(1..=8192)),
-            _ => random.random_range(0..before),
+            1 => before.saturating_sub(rng.random_range(1..=8192)),
+            _ => rng.random_range(0..before),
         };
         file.change(|content| {
             content.set_len(after);
             content.sync();
         });
-        self.harmed();
-        Some(format!("{path} cut from {before} to {after} bytes"))
+        self.mark_damaged();
+        Some(format!("{path} truncated from {before} to {after} bytes"))
     }
 
-    /// Removes a file that `which` accepts. Says which.
-    pub fn remove_file(&self, which: impl Fn(&str) -> bool, random: &mut Stream) -> Option<String> {
-        let (path, _) = self.choose(which, random)?;
-        self.forget(&path).then_some(path)
+    /// Removes a random non-empty file whose path passes `filter`, and returns its path.
+    pub fn remove_file(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, _) = self.choose_file(filter, rng)?;
+        self.remove_tree(&path).then_some(path)
     }
 
-    /// Removes what is at `path`, with all that is in it. Says whether there was anything.
-    pub fn forget(&self, path: &str) -> bool {
+    /// Removes `path` recursively. Returns whether it existed.
+    pub fn remove_tree(&self, path: &str) -> bool {
         let mut state = self.0.state.lock();
         let Ok((parent, name)) = parent_of(&state.root, path) else { return false };
         if parent.lock().get(name).is_none() {
             return false;
         }
-        state.harmed = Some(state.process);
+        state.damaged_in = Some(state.process);
         parent.lock().set(name, None);
         directory::sync(&parent);
         true
     }
 
-    /// Keeps what is on the disk now, as a snapshot of the file system does: what a power cut would leave.
-    pub fn keep(&self, random: &mut Stream) {
+    /// Saves a crash-consistent image of the disk, like a file system snapshot.
+    pub fn save_image(&self, rng: &mut SeededRng) {
         let mut state = self.0.state.lock();
-        let kept = directory::copy(&state.root, Arc::default());
-        directory::crash(&kept, None, random);
-        state.kept = Some(kept);
+        let image = directory::copy(&state.root, Arc::default());
+        directory::crash(&image, None, rng);
+        state.saved_image = Some(image);
     }
 
-    /// Puts back what was kept, in the place of all that is there. Says whether there was anything.
-    pub fn put_back(&self) -> bool {
+    /// Replaces the disk's contents with the saved image. Returns false if there is none.
+    pub fn restore_image(&self) -> bool {
         let mut state = self.0.state.lock();
-        let Some(kept) = state.kept.take() else { return false };
+        let Some(image) = state.saved_image.take() else { return false };
         state.end_process();
-        state.harmed = Some(state.process);
-        state.root = directory::copy(&kept, state.used.clone());
-        state.stuck.clear();
+        state.damaged_in = Some(state.process);
+        state.root = directory::copy(&image, state.used.clone());
+        state.stalled_syncs.clear();
         true
     }
 
-    fn harmed(&self) {
+    fn mark_damaged(&self) {
         let mut state = self.0.state.lock();
-        state.harmed = Some(state.process);
+        state.damaged_in = Some(state.process);
     }
 
     /// The paths of all files.
@@ -93,17 +92,17 @@ impl Drive {
         files
     }
 
-    fn choose(&self, which: impl Fn(&str) -> bool, random: &mut Stream) -> Option<(String, Arc<FileNode>)> {
+    fn choose_file(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<(String, Arc<FileNode>)> {
         let mut files = self.all_files();
-        files.retain(|(path, file)| which(path) && file.content.lock().len() > 0);
-        (!files.is_empty()).then(|| files.swap_remove(random.random_range(0..files.len())))
+        files.retain(|(path, file)| filter(path) && file.content.lock().len() > 0);
+        (!files.is_empty()).then(|| files.swap_remove(rng.random_range(0..files.len())))
     }
 }
 
-fn collect(above: &str, directory: &DirectoryNode, files: &mut Vec<(String, Arc<FileNode>)>) {
+fn collect(prefix: &str, directory: &DirectoryNode, files: &mut Vec<(String, Arc<FileNode>)>) {
     let directory = directory.lock();
     for name in directory.names() {
-        let path = if above.is_empty() { name.clone() } else { format!("{above}/{name}") };
+        let path = if prefix.is_empty() { name.clone() } else { format!("{prefix}/{name}") };
         match directory.get(&name) {
             Some(Node::File(file)) => files.push((path, file)),
             Some(Node::Directory(below)) => collect(&path, &below, files),

@@ -1,4 +1,4 @@
-//! Names: a directory as it is seen, and as a power cut would leave it.
+//! Directory entries: the visible ones, and those that survive a power cut.
 
 mod copy;
 
@@ -10,12 +10,12 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use rand::RngExt;
 
-use super::content::{Content, Tear};
-use crate::random::Stream;
+use super::content::{Content, Survival};
+use crate::random::SeededRng;
 
 pub(super) use copy::copy;
 
-/// A file's content, shared by its names and by whoever has it open.
+/// A file's contents, shared by its directory entries and open handles.
 #[derive(Debug)]
 pub(super) struct FileNode {
     pub(super) content: Mutex<Content>,
@@ -28,13 +28,13 @@ impl FileNode {
         Arc::new(Self { content: Mutex::default(), used })
     }
 
-    /// Changes the content and keeps the count of bytes in use.
+    /// Mutates the contents and updates the disk's usage counter.
     pub(super) fn change<R>(&self, f: impl FnOnce(&mut Content) -> R) -> R {
         let mut content = self.content.lock();
         let before = content.used_bytes();
         let value = f(&mut content);
         let after = content.used_bytes();
-        // Wrapping addition of a negative difference is a subtraction.
+        // If the file shrank, the wrapped difference makes this a subtraction.
         self.used.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
         value
     }
@@ -46,7 +46,7 @@ impl Drop for FileNode {
     }
 }
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Debug, Clone)]
 pub(super) enum Node {
     File(Arc<FileNode>),
@@ -54,7 +54,7 @@ pub(super) enum Node {
 }
 
 impl Node {
-    /// Makes a file's content or a directory's names durable.
+    /// Makes a file's contents or a directory's entries durable.
     pub(super) fn sync(&self) {
         match self {
             Self::File(file) => file.change(Content::sync),
@@ -62,10 +62,10 @@ impl Node {
         }
     }
 
-    fn is(&self, other: &Self) -> bool {
+    fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::File(one), Self::File(two)) => Arc::ptr_eq(one, two),
-            (Self::Directory(one), Self::Directory(two)) => Arc::ptr_eq(one, two),
+            (Self::File(left), Self::File(right)) => Arc::ptr_eq(left, right),
+            (Self::Directory(left), Self::Directory(right)) => Arc::ptr_eq(left, right),
             _ => false,
         }
     }
@@ -75,37 +75,37 @@ pub(super) type DirectoryNode = Arc<Mutex<Directory>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    now: BTreeMap<String, Node>,
+    current: BTreeMap<String, Node>,
     durable: BTreeMap<String, Node>,
     /// Changes since the last sync, oldest first.
     pending: Vec<Change>,
 }
 
-/// A change that is durable as a whole or not at all.
+/// An atomic change to a directory.
 #[derive(Debug, Clone)]
 struct Change {
-    /// What becomes of the names; `None` is a removal.
+    /// The new target of each name; `None` removes the entry.
     names: Vec<(String, Option<Node>)>,
-    /// What must be durable before: the new name of what moved to another directory. So a move may leave both names
-    /// after a power cut, but never none.
-    after: Option<(Weak<Mutex<Directory>>, String, Node)>,
+    /// For a move across directories, the new entry, which must become durable first. A power cut can then leave both
+    /// names, but never neither.
+    depends_on: Option<(Weak<Mutex<Directory>>, String, Node)>,
 }
 
 impl Directory {
     pub(super) fn get(&self, name: &str) -> Option<Node> {
-        self.now.get(name).cloned()
+        self.current.get(name).cloned()
     }
 
     pub(super) fn names(&self) -> Vec<String> {
-        self.now.keys().cloned().collect()
+        self.current.keys().cloned().collect()
     }
 
     pub(super) fn set(&mut self, name: &str, node: Option<Node>) {
-        self.change(Change { names: vec![(name.to_owned(), node)], after: None });
+        self.change(Change { names: vec![(name.to_owned(), node)], depends_on: None });
     }
 
     fn change(&mut self, change: Change) {
-        put(&mut self.now, change.names.clone());
+        put(&mut self.current, change.names.clone());
         self.pending.push(change);
     }
 }
@@ -119,28 +119,29 @@ fn put(names: &mut BTreeMap<String, Node>, changes: Vec<(String, Option<Node>)>)
     }
 }
 
-/// Moves a name. Within one directory that is one change, as every journal has it.
+/// Renames an entry. Within one directory this is atomic, as on journaling file systems.
 pub(super) fn rename(source: (&DirectoryNode, &str), target: (&DirectoryNode, &str), node: Node) {
     let (from, to) = ((source.1.to_owned(), None), (target.1.to_owned(), Some(node.clone())));
     if Arc::ptr_eq(source.0, target.0) {
-        source.0.lock().change(Change { names: vec![to, from], after: None });
+        source.0.lock().change(Change { names: vec![to, from], depends_on: None });
     } else {
-        target.0.lock().change(Change { names: vec![to], after: None });
+        target.0.lock().change(Change { names: vec![to], depends_on: None });
         let after = Some((Arc::downgrade(target.0), target.1.to_owned(), node));
-        source.0.lock().change(Change { names: vec![from], after });
+        source.0.lock().change(Change { names: vec![from], depends_on: after });
     }
 }
 
-/// Makes the names in `directory` durable.
+/// Makes the entries of `directory` durable.
 pub(super) fn sync(directory: &DirectoryNode) {
     let pending = std::mem::take(&mut directory.lock().pending);
     make_durable(directory, pending);
 }
 
-/// No lock is held across another directory's: they may be above or below each other.
+/// Persists `changes` and their dependencies. Holds one directory lock at a time, since either directory may be the
+/// other's ancestor.
 fn make_durable(directory: &DirectoryNode, changes: Vec<Change>) {
     for change in changes {
-        if let Some((target, name, node)) = change.after
+        if let Some((target, name, node)) = change.depends_on
             && let Some(target) = target.upgrade()
         {
             let due = target.lock().take_pending_through(&name, &node);
@@ -152,8 +153,9 @@ fn make_durable(directory: &DirectoryNode, changes: Vec<Change>) {
 
 impl Directory {
     fn take_pending_through(&mut self, name: &str, node: &Node) -> Vec<Change> {
-        let holds =
-            |change: &Change| change.names.iter().any(|(n, to)| n == name && to.as_ref().is_some_and(|to| to.is(node)));
+        let holds = |change: &Change| {
+            change.names.iter().any(|(n, to)| n == name && to.as_ref().is_some_and(|to| to.is_same(node)))
+        };
         match self.pending.iter().position(holds) {
             Some(at) => self.pending.drain(..=at).collect(),
             None => Vec::new(),
@@ -161,26 +163,26 @@ impl Directory {
     }
 }
 
-/// The power goes. Of each directory's changes that were not synced the oldest so many are there, as a journal would
-/// have it; then every file that still has a name loses of its own what it draws, or what is not among the `first` sectors.
-pub(super) fn crash(root: &DirectoryNode, first: Option<usize>, random: &mut Stream) {
+/// Simulates a power cut. Each directory keeps a random prefix of its unsynced changes, as with a journal. Each
+/// remaining file then keeps random unsynced sectors, or the `first` ones if that is set.
+pub(super) fn crash(root: &DirectoryNode, first: Option<usize>, rng: &mut SeededRng) {
     let mut directories = Vec::new();
     collect(root, &mut directories);
     for directory in &directories {
         let mut pending = std::mem::take(&mut directory.lock().pending);
-        let kept = match Tear::draw(random) {
-            Tear::Nothing => 0,
-            Tear::Everything => pending.len(),
-            Tear::Some | Tear::First(_) => random.random_range(0..=pending.len()),
+        let kept = match Survival::draw(rng) {
+            Survival::Nothing => 0,
+            Survival::Everything => pending.len(),
+            Survival::Some | Survival::First(_) => rng.random_range(0..=pending.len()),
         };
         pending.truncate(kept);
         make_durable(directory, pending);
     }
     for directory in &directories {
         let mut directory = directory.lock();
-        directory.now = directory.durable.clone();
+        directory.current = directory.durable.clone();
     }
-    tear_files(root, first, random);
+    crash_files(root, first, rng);
 }
 
 fn collect(directory: &DirectoryNode, found: &mut Vec<DirectoryNode>) {
@@ -190,7 +192,7 @@ fn collect(directory: &DirectoryNode, found: &mut Vec<DirectoryNode>) {
     found.push(directory.clone());
     let below: Vec<Node> = {
         let directory = directory.lock();
-        directory.now.values().chain(directory.durable.values()).cloned().collect()
+        directory.current.values().chain(directory.durable.values()).cloned().collect()
     };
     for node in below {
         if let Node::Directory(node) = node {
@@ -199,14 +201,14 @@ fn collect(directory: &DirectoryNode, found: &mut Vec<DirectoryNode>) {
     }
 }
 
-fn tear_files(directory: &DirectoryNode, first: Option<usize>, random: &mut Stream) {
-    for node in directory.lock().now.values() {
+fn crash_files(directory: &DirectoryNode, first: Option<usize>, rng: &mut SeededRng) {
+    for node in directory.lock().current.values() {
         match node {
             Node::File(file) => {
-                let tear = first.map_or_else(|| Tear::draw(random), Tear::First);
-                file.change(|content| content.crash(tear, random));
+                let tear = first.map_or_else(|| Survival::draw(rng), Survival::First);
+                file.change(|content| content.crash(tear, rng));
             }
-            Node::Directory(directory) => tear_files(directory, first, random),
+            Node::Directory(directory) => crash_files(directory, first, rng),
         }
     }
 }
@@ -225,24 +227,24 @@ pub(super) fn directory_at(root: &DirectoryNode, path: &str) -> io::Result<Direc
     Ok(at)
 }
 
-/// The directory that holds `path`, and its name there.
+/// Returns the parent directory of `path` and the last path component.
 pub(super) fn parent_of<'a>(root: &DirectoryNode, path: &'a str) -> io::Result<(DirectoryNode, &'a str)> {
     let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
     if name.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "an empty name"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "empty file name"));
     }
     parts(name)?;
     Ok((directory_at(root, parent)?, name))
 }
 
-/// The names along `path`.
+/// Splits `path` into components, rejecting empty ones, `.` and `..`.
 pub(super) fn parts(path: &str) -> io::Result<Vec<&str>> {
     if path.is_empty() {
         return Ok(Vec::new());
     }
     let parts: Vec<&str> = path.split('/').collect();
     if parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a path that leaves the data directory"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "path escapes the data directory"));
     }
     Ok(parts)
 }

@@ -1,12 +1,11 @@
-//! A disk that forgets what was not synced.
+//! A simulated disk that loses unsynced data on a power cut.
 //!
-//! Every file and every directory has a part that a power cut leaves and one that it may take: file contents are
-//! durable after [`File::sync`] of that file, names after [`Disk::sync_directory`] of that directory, and nothing
-//! becomes durable by itself. A power cut leaves of the rest what it draws: nothing, all, or single sectors, and a
-//! prefix of each directory's changes. What was synced is never lost; damage is a fault of its own.
+//! File contents become durable only through [`File::sync`], and directory entries only through
+//! [`Disk::sync_directory`]. A power cut keeps a random part of the rest: none, all or some sectors of each file, and a
+//! prefix of each directory's changes. Synced data is lost only through a separate damage fault.
 //!
-//! A [`Drive`] is the machine's: the runner owns it, and it outlives crashes. A [`SimDisk`] is one process's access to
-//! it, which ends with the process: what a destructor still writes after the crash goes nowhere.
+//! A [`Drive`] is the device. The runner owns it, and it outlives crashes. A [`SimDisk`] is one process's handle to a
+//! drive. It stops working when the process dies, so destructors cannot write after a crash.
 
 pub(crate) mod ambush;
 mod content;
@@ -32,28 +31,28 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::directory::{DirectoryNode, FileNode, Node, directory_at, parent_of, parts};
 use self::file::SimFile;
-use crate::context::{self, Cost};
-use crate::random::{Stream, stream};
+use crate::context::{self, DiskCost};
+use crate::random::{SeededRng, seeded_rng};
 use crate::trace::Event;
 
 pub use self::content::SECTOR_BYTES;
 
-/// What goes wrong by itself, as the plan has it for now. Probabilities are per operation.
+/// The currently active disk faults. Probabilities are per operation.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct DiskFaults {
-    /// A sync fails; what it should have made durable never will be, unless it is written again.
+    /// Probability that a sync fails. The affected data never becomes durable unless it is rewritten.
     pub sync_error: f64,
-    /// A read fails.
+    /// Probability that a read fails.
     pub read_error: f64,
-    /// A write fails after a part of it.
+    /// Probability that a write fails partway through.
     pub write_error: f64,
-    /// A sync takes so much longer.
+    /// Extra duration of each sync.
     pub sync_delay: Duration,
-    /// A sync that begins before this moment of the run ends at it.
+    /// Syncs that start before this simulated time stall until it.
     pub stuck_until: Duration,
 }
 
-/// One machine's disk, as its owner (the runner) has it.
+/// The disk of one machine, owned by the runner.
 #[derive(Debug, Clone)]
 pub struct Drive(Arc<Shared>);
 
@@ -66,48 +65,48 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     root: DirectoryNode,
-    /// Which process has access; handles of earlier ones are dead.
+    /// Identifies the process that has access. Handles of earlier processes fail.
     process: u64,
     locked: bool,
     used: Arc<AtomicU64>,
     limit: Option<u64>,
     faults: DiskFaults,
-    /// Draws faults and what a power cut leaves.
-    random: Stream,
-    /// Draws how long syncs take.
-    delays: Stream,
+    /// Draws injected errors and the effects of power cuts.
+    rng: SeededRng,
+    /// Draws sync durations.
+    delay_rng: SeededRng,
     sync_ms: RangeInclusive<u64>,
-    /// So many operations from now the power goes.
-    fuse: Option<u32>,
-    /// It has gone: every operation fails until [`Drive::power_cut`].
-    dark: bool,
-    /// The present process was given an error that the disk is to blame for.
+    /// Mutating operations left before the power fails.
+    power_cut_countdown: Option<u32>,
+    /// The countdown expired. Every operation fails until [`Drive::power_cut`] is called.
+    powered_off: bool,
+    /// The current process received an injected I/O error.
     failed: bool,
-    /// The present process was told that there is no room, or little.
+    /// The current process hit the size limit, or queried free space while a limit was set.
     full: bool,
-    /// Syncs that stand still, and until when: what they are of is durable then.
-    stuck: Vec<(Duration, Node)>,
-    /// So many changes from now the disk is copied; and the seed of the copy.
-    copying: Option<(u32, u64)>,
+    /// Stalled syncs: when each completes, and the node that becomes durable then.
+    stalled_syncs: Vec<(Duration, Node)>,
+    /// Mutating operations left before the disk is copied, and the copy's seed.
+    copy_request: Option<(u32, u64)>,
     copy: Option<Drive>,
-    /// What [`Drive::keep`] has kept.
-    kept: Option<DirectoryNode>,
-    /// During which process something was last damaged or lost that no power cut takes.
-    harmed: Option<u64>,
-    /// A file that was begun while others beside it had been begun and never finished.
-    litter: Option<String>,
+    /// The image from [`Drive::save_image`].
+    saved_image: Option<DirectoryNode>,
+    /// The process during which synced data was last damaged or lost.
+    damaged_in: Option<u64>,
+    /// A temporary file that was created while too many unfinished ones were in its directory.
+    leaked_temp_file: Option<String>,
 }
 
-/// The end of the names of files that are being written and have yet to take their place.
-const UNFINISHED: &str = ".new";
-/// So many of them may be written at a time in one directory.
-const UNFINISHED_MAX: usize = 2;
-/// The directory with the whole state: one at a time is written there, and each may be as large as that. Who begins one removes what
-/// has come of others before. Where damaged data was set aside, something may still be at work on what was there.
-const STATE: &str = "checkpoint/";
+/// Suffix of files that are still being written and will be renamed.
+const TEMP_SUFFIX: &str = ".new";
+/// Maximum number of temporary files in one directory.
+const TEMP_FILES_MAX: usize = 2;
+/// This directory allows only one temporary file, because each can be as large as the whole state; a writer must remove
+/// leftovers first. After damage the usual limit applies, since a task may still be writing for the quarantined data.
+const CHECKPOINT_DIR: &str = "checkpoint/";
 
 impl Drive {
-    /// The empty disk of `host`, whose syncs take between so many milliseconds.
+    /// Creates an empty disk for `host`. Each sync takes a random time in `sync_ms`.
     pub fn new(host: &str, seed: u64, sync_ms: RangeInclusive<u64>) -> Self {
         let state = State {
             root: DirectoryNode::default(),
@@ -116,66 +115,67 @@ impl Drive {
             used: Arc::default(),
             limit: None,
             faults: DiskFaults::default(),
-            random: stream(seed, &format!("disk of {host}")),
-            delays: stream(seed, &format!("disk delays of {host}")),
+            rng: seeded_rng(seed, &format!("disk of {host}")),
+            delay_rng: seeded_rng(seed, &format!("disk delays of {host}")),
             sync_ms,
-            fuse: None,
-            dark: false,
+            power_cut_countdown: None,
+            powered_off: false,
             failed: false,
             full: false,
-            stuck: Vec::new(),
-            copying: None,
+            stalled_syncs: Vec::new(),
+            copy_request: None,
             copy: None,
-            kept: None,
-            harmed: None,
-            litter: None,
+            saved_image: None,
+            damaged_in: None,
+            leaked_temp_file: None,
         };
         Self(Arc::new(Shared { host: host.to_owned(), state: Mutex::new(state) }))
     }
 
-    /// Copies the disk before the `changes`-th change from now (0: the next), whatever is under way then; or, with every other `seed`,
-    /// before the next sync after that, when most is not durable. See [`Drive::copied`]. `seed` is for what the copy draws.
+    /// Requests a copy of the disk after `changes` more mutating operations, just before the next one. With an odd
+    /// `seed` the copy waits for the next sync, when the most data is unsynced.
+    ///
+    /// `seed` also seeds the copy's RNG. Collect the result with [`Drive::take_copy`].
     pub fn copy_before(&self, changes: u32, seed: u64) {
         let mut state = self.0.state.lock();
-        (state.copying, state.copy) = (Some((changes, seed)), None);
+        (state.copy_request, state.copy) = (Some((changes, seed)), None);
     }
 
-    /// The copy that was asked for, if it was made since the last call: a disk of its own with all that a power cut may take
-    /// of it, which is quick and fails nobody.
-    pub fn copied(&self) -> Option<Self> {
+    /// Takes the requested copy, if it has been made. It is an independent drive with the same unsynced state, no
+    /// latency and no faults.
+    pub fn take_copy(&self) -> Option<Self> {
         self.0.state.lock().copy.take()
     }
 
-    /// Whether the process that has it now found on it what the one before had written, apart from what a power cut takes,
-    /// and nothing was damaged since.
-    pub fn is_sound(&self) -> bool {
+    /// Whether no damage occurred since the current process started.
+    pub fn is_intact(&self) -> bool {
         let state = self.0.state.lock();
-        state.harmed.is_none_or(|during| during < state.process)
+        state.damaged_in.is_none_or(|during| during < state.process)
     }
 
-    /// Whether nothing was ever damaged.
-    pub fn is_unharmed(&self) -> bool {
-        self.0.state.lock().harmed.is_none()
+    /// Whether the disk was never damaged.
+    pub fn is_undamaged(&self) -> bool {
+        self.0.state.lock().damaged_in.is_none()
     }
 
-    /// Access for a process that starts now. Those that had it before lose it, and their lock.
+    /// Returns a handle for a new process. Earlier handles and their lock become invalid.
     pub fn attach(&self) -> SimDisk {
         let mut state = self.0.state.lock();
         state.end_process();
         SimDisk { shared: self.0.clone(), process: state.process }
     }
 
-    /// The process is gone, the machine is not: what it wrote is still in the machine's memory.
+    /// Simulates a process crash. Unsynced writes stay in the page cache.
     pub fn process_died(&self) {
         self.0.state.lock().end_process();
     }
 
-    /// The power goes, and with it what was not synced: see the module.
+    /// Simulates a power cut, which loses a random part of the unsynced data.
     pub fn power_cut(&self) {
         self.lose_power(None);
     }
 
-    /// The same, when the disk has written so many sectors of each file that was not synced, in their order.
+    /// Simulates a power cut that keeps only the first `sectors` unsynced sectors of each file.
     pub fn power_cut_after(&self, sectors: usize) {
         self.lose_power(Some(sectors));
     }
@@ -183,64 +183,65 @@ impl Drive {
     fn lose_power(&self, first: Option<usize>) {
         let mut state = self.0.state.lock();
         state.end_process();
-        state.fuse = None;
-        state.dark = false;
-        // A sync that still stands still has made nothing durable that a power cut does not happen to leave.
-        state.end_stuck_syncs(context::with(context::Context::elapsed).unwrap_or_default());
-        state.stuck.clear();
-        let State { root, random, .. } = &mut *state;
-        directory::crash(root, first, random);
+        state.power_cut_countdown = None;
+        state.powered_off = false;
+        // Syncs that are still stalled guarantee nothing, so their data is treated as unsynced.
+        state.finish_stalled_syncs(context::with(context::Context::elapsed).unwrap_or_default());
+        state.stalled_syncs.clear();
+        let State { root, rng, .. } = &mut *state;
+        directory::crash(root, first, rng);
     }
 
-    /// The disk is replaced by an empty one.
+    /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         let mut state = self.0.state.lock();
         state.end_process();
-        state.harmed = Some(state.process);
+        state.damaged_in = Some(state.process);
         state.root = DirectoryNode::default();
-        state.stuck.clear();
+        state.stalled_syncs.clear();
     }
 
-    /// The power goes at the `operations`-th change from now (0: the next), in the middle of whatever is being done.
-    pub fn light_fuse(&self, operations: u32) {
-        self.0.state.lock().fuse = Some(operations);
+    /// Allows `operations` more mutating operations, then cuts the power during the next.
+    pub fn schedule_power_cut(&self, operations: u32) {
+        self.0.state.lock().power_cut_countdown = Some(operations);
     }
 
-    /// Whether a fuse has burnt down, and [`Drive::power_cut`] is due.
-    pub fn is_dark(&self) -> bool {
-        self.0.state.lock().dark
+    /// Whether a scheduled power cut has fired. The caller must then call [`Drive::power_cut`].
+    pub fn is_powered_off(&self) -> bool {
+        self.0.state.lock().powered_off
     }
 
-    /// What goes wrong from now on. Gives what did until now.
+    /// Sets the active faults and returns the previous ones.
     pub fn set_faults(&self, faults: DiskFaults) -> DiskFaults {
         std::mem::replace(&mut self.0.state.lock().faults, faults)
     }
 
-    /// So many bytes fit; `None` is no limit.
+    /// Sets the capacity in bytes; `None` is unlimited.
     pub fn set_limit(&self, bytes: Option<u64>) {
         self.0.state.lock().limit = bytes;
     }
 
-    /// Only so many bytes more fit, or even fewer if that was so already.
-    pub fn leave_only(&self, bytes: u64) {
+    /// Lowers the capacity so that at most `bytes` are free.
+    pub fn limit_free_space(&self, bytes: u64) {
         let mut state = self.0.state.lock();
         let limit = state.used.load(Ordering::Relaxed).saturating_add(bytes);
         state.limit = Some(state.limit.map_or(limit, |before| before.min(limit)));
     }
 
-    /// Whether the process that has it now was given an error for which the disk is to blame.
+    /// Whether the current process received an injected I/O error.
     pub fn has_failed(&self) -> bool {
         self.0.state.lock().failed
     }
 
-    /// Whether the process that has it now was told that there is no room, or not as much as it may want.
+    /// Whether the current process could see that the disk is full or nearly full.
     pub fn has_been_full(&self) -> bool {
         self.0.state.lock().full
     }
 
-    /// A file (`*.new`) that was begun although several others lay about in its directory that nobody finishes: they fill the disk.
-    pub fn litter(&self) -> Option<String> {
-        self.0.state.lock().litter.clone()
+    /// A `*.new` file that was created next to too many unfinished ones. Such leftovers would eventually fill a real
+    /// disk.
+    pub fn leaked_temp_file(&self) -> Option<String> {
+        self.0.state.lock().leaked_temp_file.clone()
     }
 
     /// Bytes in use, in whole pages.
@@ -257,20 +258,20 @@ impl State {
     }
 
     fn free(&self) -> u64 {
-        // Without a limit: more than any test would write.
+        // An unlimited disk reports 1 PiB.
         self.limit.unwrap_or(1 << 50).saturating_sub(self.used.load(Ordering::Relaxed))
     }
 
     fn fails(&mut self, probability: f64) -> bool {
-        let fails = probability > 0.0 && self.random.random_bool(probability);
+        let fails = probability > 0.0 && self.rng.random_bool(probability);
         self.failed |= fails;
         fails
     }
 
-    /// Syncs that stood still until `now` at the latest have come to their end. They did before whatever is done next: what
-    /// fails then takes nothing of them away.
-    fn end_stuck_syncs(&mut self, now: Duration) {
-        self.stuck.retain(|(until, node)| {
+    /// Completes the stalled syncs that are due by `now`. This runs before each operation, so that a later failure
+    /// cannot undo them.
+    fn finish_stalled_syncs(&mut self, now: Duration) {
+        self.stalled_syncs.retain(|(until, node)| {
             if *until <= now {
                 node.sync();
             }
@@ -278,68 +279,67 @@ impl State {
         });
     }
 
-    /// Makes `node` durable now or, if syncs stand still, some time later; says how long whoever asked has to wait.
+    /// Makes `node` durable, now or when the stall ends, and charges the duration to the current blocking call.
     fn sync(&mut self, node: Node) {
-        let drawn = Duration::from_millis(self.delays.random_range(self.sync_ms.clone()));
+        let drawn = Duration::from_millis(self.delay_rng.random_range(self.sync_ms.clone()));
         let slowed = self.faults.sync_delay;
         let now = context::with(context::Context::disk_time).unwrap_or_default();
         let stuck = self.faults.stuck_until.saturating_sub(now);
         if stuck.is_zero() {
             node.sync();
         } else {
-            self.stuck.push((now + stuck, node));
+            self.stalled_syncs.push((now + stuck, node));
         }
-        let cost = Cost { all: drawn + slowed + stuck, slowed, stood_still: !stuck.is_zero() };
+        let cost = DiskCost { total: drawn + slowed + stuck, slowed, stalled: !stuck.is_zero() };
         context::with(|run| run.add_cost(cost));
     }
 
-    /// What was synced is a part of a large state.
-    fn flush(&mut self) {
-        let most = context::with(context::Context::flush_ms).unwrap_or_default();
-        if most > 0 {
-            let all = Duration::from_millis(self.delays.random_range(0..=most));
-            context::with(|run| run.add_cost(Cost { all, ..Cost::default() }));
+    /// Charges the extra time that syncing a large checkpoint would take.
+    fn add_checkpoint_delay(&mut self) {
+        let max = context::with(context::Context::checkpoint_sync_ms).unwrap_or_default();
+        if max > 0 {
+            let all = Duration::from_millis(self.delay_rng.random_range(0..=max));
+            context::with(|run| run.add_cost(DiskCost { total: all, ..DiskCost::default() }));
         }
     }
 }
 
-/// One process's access to a [`Drive`].
+/// One process's handle to a [`Drive`].
 #[derive(Debug, Clone)]
 pub struct SimDisk {
     shared: Arc<Shared>,
     process: u64,
 }
 
-/// Whether an operation changes the disk: those burn the fuse.
+/// The kind of a disk operation. `Change` and `Sync` are mutating, and advance the power cut and copy countdowns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Read,
     Change,
-    /// It changes what a power cut leaves.
     Sync,
 }
 
 impl SimDisk {
-    /// Starts an operation: the state, if this process still has it and the power is on. The second is true if the
-    /// power goes during this very operation.
+    /// Starts an operation and returns the locked state, and whether the power fails during this operation. Fails if
+    /// the process is dead or the power is off.
     fn begin(&self, access: Access) -> io::Result<(MutexGuard<'_, State>, bool)> {
         context::with(context::Context::count_disk_operation);
         let mut state = self.shared.state.lock();
         if state.process != self.process {
-            return Err(io::Error::other("this process has ended"));
+            return Err(io::Error::other("the process has exited"));
         }
-        if state.dark {
+        if state.powered_off {
             return Err(io::Error::other("the power is off"));
         }
-        if !state.stuck.is_empty() {
-            state.end_stuck_syncs(context::with(context::Context::disk_time).unwrap_or_default());
+        if !state.stalled_syncs.is_empty() {
+            state.finish_stalled_syncs(context::with(context::Context::disk_time).unwrap_or_default());
         }
         let changes = access != Access::Read;
         if changes
-            && let Some((left, seed)) = state.copying
+            && let Some((left, seed)) = state.copy_request
             && (left > 0 || access == Access::Sync || seed.is_multiple_of(2))
         {
-            state.copying = left.checked_sub(1).map(|left| (left, seed));
+            state.copy_request = left.checked_sub(1).map(|left| (left, seed));
             if left == 0 {
                 let copy = Drive::new(&self.shared.host, seed, 0..=0);
                 {
@@ -349,18 +349,18 @@ impl SimDisk {
                 state.copy = Some(copy);
             }
         }
-        let cut = changes && state.fuse == Some(0);
+        let cut = changes && state.power_cut_countdown == Some(0);
         if cut {
-            state.dark = true;
+            state.powered_off = true;
             context::with(|run| run.kill(&self.shared.host));
         } else if changes {
-            state.fuse = state.fuse.map(|left| left - 1);
+            state.power_cut_countdown = state.power_cut_countdown.map(|left| left - 1);
         }
         Ok((state, cut))
     }
 
-    /// Runs an operation on names: all or nothing, so a cut leaves nothing of it.
-    fn on_names<T>(
+    /// Runs an atomic directory operation. If the power fails during it, it has no effect.
+    fn directory_op<T>(
         &self,
         kind: &str,
         path: &str,
@@ -368,9 +368,9 @@ impl SimDisk {
         f: impl FnOnce(&mut State) -> io::Result<T>,
     ) -> io::Result<T> {
         let result =
-            self.begin(access).and_then(|(mut state, cut)| if cut { Err(power_gone()) } else { f(&mut state) });
+            self.begin(access).and_then(|(mut state, cut)| if cut { Err(power_loss_error()) } else { f(&mut state) });
         self.trace(kind, path, &[], &result);
-        result.map_err(|error| self.named(error, kind, path))
+        result.map_err(|error| self.with_context(error, kind, path))
     }
 
     fn trace<T>(&self, kind: &str, path: &str, fields: &[(&str, u64)], result: &io::Result<T>) {
@@ -383,7 +383,7 @@ impl SimDisk {
         });
     }
 
-    fn named(&self, error: io::Error, kind: &str, path: &str) -> io::Error {
+    fn with_context(&self, error: io::Error, kind: &str, path: &str) -> io::Error {
         let verb = kind.trim_start_matches("disk.");
         io::Error::new(error.kind(), format!("cannot {verb} {}/{path}: {error}", self.describe()))
     }
@@ -391,9 +391,9 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        // Opening a file that is there changes nothing.
+        // Opening an existing file does not mutate the disk.
         let access = if mode == OpenMode::Existing { Access::Read } else { Access::Change };
-        let node = self.on_names("disk.open", path, access, |state| {
+        let node = self.directory_op("disk.open", path, access, |state| {
             let (parent, name) = parent_of(&state.root, path)?;
             let mut parent = parent.lock();
             match (parent.get(name), mode) {
@@ -403,11 +403,12 @@ impl Disk for SimDisk {
                 (None, OpenMode::Existing) => Err(ErrorKind::NotFound.into()),
                 (None, _) => {
                     let file = FileNode::new(state.used.clone());
-                    let begun = |name: &String| name.ends_with(UNFINISHED);
-                    let alone = path.starts_with(STATE) && state.harmed.is_none();
-                    let most = if alone { 1 } else { UNFINISHED_MAX };
-                    if name.ends_with(UNFINISHED) && parent.names().iter().filter(|name| begun(name)).count() >= most {
-                        state.litter = Some(path.to_owned());
+                    let is_temp = |name: &String| name.ends_with(TEMP_SUFFIX);
+                    let is_exclusive = path.starts_with(CHECKPOINT_DIR) && state.damaged_in.is_none();
+                    let max = if is_exclusive { 1 } else { TEMP_FILES_MAX };
+                    if name.ends_with(TEMP_SUFFIX) && parent.names().iter().filter(|name| is_temp(name)).count() >= max
+                    {
+                        state.leaked_temp_file = Some(path.to_owned());
                     }
                     parent.set(name, Some(Node::File(file.clone())));
                     Ok(file)
@@ -418,7 +419,7 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
-        self.on_names("disk.list", path, Access::Read, |state| match directory_at(&state.root, path) {
+        self.directory_op("disk.list", path, Access::Read, |state| match directory_at(&state.root, path) {
             Ok(directory) => Ok(directory.lock().names()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(error),
@@ -426,7 +427,7 @@ impl Disk for SimDisk {
     }
 
     fn create_directory(&self, path: &str) -> io::Result<()> {
-        self.on_names("disk.mkdir", path, Access::Change, |state| {
+        self.directory_op("disk.mkdir", path, Access::Change, |state| {
             let mut at = state.root.clone();
             for name in parts(path)? {
                 let found = at.lock().get(name);
@@ -434,9 +435,9 @@ impl Disk for SimDisk {
                     Some(Node::Directory(directory)) => directory,
                     Some(Node::File(_)) => return Err(ErrorKind::NotADirectory.into()),
                     None => {
-                        let made = DirectoryNode::default();
-                        at.lock().set(name, Some(Node::Directory(made.clone())));
-                        made
+                        let created = DirectoryNode::default();
+                        at.lock().set(name, Some(Node::Directory(created.clone())));
+                        created
                     }
                 };
                 at = next;
@@ -446,7 +447,7 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.on_names("disk.rename", &format!("{from} {to}"), Access::Change, |state| {
+        self.directory_op("disk.rename", &format!("{from} {to}"), Access::Change, |state| {
             let (source, source_name) = parent_of(&state.root, from)?;
             let (target, target_name) = parent_of(&state.root, to)?;
             let Some(node) = source.lock().get(source_name) else { return Err(ErrorKind::NotFound.into()) };
@@ -454,7 +455,7 @@ impl Disk for SimDisk {
                 return Ok(());
             }
             if to.strip_prefix(from).is_some_and(|rest| rest.starts_with('/')) {
-                return Err(io::Error::new(ErrorKind::InvalidInput, "into itself"));
+                return Err(io::Error::new(ErrorKind::InvalidInput, "cannot move a directory into itself"));
             }
             let replaced = target.lock().get(target_name);
             match (&node, replaced) {
@@ -468,17 +469,17 @@ impl Disk for SimDisk {
     }
 
     fn rename_new(&self, from: &str, to: &str) -> io::Result<()> {
-        let taken = self.on_names("disk.look", to, Access::Read, |state| {
+        let taken = self.directory_op("disk.look", to, Access::Read, |state| {
             let (target, name) = parent_of(&state.root, to)?;
             let taken = target.lock().get(name).is_some();
             Ok(taken)
         });
-        // Nothing else runs between the two.
+        // The simulation is single-threaded, so the check and the rename are atomic.
         if taken? { Err(ErrorKind::AlreadyExists.into()) } else { self.rename(from, to) }
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.on_names("disk.remove", path, Access::Change, |state| {
+        self.directory_op("disk.remove", path, Access::Change, |state| {
             let (parent, name) = parent_of(&state.root, path)?;
             let mut parent = parent.lock();
             match parent.get(name) {
@@ -491,11 +492,11 @@ impl Disk for SimDisk {
     }
 
     fn sync_directory(&self, path: &str) -> io::Result<()> {
-        self.on_names("disk.syncdir", path, Access::Change, |state| {
+        self.directory_op("disk.syncdir", path, Access::Change, |state| {
             let directory = directory_at(&state.root, path)?;
             let probability = state.faults.sync_error;
             if state.fails(probability) {
-                return Err(injected());
+                return Err(injected_error());
             }
             state.sync(Node::Directory(directory));
             Ok(())
@@ -504,7 +505,7 @@ impl Disk for SimDisk {
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         self.open("lock", OpenMode::Create)?;
-        self.on_names("disk.lock", "", Access::Read, |state| {
+        self.directory_op("disk.lock", "", Access::Read, |state| {
             if state.locked {
                 return Err(io::Error::new(ErrorKind::WouldBlock, "in use by another process"));
             }
@@ -515,8 +516,8 @@ impl Disk for SimDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        self.on_names("disk.free", "", Access::Read, |state| {
-            // Whoever is told of little space may give up for that reason.
+        self.directory_op("disk.free", "", Access::Read, |state| {
+            // A server that sees little free space may legitimately exit because of it.
             state.full |= state.limit.is_some();
             Ok(state.free())
         })
@@ -532,22 +533,22 @@ struct LockGuard(SimDisk);
 impl Drop for LockGuard {
     fn drop(&mut self) {
         let mut state = self.0.shared.state.lock();
-        // A dead process's guard must not open the next one's lock.
+        // A dead process's guard must not release its successor's lock.
         if state.process == self.0.process {
             state.locked = false;
         }
     }
 }
 
-/// Tells bytes from others in the trace. Zeros have none of their own, since there are so many.
+/// Hashes `bytes` for the trace. All-zero buffers are very common, so they map to 0 without hashing.
 fn digest(bytes: &[u8]) -> u64 {
     if content::is_zero(bytes) { 0 } else { xxh3_64(bytes) }
 }
 
-fn injected() -> io::Error {
+fn injected_error() -> io::Error {
     io::Error::other("input/output error")
 }
 
-fn power_gone() -> io::Error {
-    io::Error::other("the power went")
+fn power_loss_error() -> io::Error {
+    io::Error::other("power failed during the operation")
 }

@@ -1,4 +1,4 @@
-//! The disk against a naive model that keeps every file as plain bytes, twice: as seen, and as durable.
+//! Property test of the disk against a naive model that stores each file's visible and durable bytes.
 
 use std::collections::BTreeMap;
 
@@ -35,10 +35,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A file by identity: names point to it.
+/// A file, independent of its names (an inode).
 #[derive(Debug, Clone, Default)]
 struct ModelFile {
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
 }
 
@@ -47,12 +47,12 @@ struct Model {
     files: BTreeMap<usize, ModelFile>,
     next: usize,
     names: BTreeMap<&'static str, usize>,
-    /// Every state of the names since they were last durable, that one included.
+    /// Every state of the directory since its last sync, including the synced one.
     histories: Vec<BTreeMap<&'static str, usize>>,
 }
 
 impl Model {
-    fn renamed(&mut self) {
+    fn record_names(&mut self) {
         self.histories.push(self.names.clone());
     }
 }
@@ -64,16 +64,17 @@ fn bytes_of(disk: &SimDisk, path: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whether a power cut may leave `left` of this file: every sector as it was durable or as it was seen.
-fn may_be_left(file: &ModelFile, left: &[u8]) -> bool {
-    let (low, high) = (file.seen.len().min(file.durable.len()), file.seen.len().max(file.durable.len()));
-    if left.len() < low || left.len() > high {
+/// Whether a power cut may turn `file` into `recovered`: each sector must be its durable or its visible version.
+fn is_valid_crash_result(file: &ModelFile, recovered: &[u8]) -> bool {
+    let (low, high) = (file.visible.len().min(file.durable.len()), file.visible.len().max(file.durable.len()));
+    if recovered.len() < low || recovered.len() > high {
         return false;
     }
     let at = |bytes: &[u8], index: usize| bytes.get(index).copied().unwrap_or(0);
-    (0..left.len()).step_by(512).all(|start| {
-        let range = start..(start + 512).min(left.len());
-        range.clone().all(|i| left[i] == at(&file.seen, i)) || range.clone().all(|i| left[i] == at(&file.durable, i))
+    (0..recovered.len()).step_by(512).all(|start| {
+        let range = start..(start + 512).min(recovered.len());
+        range.clone().all(|i| recovered[i] == at(&file.visible, i))
+            || range.clone().all(|i| recovered[i] == at(&file.durable, i))
     })
 }
 
@@ -81,7 +82,7 @@ fn run(seed: u64, steps: Vec<Step>) {
     let drive = Drive::new("a", seed, 0..=0);
     let mut disk = drive.attach();
     let mut model = Model::default();
-    model.renamed();
+    model.record_names();
     for step in steps {
         match step {
             Step::Write { file, offset, bytes, fill } => {
@@ -90,41 +91,41 @@ fn run(seed: u64, steps: Vec<Step>) {
                 let id = model.names.get(name).copied().unwrap_or_else(|| {
                     model.next += 1;
                     model.names.insert(name, model.next);
-                    model.renamed();
+                    model.record_names();
                     model.next
                 });
-                let seen = &mut model.files.entry(id).or_default().seen;
+                let visible = &mut model.files.entry(id).or_default().visible;
                 let end = offset as usize + bytes;
-                seen.resize(seen.len().max(end), 0);
-                seen[offset as usize..end].fill(fill);
+                visible.resize(visible.len().max(end), 0);
+                visible[offset as usize..end].fill(fill);
             }
             Step::SetLen { file, len } => {
                 let Some(id) = model.names.get(NAMES[file]) else { continue };
                 disk.open(NAMES[file], OpenMode::Existing).unwrap().set_len(len).unwrap();
-                model.files.get_mut(id).unwrap().seen.resize(len as usize, 0);
+                model.files.get_mut(id).unwrap().visible.resize(len as usize, 0);
             }
             Step::Sync { file } => {
                 let Some(id) = model.names.get(NAMES[file]) else { continue };
                 disk.open(NAMES[file], OpenMode::Existing).unwrap().sync().unwrap();
                 let file = model.files.get_mut(id).unwrap();
-                file.durable = file.seen.clone();
+                file.durable = file.visible.clone();
             }
             Step::Rename { from, to } => {
                 let Some(id) = model.names.get(NAMES[from]).copied() else { continue };
                 disk.rename(NAMES[from], NAMES[to]).unwrap();
                 model.names.remove(NAMES[from]);
                 model.names.insert(NAMES[to], id);
-                model.renamed();
+                model.record_names();
             }
             Step::Remove { file } => {
-                let there = model.names.remove(NAMES[file]).is_some();
-                assert_eq!(disk.remove(NAMES[file]).is_ok(), there);
-                model.renamed();
+                let existed = model.names.remove(NAMES[file]).is_some();
+                assert_eq!(disk.remove(NAMES[file]).is_ok(), existed);
+                model.record_names();
             }
             Step::SyncDirectory => {
                 disk.sync_directory("").unwrap();
                 model.histories.clear();
-                model.renamed();
+                model.record_names();
             }
             Step::Kill => {
                 drive.process_died();
@@ -133,30 +134,30 @@ fn run(seed: u64, steps: Vec<Step>) {
             Step::PowerCut => {
                 drive.power_cut();
                 disk = drive.attach();
-                let left: BTreeMap<String, Vec<u8>> =
+                let recovered: BTreeMap<String, Vec<u8>> =
                     disk.list("").unwrap().into_iter().map(|name| (name.clone(), bytes_of(&disk, &name))).collect();
-                // Some prefix of the names' changes, with every file in a state that it may be left in.
+                // The result must match some prefix of the directory changes, with every file in a valid state.
                 let kept = model.histories.iter().find(|names| {
-                    names.len() == left.len()
-                        && names
-                            .iter()
-                            .all(|(name, id)| left.get(*name).is_some_and(|bytes| may_be_left(&model.files[id], bytes)))
+                    names.len() == recovered.len()
+                        && names.iter().all(|(name, id)| {
+                            recovered.get(*name).is_some_and(|bytes| is_valid_crash_result(&model.files[id], bytes))
+                        })
                 });
-                let Some(kept) = kept.cloned() else { panic!("a power cut left {:?}", left.keys()) };
+                let Some(kept) = kept.cloned() else { panic!("a power cut left {:?}", recovered.keys()) };
                 for (name, id) in &kept {
                     let file = model.files.get_mut(id).unwrap();
-                    file.seen = left[*name].clone();
-                    file.durable = file.seen.clone();
+                    file.visible = recovered[*name].clone();
+                    file.durable = file.visible.clone();
                 }
                 model.names = kept;
                 model.histories.clear();
-                model.renamed();
+                model.record_names();
             }
         }
         let names: Vec<&str> = model.names.keys().copied().collect();
         assert_eq!(disk.list("").unwrap(), names);
         for (name, id) in &model.names {
-            assert!(bytes_of(&disk, name) == model.files[id].seen, "{name} reads as something else");
+            assert!(bytes_of(&disk, name) == model.files[id].visible, "contents of {name} differ from the model");
         }
     }
 }
@@ -164,7 +165,7 @@ fn run(seed: u64, steps: Vec<Step>) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
-    fn the_disk_does_what_the_model_allows(seed: u64, steps in prop::collection::vec(step(), 1..40)) {
+    fn disk_matches_model(seed: u64, steps in prop::collection::vec(step(), 1..40)) {
         run(seed, steps);
     }
 }

@@ -1,8 +1,8 @@
-//! What each call makes durable, what each fault does.
+//! Tests of the disk's durability rules and faults.
 
 use super::*;
 use crate::context::Context;
-use crate::trace::{Lines, Trace};
+use crate::trace::{Trace, TraceOutput};
 
 fn drive() -> Drive {
     Drive::new("a", 7, 0..=0)
@@ -21,7 +21,7 @@ fn read(disk: &SimDisk, path: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Runs `prepare` on fresh disks with different draws, cuts the power, and collects what `inspect` then sees.
+/// For 100 seeds, runs `prepare` on a new disk, cuts the power and collects the result of `inspect`.
 fn after_power_cuts<T>(prepare: impl Fn(&SimDisk), inspect: impl Fn(&SimDisk) -> T) -> Vec<T> {
     (0..100)
         .map(|seed| {
@@ -34,14 +34,14 @@ fn after_power_cuts<T>(prepare: impl Fn(&SimDisk), inspect: impl Fn(&SimDisk) ->
 }
 
 #[test]
-fn what_is_synced_with_its_names_survives_every_power_cut() {
+fn synced_file_survives_power_cut() {
     let seen = after_power_cuts(
         |disk| {
             disk.create_directory("log").unwrap();
             write(disk, "log/1", &[7; 3000]).sync().unwrap();
             disk.sync_directory("log").unwrap();
             disk.sync_directory("").unwrap();
-            // Later writes that are not synced may tear themselves, but never what was there.
+            // An unsynced append may be torn, but must not affect synced bytes.
             disk.open("log/1", OpenMode::Existing).unwrap().write_at(3000, &[8; 5000]).unwrap();
         },
         |disk| read(disk, "log/1").unwrap(),
@@ -52,7 +52,7 @@ fn what_is_synced_with_its_names_survives_every_power_cut() {
 }
 
 #[test]
-fn a_power_cut_tears_an_unsynced_overwrite_at_sectors() {
+fn power_cut_tears_unsynced_write_at_sector_boundaries() {
     let seen = after_power_cuts(
         |disk| {
             let file = write(disk, "f", &[1; 2048]);
@@ -68,19 +68,19 @@ fn a_power_cut_tears_an_unsynced_overwrite_at_sectors() {
             bytes
                 .chunks(512)
                 .map(|sector| {
-                    assert!(sector.iter().all(|b| *b == sector[0]), "a sector is written whole or not at all");
+                    assert!(sector.iter().all(|b| *b == sector[0]), "sector writes are atomic");
                     sector[0]
                 })
                 .collect()
         })
         .collect();
     assert!(patterns.contains(&vec![1; 4]) && patterns.contains(&vec![2; 4]), "{patterns:?}");
-    // Torn in any order: also a later sector without an earlier one.
+    // Sectors persist in any order: a later one can survive without an earlier one.
     assert!(patterns.iter().any(|p| p.windows(2).any(|w| w == [1, 2])), "{patterns:?}");
 }
 
 #[test]
-fn a_name_is_durable_only_after_its_directory_is_synced() {
+fn new_entry_needs_directory_sync() {
     let seen = after_power_cuts(
         |disk| write(disk, "f", b"x").sync().unwrap(),
         |disk| read(disk, "f").map_err(|error| error.kind()),
@@ -92,7 +92,7 @@ fn a_name_is_durable_only_after_its_directory_is_synced() {
         |disk| {
             disk.create_directory("d").unwrap();
             write(disk, "d/f", b"x").sync().unwrap();
-            // The directory's own name is not durable, so neither is what is in it.
+            // The entry for `d` itself is not synced, so its contents can be lost too.
             disk.sync_directory("d").unwrap();
         },
         |disk| disk.list("d").unwrap().len(),
@@ -101,7 +101,7 @@ fn a_name_is_durable_only_after_its_directory_is_synced() {
 }
 
 #[test]
-fn a_rename_is_all_or_nothing_and_a_move_never_loses_the_file() {
+fn rename_is_atomic_and_never_loses_the_file() {
     let prepare = |disk: &SimDisk| {
         write(disk, "old", b"old").sync().unwrap();
         write(disk, "new", b"new").sync().unwrap();
@@ -130,7 +130,7 @@ fn a_rename_is_all_or_nothing_and_a_move_never_loses_the_file() {
     assert!(seen.iter().all(|(here, there)| *here || *there));
     assert!(seen.contains(&(true, false)) && seen.contains(&(false, true)));
 
-    // Syncing the old place is enough for the new name: a journal writes the two in order.
+    // Syncing the source directory also persists the new name, because a journal orders the two changes.
     let seen = after_power_cuts(
         |disk| {
             prepare(disk);
@@ -143,7 +143,7 @@ fn a_rename_is_all_or_nothing_and_a_move_never_loses_the_file() {
 }
 
 #[test]
-fn a_removal_is_durable_only_after_its_directory_is_synced() {
+fn removal_needs_directory_sync() {
     let prepare = |disk: &SimDisk| {
         write(disk, "f", b"x").sync().unwrap();
         disk.sync_directory("").unwrap();
@@ -162,7 +162,7 @@ fn a_removal_is_durable_only_after_its_directory_is_synced() {
 }
 
 #[test]
-fn a_process_that_died_has_no_access_and_loses_nothing_but_its_lock() {
+fn process_death_revokes_access_and_keeps_data() {
     let drive = drive();
     let first = drive.attach();
     let lock = first.lock().unwrap();
@@ -172,15 +172,15 @@ fn a_process_that_died_has_no_access_and_loses_nothing_but_its_lock() {
     drive.process_died();
     let second = drive.attach();
     let _lock = second.lock().unwrap();
-    // A destructor that runs late neither writes nor opens the new process's lock.
-    assert!(file.write_at(0, b"from the grave").is_err());
+    // A late destructor can neither write nor release the new process's lock.
+    assert!(file.write_at(0, b"written after exit").is_err());
     drop(lock);
     assert!(second.lock().is_err());
     assert_eq!(read(&second, "f").unwrap(), b"written, not synced");
 }
 
 #[test]
-fn a_failed_sync_is_not_mended_by_the_next_one() {
+fn retrying_failed_sync_does_not_persist_data() {
     let seeds_that_lose = (0..50).filter(|seed| {
         let drive = Drive::new("a", *seed, 0..=0);
         let disk = drive.attach();
@@ -192,7 +192,7 @@ fn a_failed_sync_is_not_mended_by_the_next_one() {
         assert!(file.sync().is_err());
         drive.set_faults(DiskFaults::default());
         file.sync().unwrap();
-        assert_eq!(read(&disk, "f").unwrap(), [2; 512], "the machine's memory still has it");
+        assert_eq!(read(&disk, "f").unwrap(), [2; 512], "the page cache still has the data");
         drive.power_cut();
         read(&drive.attach(), "f").unwrap() == [1; 512]
     });
@@ -200,7 +200,7 @@ fn a_failed_sync_is_not_mended_by_the_next_one() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_memory_can_be_forgotten_and_what_is_yet_to_be_synced_cannot() {
+fn eviction_drops_clean_pages_only() {
     let drive = drive();
     let disk = drive.attach();
     let file = write(&disk, "f", &[1; 1024]);
@@ -210,17 +210,17 @@ fn what_a_failed_sync_left_in_memory_can_be_forgotten_and_what_is_yet_to_be_sync
     assert!(file.sync().is_err());
     drive.set_faults(DiskFaults::default());
     file.write_at(512, &[3; 512]).unwrap();
-    file.forget(0, 1024);
+    file.evict_cache(0, 1024);
     assert_eq!(read(&disk, "f").unwrap(), [[1; 512], [3; 512]].concat());
-    // Written once more, it is as good as anything.
+    // Rewriting the sector makes it dirty again, so it is not evicted.
     file.write_at(0, &[4; 512]).unwrap();
-    file.forget(0, 1024);
+    file.evict_cache(0, 1024);
     assert_eq!(read(&disk, "f").unwrap(), [[4; 512], [3; 512]].concat());
 }
 
 #[test]
-fn what_a_sync_that_stood_still_was_of_is_durable_when_it_ends() {
-    let installed = Context::install(7, 0, 0..=0, usize::MAX, [u64::MAX; 2], 0, Trace::new(Lines::Discard));
+fn stalled_sync_is_durable_once_finished() {
+    let installed = Context::install(7, 0, 0..=0, usize::MAX, [u64::MAX; 2], 0, Trace::new(TraceOutput::Discard));
     let (drive, second) = (drive(), Duration::from_secs(1));
     let at = |now: Duration| installed.0.set_between_steps(Some(now));
     at(Duration::ZERO);
@@ -230,19 +230,19 @@ fn what_a_sync_that_stood_still_was_of_is_durable_when_it_ends() {
     drive.set_faults(DiskFaults { stuck_until: second, ..DiskFaults::default() });
     file.sync().unwrap();
     at(second);
-    // Another one that stands still, and one that fails, take nothing of it away.
+    // A later stalled sync and a failed sync must not undo the completed one.
     drive.set_faults(DiskFaults { stuck_until: second * 2, ..DiskFaults::default() });
     write(&disk, "g", &[2; 512]).sync().unwrap();
     file.write_at(512, &[3; 512]).unwrap();
     drive.set_faults(DiskFaults { sync_error: 1.0, ..DiskFaults::default() });
     assert!(file.sync().is_err());
-    file.forget(0, 1024);
+    file.evict_cache(0, 1024);
     drive.power_cut();
     assert_eq!(read(&drive.attach(), "f").unwrap()[..512], [1; 512]);
 }
 
 #[test]
-fn errors_are_injected_only_while_they_are_asked_for() {
+fn errors_are_injected_only_while_enabled() {
     let drive = drive();
     let disk = drive.attach();
     let file = write(&disk, "f", &[1; 4096]);
@@ -254,11 +254,11 @@ fn errors_are_injected_only_while_they_are_asked_for() {
     let mut bytes = [0; 4096];
     file.read_at(0, &mut bytes).unwrap();
     let written = bytes.iter().take_while(|b| **b == 2).count();
-    assert!(bytes[written..].iter().all(|b| *b == 1), "a failed write has written a part from its start");
+    assert!(bytes[written..].iter().all(|b| *b == 1), "a failed write leaves a prefix");
 }
 
 #[test]
-fn a_full_disk_refuses_growth_and_goes_on_with_what_it_has() {
+fn full_disk_rejects_growth_but_allows_overwrites() {
     let drive = drive();
     drive.set_limit(Some(8192));
     let disk = drive.attach();
@@ -275,7 +275,7 @@ fn a_full_disk_refuses_growth_and_goes_on_with_what_it_has() {
 }
 
 #[test]
-fn a_fuse_cuts_the_power_in_the_middle_of_a_write() {
+fn scheduled_power_cut_interrupts_a_write() {
     let seen: std::collections::BTreeSet<usize> = (0..100)
         .map(|seed| {
             let drive = Drive::new("a", seed, 0..=0);
@@ -283,16 +283,16 @@ fn a_fuse_cuts_the_power_in_the_middle_of_a_write() {
             let file = write(&disk, "f", &[1; 4096]);
             file.sync().unwrap();
             disk.sync_directory("").unwrap();
-            drive.light_fuse(1);
+            drive.schedule_power_cut(1);
             file.write_at(0, &[2; 512]).unwrap();
-            assert!(!drive.is_dark());
+            assert!(!drive.is_powered_off());
             assert!(file.write_at(512, &[2; 2048]).is_err());
-            assert!(drive.is_dark() && file.sync().is_err() && disk.list("").is_err());
+            assert!(drive.is_powered_off() && file.sync().is_err() && disk.list("").is_err());
             drive.power_cut();
             let bytes = read(&drive.attach(), "f").unwrap();
             assert!(bytes[2560..].iter().all(|b| *b == 1));
             let whole = |sector: &[u8]| sector.iter().all(|b| *b == sector[0]);
-            assert!(bytes.chunks(512).all(whole), "a sector is written whole or not at all");
+            assert!(bytes.chunks(512).all(whole), "sector writes are atomic");
             bytes.iter().filter(|b| **b == 2).count()
         })
         .collect();
@@ -300,7 +300,7 @@ fn a_fuse_cuts_the_power_in_the_middle_of_a_write() {
 }
 
 #[test]
-fn a_disk_that_had_hardly_begun_has_the_first_sectors() {
+fn ordered_power_cut_keeps_first_sectors() {
     let drive = drive();
     let disk = drive.attach();
     let file = write(&disk, "f", &[1; 4096]);
@@ -313,36 +313,36 @@ fn a_disk_that_had_hardly_begun_has_the_first_sectors() {
 }
 
 #[test]
-fn an_ambush_waits_until_the_code_comes_by() {
+fn probe_triggers_armed_power_cut() {
     let drive = drive();
     let disk = drive.attach();
     let file = write(&disk, "f", b"x");
-    drive.ambushed(1, || {
+    drive.with_power_cut_at_probe(1, || {
         file.sync().unwrap();
-        ambush::came_by();
+        ambush::on_probe();
         file.sync().unwrap();
-        assert!(file.sync().is_err() && drive.is_dark());
+        assert!(file.sync().is_err() && drive.is_powered_off());
     });
     drive.power_cut();
-    drive.ambushed(0, || ());
-    ambush::came_by();
+    drive.with_power_cut_at_probe(0, || ());
+    ambush::on_probe();
     write(&drive.attach(), "g", b"it is over");
 }
 
 #[test]
-fn every_other_copy_is_made_before_a_sync() {
+fn odd_seed_defers_copy_until_sync() {
     for (seed, waits) in [(2, false), (3, true)] {
         let drive = drive();
         drive.copy_before(1, seed);
         let file = write(&drive.attach(), "f", b"x");
-        assert_eq!(drive.copied().is_none(), waits);
+        assert_eq!(drive.take_copy().is_none(), waits);
         file.sync().unwrap();
-        assert_eq!(drive.copied().is_some(), waits);
+        assert_eq!(drive.take_copy().is_some(), waits);
     }
 }
 
 #[test]
-fn a_lost_disk_is_empty() {
+fn wiped_disk_is_empty() {
     let drive = drive();
     let disk = drive.attach();
     write(&disk, "f", b"x").sync().unwrap();
@@ -353,24 +353,24 @@ fn a_lost_disk_is_empty() {
 }
 
 #[test]
-fn a_disk_that_is_put_back_is_as_it_was_kept() {
+fn restored_disk_matches_saved_image() {
     let drive = drive();
     let disk = drive.attach();
     write(&disk, "f", b"x").sync().unwrap();
     disk.sync_directory("").unwrap();
     let used = drive.used_bytes();
-    drive.keep(&mut stream(7, "a test"));
+    drive.save_image(&mut seeded_rng(7, "a test"));
     write(&disk, "f", b"y").sync().unwrap();
     write(&disk, "g", b"z").sync().unwrap();
-    assert!(drive.put_back());
+    assert!(drive.restore_image());
     let disk = drive.attach();
     assert_eq!((disk.list("").unwrap(), read(&disk, "f").unwrap()), (vec!["f".to_owned()], b"x".to_vec()));
     assert_eq!(drive.used_bytes(), used);
-    assert!(!drive.put_back(), "that was done");
+    assert!(!drive.restore_image(), "the image was already restored");
 }
 
 #[test]
-fn what_is_begun_beside_what_nobody_finishes_is_litter() {
+fn detects_leaked_temp_files() {
     let begin = |paths: &[&str]| {
         let drive = drive();
         let disk = drive.attach();
@@ -378,13 +378,16 @@ fn what_is_begun_beside_what_nobody_finishes_is_litter() {
         paths.iter().for_each(|path| drop(write(&disk, path, b"x")));
         (drive, disk)
     };
-    assert_eq!(begin(&["log/1.new", "log/2.new", "checkpoint/1.new", "checkpoint/state"]).0.litter(), None);
-    assert!(begin(&["log/1.new", "log/2.new", "log/3.new"]).0.litter().is_some());
-    assert!(begin(&["checkpoint/1.new", "checkpoint/2.new"]).0.litter().is_some(), "each is a whole state");
+    assert_eq!(begin(&["log/1.new", "log/2.new", "checkpoint/1.new", "checkpoint/state"]).0.leaked_temp_file(), None);
+    assert!(begin(&["log/1.new", "log/2.new", "log/3.new"]).0.leaked_temp_file().is_some());
+    assert!(
+        begin(&["checkpoint/1.new", "checkpoint/2.new"]).0.leaked_temp_file().is_some(),
+        "only one temporary checkpoint is allowed"
+    );
     let (drive, disk) = begin(&["checkpoint/1.new"]);
     disk.remove("checkpoint/1.new").unwrap();
     write(&disk, "checkpoint/2.new", b"x");
-    assert_eq!(drive.litter(), None);
+    assert_eq!(drive.leaked_temp_file(), None);
 }
 
 #[test]
@@ -400,7 +403,7 @@ fn files_shrink_and_grow_with_zeros() {
 }
 
 #[test]
-fn names_are_checked() {
+fn validates_paths() {
     let disk = drive().attach();
     assert_eq!(disk.open("no/f", OpenMode::Create).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(disk.open("f", OpenMode::Existing).unwrap_err().kind(), ErrorKind::NotFound);

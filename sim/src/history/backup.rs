@@ -1,11 +1,11 @@
-//! A backup in the hands of whoever asked for it.
+//! A backup file held by a simulated client.
 
 use std::fmt;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The bytes of its file. They are not printed.
+/// The bytes of a backup file. `Debug` prints only the length and hash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Backup(Arc<Vec<u8>>);
 
@@ -14,7 +14,7 @@ impl Backup {
         Self(Arc::new(bytes))
     }
 
-    /// The file.
+    /// The file's contents.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }

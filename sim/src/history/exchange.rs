@@ -1,62 +1,62 @@
-//! What the two sides of a request saw.
+//! Journal entries for request/reply.
 
-use super::{SendKey, Why};
+use super::{RejectReason, SendKey};
 
-/// What a client saw that asks another one, or is asked. That a request was refused, or that nobody knows what became of
-/// it, is written as for any send.
+/// What the requester or the responder saw. A rejected request, or one with an unknown outcome, is recorded like any
+/// other send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Exchange {
-    /// A request was handed to the library, or to a server by HTTP. From now on it may have happened.
-    Asked {
-        /// Which send it is.
+    /// A request was handed to the library or sent over HTTP, and may take effect from now on.
+    Requested {
+        /// Identifies the request.
         send: SendKey,
-        /// Who is asked.
+        /// The responder.
         to: String,
-        /// The digest of its body.
+        /// Hash of the payload.
         digest: u64,
-        /// By HTTP: the server ends the inbox for the reply before whoever asked has its answer.
+        /// Whether it went over HTTP, where the server removes the reply inbox before it responds.
         http: bool,
     },
-    /// The library gave the reply to it.
+    /// The requester received a reply.
     Replied {
-        /// To which request.
+        /// Identifies the request.
         send: SendKey,
-        /// Who the cluster says has sent it.
+        /// The reply's sender, according to the cluster.
         from: String,
-        /// What its body says.
+        /// The key decoded from the reply's payload.
         reply: Option<SendKey>,
-        /// The digest of its body.
+        /// Hash of the reply's payload.
         digest: u64,
     },
-    /// It was accepted, and no reply came by its deadline.
-    NotReplied {
-        /// Which request.
+    /// The request was accepted, but no reply arrived before the deadline.
+    TimedOut {
+        /// Identifies the request.
         send: SendKey,
     },
-    /// Whoever was asked hands a reply to the library. From now on it may be there.
+    /// The responder handed a reply to the library, which may take effect from now on.
     Replying {
-        /// To which request.
+        /// Identifies the request.
         send: SendKey,
-        /// Which send the reply is.
+        /// Identifies the reply.
         reply: SendKey,
-        /// The digest of its body.
+        /// Hash of the reply's payload.
         digest: u64,
     },
-    /// The reply got its receipt.
+    /// The reply received its publish ack.
     ReplyAccepted {
-        /// Which reply.
+        /// Identifies the reply.
         reply: SendKey,
     },
-    /// It was refused for good.
-    ReplyRefused {
-        /// Which reply.
+    /// The reply was definitively rejected.
+    ReplyRejected {
+        /// Identifies the reply.
         reply: SendKey,
-        /// The reason given.
-        why: Why,
+        /// The reason for the rejection.
+        reason: RejectReason,
     },
-    /// Nobody knows, and whoever replied will not ask again.
+    /// The reply's outcome is unknown, and the responder will not retry.
     ReplyUnknown {
-        /// Which reply.
+        /// Identifies the reply.
         reply: SendKey,
     },
 }
@@ -64,12 +64,12 @@ pub enum Exchange {
 impl Exchange {
     pub(super) fn kind(&self) -> &'static str {
         match self {
-            Self::Asked { .. } => "client.asked",
+            Self::Requested { .. } => "client.asked",
             Self::Replied { .. } => "client.replied",
-            Self::NotReplied { .. } => "client.not_replied",
+            Self::TimedOut { .. } => "client.not_replied",
             Self::Replying { .. } => "client.replying",
             Self::ReplyAccepted { .. } => "client.reply_accepted",
-            Self::ReplyRefused { .. } => "client.reply_refused",
+            Self::ReplyRejected { .. } => "client.reply_refused",
             Self::ReplyUnknown { .. } => "client.reply_unknown",
         }
     }

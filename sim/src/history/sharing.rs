@@ -1,52 +1,52 @@
-//! Sends to more than one, and what a client gets of channels.
+//! Journal types for fan-out sends and subscriptions.
 
-/// Who a send goes to, if not to one client.
+/// The recipients of a fan-out send.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum To {
-    /// All of these, or none.
+pub enum Recipients {
+    /// All of these clients, atomically.
     Clients(Vec<String>),
-    /// Whoever is in that channel, or has subscribed to a pattern that its name fits.
-    Channel(String),
-    /// Whoever is registered.
-    Everybody,
+    /// The topic's subscribers, and clients with a matching filter.
+    Topic(String),
+    /// Every registered client.
+    Broadcast,
 }
 
-/// A change of what a client gets of channels.
+/// A change to a client's subscriptions or inbox settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
-    /// It is in that channel.
-    Join(String),
-    /// It is not.
-    Leave(String),
-    /// It gets whatever fits that pattern.
+pub enum ClientChange {
+    /// Subscribe to a topic.
     Subscribe(String),
-    /// It does not.
+    /// Unsubscribe from a topic.
     Unsubscribe(String),
-    /// Its inbox is set up so.
+    /// Subscribe to all topics that match a filter.
+    SubscribeFilter(String),
+    /// Remove a filter subscription.
+    UnsubscribeFilter(String),
+    /// Configure the inbox.
     SetInbox {
-        /// It drops its oldest messages when it is full.
-        drops: bool,
-        /// It keeps so many that were acknowledged.
-        keeps: u32,
+        /// Whether a full inbox drops its oldest messages.
+        drop_oldest: bool,
+        /// Number of acked messages to retain.
+        retain: u32,
     },
 }
 
-/// Why a send to more than one reached nobody.
+/// Why a fan-out send was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Without {
-    /// Some of its recipients stood in the way.
-    Recipients {
-        /// Nobody is registered under these names.
+pub enum FanoutRejection {
+    /// Some named recipients cannot accept the message.
+    BadRecipients {
+        /// Names that are not registered.
         unknown: Vec<String>,
-        /// The inboxes of these are full.
+        /// Names whose inboxes are full.
         full: Vec<String>,
     },
-    /// There is no such channel.
-    NoSuchChannel,
-    /// The sender's inbox has no room for the receipt.
-    NoRoomForReceipt,
-    /// It never left the client's process, or its stream was closed under it.
+    /// The topic does not exist.
+    NoSuchTopic,
+    /// The sender's inbox has no capacity for the delivery receipt.
+    ReceiptInboxFull,
+    /// The send never left the client's process, or its producer was closed.
     NotSent,
-    /// Something else, in its words.
+    /// Any other error, with its message.
     Other(String),
 }

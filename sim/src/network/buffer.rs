@@ -1,8 +1,8 @@
-//! What a socket takes before the other end has read, and how fast it gets there: turmoil's take everything at once, however slow
-//! the other end is, and carry it all in the same time.
+//! Socket buffer and bandwidth limits. turmoil's sockets accept any amount of data at once, and deliver it in constant
+//! time.
 //!
-//! With a plan's `socket` bytes for each direction, writes are taken in part, or not until something has been read, and a
-//! segment that is lost takes its place for good, as it does for whoever waits on a cut connection.
+//! With the plan's `socket-buffer` setting, writes are partial or block until the peer reads. A lost segment occupies
+//! the buffer forever, so a writer on a cut connection eventually blocks.
 
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
@@ -10,91 +10,91 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// A slow connection is looked at so often.
-const PIECE: Duration = Duration::from_millis(20);
+/// How often a bandwidth-limited connection is polled for new bytes.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Both directions of one connection; its two ends share it.
+/// The buffers for both directions of a connection, shared by its two ends.
 #[derive(Debug)]
-pub(crate) struct Buffers {
-    bytes: usize,
-    /// Bytes a second.
-    rate: u64,
+pub(crate) struct SocketBuffers {
+    capacity: usize,
+    /// Bytes per second.
+    bandwidth: u64,
     directions: Mutex<[Direction; 2]>,
 }
 
 #[derive(Debug, Default)]
 struct Direction {
-    /// Written, and not read yet.
-    under_way: usize,
-    /// When all that was written has got there. That is the simulation's time: each host has a clock of its own.
-    arrives: Duration,
-    /// The other end reads no more: what is written comes to nothing, and the socket says so in its time.
-    is_over: bool,
-    waiting: Option<Waker>,
+    /// Bytes written but not yet read.
+    in_flight: usize,
+    /// When the last written byte arrives, in simulated time (host clocks can drift).
+    last_arrival: Duration,
+    /// The reader is gone. Writes no longer block, and turmoil eventually fails them.
+    is_closed: bool,
+    writer: Option<Waker>,
 }
 
-impl Buffers {
-    pub(crate) fn new(bytes: usize, rate: u64) -> Arc<Self> {
-        Arc::new(Self { bytes, rate, directions: Mutex::default() })
+impl SocketBuffers {
+    pub(crate) fn new(bytes: usize, bandwidth: u64) -> Arc<Self> {
+        Arc::new(Self { capacity: bytes, bandwidth, directions: Mutex::default() })
     }
 
-    /// Whether it takes time for bytes to get there, apart from the latency.
-    pub(super) fn is_slow(&self) -> bool {
-        self.rate < u64::MAX
+    /// Whether the connection has a bandwidth limit.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.bandwidth < u64::MAX
     }
 
-    /// How many bytes of what is under way have got there by now; or how long to wait before asking again.
+    /// Returns how many in-flight bytes have arrived by `now`, or as `Err` how long to wait before polling again.
     pub(super) fn arrived(&self, direction: usize, now: Duration) -> Result<usize, Duration> {
         let direction = &self.directions.lock()[direction];
-        let left = direction.arrives.saturating_sub(now);
-        let yet_to_come = (left.as_secs_f64() * self.rate as f64).ceil() as usize;
-        match direction.under_way.saturating_sub(yet_to_come) {
-            0 if direction.under_way > 0 => Err(left.min(PIECE)),
-            // What is read of a connection that is at its end is that.
+        let left = direction.last_arrival.saturating_sub(now);
+        let in_transit = (left.as_secs_f64() * self.bandwidth as f64).ceil() as usize;
+        match direction.in_flight.saturating_sub(in_transit) {
+            0 if direction.in_flight > 0 => Err(left.min(POLL_INTERVAL)),
+            // Nothing is in flight, so let the read through: it may see end-of-file.
             0 => Ok(usize::MAX),
             bytes => Ok(bytes),
         }
     }
 
-    /// How many bytes may be written in that direction now: at least one.
-    pub(super) fn room(&self, direction: usize, task: &TaskContext<'_>) -> Poll<usize> {
+    /// Returns how many bytes can be written now, or `Pending` if the buffer is full.
+    pub(super) fn poll_capacity(&self, direction: usize, task: &TaskContext<'_>) -> Poll<usize> {
         let direction = &mut self.directions.lock()[direction];
-        match self.bytes.saturating_sub(direction.under_way) {
-            _ if direction.is_over => Poll::Ready(usize::MAX),
+        match self.capacity.saturating_sub(direction.in_flight) {
+            _ if direction.is_closed => Poll::Ready(usize::MAX),
             0 => {
-                direction.waiting = Some(task.waker().clone());
+                direction.writer = Some(task.waker().clone());
                 Poll::Pending
             }
-            room => Poll::Ready(room),
+            free => Poll::Ready(free),
         }
     }
 
     pub(super) fn wrote(&self, direction: usize, bytes: usize, now: Option<Duration>) {
         let direction = &mut self.directions.lock()[direction];
         if let Some(now) = now {
-            let takes = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-            direction.arrives = direction.arrives.max(now) + takes;
+            let transfer_time = Duration::from_secs_f64(bytes as f64 / self.bandwidth as f64);
+            direction.last_arrival = direction.last_arrival.max(now) + transfer_time;
         }
-        direction.under_way = direction.under_way.saturating_add(bytes);
+        direction.in_flight = direction.in_flight.saturating_add(bytes);
     }
 
     pub(super) fn read(&self, direction: usize, bytes: usize) {
-        self.change(direction, |direction| direction.under_way = direction.under_way.saturating_sub(bytes));
+        self.change(direction, |direction| direction.in_flight = direction.in_flight.saturating_sub(bytes));
     }
 
-    /// Nobody reads that direction any more.
-    pub(super) fn end(&self, direction: usize) {
-        self.change(direction, |direction| direction.is_over = true);
+    /// Records that the reader of `direction` was dropped.
+    pub(super) fn close(&self, direction: usize) {
+        self.change(direction, |direction| direction.is_closed = true);
     }
 
     fn change(&self, direction: usize, change: impl FnOnce(&mut Direction)) {
-        let waiting = {
+        let writer = {
             let direction = &mut self.directions.lock()[direction];
             change(direction);
-            direction.waiting.take()
+            direction.writer.take()
         };
-        if let Some(waiting) = waiting {
-            waiting.wake();
+        if let Some(writer) = writer {
+            writer.wake();
         }
     }
 }
@@ -104,25 +104,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_socket_takes_nothing_until_something_was_read() {
-        let buffers = Buffers::new(10, u64::MAX);
+    fn full_socket_blocks_until_peer_reads() {
+        let buffers = SocketBuffers::new(10, u64::MAX);
         let task = &TaskContext::from_waker(Waker::noop());
-        assert_eq!(buffers.room(0, task), Poll::Ready(10));
+        assert_eq!(buffers.poll_capacity(0, task), Poll::Ready(10));
         buffers.wrote(0, 7, None);
-        assert_eq!(buffers.room(0, task), Poll::Ready(3));
+        assert_eq!(buffers.poll_capacity(0, task), Poll::Ready(3));
         buffers.wrote(0, 3, None);
-        assert_eq!(buffers.room(0, task), Poll::Pending);
-        assert_eq!(buffers.room(1, task), Poll::Ready(10), "the other direction is its own");
+        assert_eq!(buffers.poll_capacity(0, task), Poll::Pending);
+        assert_eq!(buffers.poll_capacity(1, task), Poll::Ready(10), "directions are independent");
         buffers.read(0, 4);
-        assert_eq!(buffers.room(0, task), Poll::Ready(4));
+        assert_eq!(buffers.poll_capacity(0, task), Poll::Ready(4));
         buffers.wrote(0, 4, None);
-        buffers.end(0);
-        assert_eq!(buffers.room(0, task), Poll::Ready(usize::MAX));
+        buffers.close(0);
+        assert_eq!(buffers.poll_capacity(0, task), Poll::Ready(usize::MAX));
     }
 
     #[test]
-    fn a_slow_connection_brings_what_is_written_bit_by_bit() {
-        let buffers = Buffers::new(usize::MAX, 1000);
+    fn throttled_connection_delivers_gradually() {
+        let buffers = SocketBuffers::new(usize::MAX, 1000);
         let at = Duration::from_millis;
         buffers.wrote(0, 500, Some(at(0)));
         buffers.wrote(0, 500, Some(at(0)));
@@ -132,6 +132,6 @@ mod tests {
         assert_eq!(buffers.arrived(0, at(1000)), Ok(750));
         buffers.read(0, 750);
         assert_eq!(buffers.arrived(0, at(1000)), Ok(usize::MAX));
-        assert_eq!(buffers.arrived(1, at(0)), Ok(usize::MAX), "the other direction is its own");
+        assert_eq!(buffers.arrived(1, at(0)), Ok(usize::MAX), "directions are independent");
     }
 }

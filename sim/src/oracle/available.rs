@@ -1,43 +1,43 @@
-//! P6: while a majority of the servers can talk, and a client with them, nobody waits longer than the plan says.
+//! P6 (available): while a client can reach a connected majority, no operation takes longer than the plan allows.
 //!
-//! After the faults, each fresh send is accepted within the plan's `service`, and has arrived within it again. During
-//! them, nothing that a client asked for stays without an answer for longer than its `patience`, in the times that are
-//! quiet by the plan ([`Plan::quiet_times`]). What was quiet when the faults ended stays so, and whatever the library is asked for is
-//! judged to the end of the run; sends have the bounds of the stages by then.
+//! After the faults, each new send must be accepted within the plan's service bound and delivered within the same bound
+//! again. During the faults, no operation may be pending for longer than the plan's wait limit within one quiet period
+//! ([`Plan::quiet_times`]). For client library calls, a quiet period that lasts until the faults end extends to the end
+//! of the run.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::history::{Entry, Exchange, History, Process, SendKey, What};
+use crate::history::{Entry, Exchange, History, Observation, Process, SendKey};
 use crate::plan::Plan;
 use crate::scenario::Stage;
 
-/// For ever, as far as anybody knows.
+/// The end time of a wait that never finished.
 const NEVER: Duration = Duration::MAX;
 
-/// A leader says how late it is once a minute, and closes what nobody has used for long.
-const ENTRIES_IN_LULL: u32 = 8;
-/// A leader may find old damage on its disk, or hand over to one that is better off. No more than a minority does.
-const ELECTIONS_IN_LULL: u32 = 5;
+/// An idle leader still writes a clock tick every minute and closes idle producers.
+const MAX_IDLE_ENTRIES: u32 = 8;
+/// An idle leader may find old disk damage or hand over to a healthier server, but only a minority of servers can.
+const MAX_IDLE_ELECTIONS: u32 = 5;
 
-/// So late may come what is for later, where nothing is out of order.
-const OVERDUE: Duration = Duration::from_secs(1);
+/// How late a delayed message may arrive when there are no faults.
+const MAX_DELAY_OVERSHOOT: Duration = Duration::from_secs(1);
 
-/// Something that a client waits for.
+/// An operation that a client waited for.
 struct Wait<'a> {
     process: &'a Process,
     what: String,
     from: Duration,
     to: Duration,
     send: Option<&'a SendKey>,
-    /// When its message arrived, if it is a send.
+    /// When the message was first delivered, if this is a send.
     arrived: Option<Duration>,
     accepted: bool,
-    /// Its recipient's inbox may drop it before anybody reads it.
-    may_go: bool,
-    /// The library was asked for it, and it has an end.
-    is_question: bool,
+    /// The recipient's inbox may drop the message before it is consumed.
+    may_be_dropped: bool,
+    /// This is a client library call, which must finish under any fault.
+    is_client_call: bool,
 }
 
 pub(crate) fn check(history: &History, plan: &Plan) -> Vec<String> {
@@ -46,138 +46,141 @@ pub(crate) fn check(history: &History, plan: &Plan) -> Vec<String> {
     let mut violations = late_in_service(history, plan, &waits, end);
     violations.extend(overdue(history, plan));
     let mut quiet: BTreeMap<&str, Vec<Range<Duration>>> = BTreeMap::new();
-    let (patience, over): (Duration, Duration) = (plan.patience.into(), plan.duration.into());
-    let founded = founded(history, plan);
+    let (timeout, faults_end): (Duration, Duration) = (plan.stall_timeout.into(), plan.duration.into());
+    let bootstrapped = bootstrap_time(history, plan);
     for wait in &waits {
         let client = wait.process.client.as_str();
-        let times = quiet.entry(client).or_insert_with(|| plan.quiet_times(client));
+        let times = quiet.entry(client).or_insert_with(|| plan.healthy_periods(client));
         let longest = times.iter().map(|time| {
-            let until = if wait.is_question && time.end == over { end } else { time.end.min(end) };
-            wait.to.min(until).saturating_sub(wait.from.max(time.start).max(founded))
+            let until = if wait.is_client_call && time.end == faults_end { end } else { time.end.min(end) };
+            wait.to.min(until).saturating_sub(wait.from.max(time.start).max(bootstrapped))
         });
-        if let Some(waited) = longest.max().filter(|waited| *waited > patience) {
+        if let Some(waited) = longest.max().filter(|waited| *waited > timeout) {
             violations.push(format!(
-                "{} waited for {} from {:.3} s on, {:.3} s of it while a majority could talk, and {} are allowed",
+                "{} waited for {} from {:.3} s on, {:.3} s of it while a quorum was reachable; the \
+                     limit is {}",
                 wait.process,
                 wait.what,
                 wait.from.as_secs_f64(),
                 waited.as_secs_f64(),
-                plan.patience
+                plan.stall_timeout
             ));
         }
     }
     violations
 }
 
-/// Reads what a server told.
+/// Checks one event from a host.
 ///
 /// # Errors
-/// It takes its disk for hanging, which has answered each time: it leads no more and serves nobody, for nothing. Or a client has waited
-/// for an answer beyond all patience: even "nobody knows" is one.
+/// Fails if a server reports a stalled disk although no operation was slow, which takes it out of service needlessly.
+/// Also fails if a client call returned neither a result nor a timeout.
 pub(crate) fn read(host: &str, kind: &str, detail: &str) -> Result<(), String> {
     if kind == "disk" && detail.contains("hangs=true") && detail.contains("slow=false") {
-        return Err(format!("{host} takes its disk for hanging, which has been quick all the while"));
+        return Err(format!("{host} reports a stalled disk, but no disk operation was slow"));
     }
     if kind == "overdue" {
-        return Err(format!("{host} is told nothing about {detail}, not even that nobody knows"));
+        return Err(format!("{host} got neither a result nor a timeout for {detail}"));
     }
     Ok(())
 }
 
-/// What is so while nobody says anything and nothing is wrong: connections last, who leads goes on leading, and servers write next to
-/// nothing.
+/// Checks an idle, fault-free cluster: connections stay open, the leader is stable and servers write almost nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Lull {
-    /// Entries that each server has applied.
+pub(crate) struct IdleChecker {
+    /// Number of entries that each server has applied while idle.
     entries: BTreeMap<String, u32>,
     elections: u32,
 }
 
-impl Lull {
-    /// Reads what a host told. `looks`: whoever looks by HTTP has the servers write that he did.
+impl IdleChecker {
+    /// Checks one event from the idle period. `http_reads` disables the entry limit, because HTTP reads write log
+    /// entries.
     ///
     /// # Errors
-    /// A client has lost its connection all the same, or the servers write though nobody has said anything, or cannot keep a leader.
-    pub fn read(&mut self, host: &str, kind: &str, detail: &str, looks: bool) -> Result<(), String> {
+    /// Fails if a client loses its connection, or there are too many entries or elections.
+    pub fn read(&mut self, host: &str, kind: &str, detail: &str, http_reads: bool) -> Result<(), String> {
         match kind {
-            "apply" if !looks => {
+            "apply" if !http_reads => {
                 let entries = self.entries.entry(host.to_owned()).or_default();
                 *entries += 1;
-                if *entries > ENTRIES_IN_LULL {
-                    return Err(format!("{host} writes on and on, and nobody has asked for anything: {detail}"));
+                if *entries > MAX_IDLE_ENTRIES {
+                    return Err(format!("{host} keeps writing log entries while the cluster is idle: {detail}"));
                 }
                 Ok(())
             }
             "role" if detail.ends_with(" role=leader") => {
                 self.elections += 1;
-                if self.elections > ELECTIONS_IN_LULL {
-                    return Err(format!("one server after the other is elected, {host} last, and nothing is wrong"));
+                if self.elections > MAX_IDLE_ELECTIONS {
+                    return Err(format!("repeated elections in an idle, healthy cluster; the last elected {host}"));
                 }
                 Ok(())
             }
-            "client_attached" => Err(format!("{host} had nothing to say, and was let go; it is connected to {detail}")),
-            "let_go" => Err(format!("{host} had nothing to say, and its {detail} was closed")),
+            "client_attached" => Err(format!("{host} lost its connection while idle and reconnected to {detail}")),
+            "let_go" => Err(format!("the {detail} of {host} was closed while idle")),
             _ => Ok(()),
         }
     }
 }
 
-/// From when on a majority is enough: a cluster is founded by all its servers, and a fault may hold that up.
-fn founded(history: &History, plan: &Plan) -> Duration {
-    let answered = history.entries.iter().find(|entry| matches!(entry.what, What::Registered { .. }));
-    let founded = answered.map_or(Duration::ZERO, |entry| entry.at);
-    let held_up = plan.faults.iter().any(|interval| Duration::from(interval.at) < founded);
-    if held_up { founded } else { Duration::ZERO }
+/// Returns the time from which a majority must suffice. Bootstrap needs all initial servers, so an early fault may
+/// delay it.
+fn bootstrap_time(history: &History, plan: &Plan) -> Duration {
+    let answered = history.entries.iter().find(|entry| matches!(entry.observation, Observation::Registered { .. }));
+    let bootstrapped = answered.map_or(Duration::ZERO, |entry| entry.at);
+    let held_up = plan.faults.iter().any(|interval| Duration::from(interval.at) < bootstrapped);
+    if held_up { bootstrapped } else { Duration::ZERO }
 }
 
-/// Fresh sends that were not accepted in time, or have not arrived in time.
+/// Finds sends in a service stage that were accepted or delivered too late.
 fn late_in_service(history: &History, plan: &Plan, waits: &[Wait<'_>], end: Duration) -> Vec<String> {
-    let service: Duration = plan.service.into();
+    let service: Duration = plan.service_timeout.into();
     let mut violations = Vec::new();
     for (n, (from, stage)) in history.stages.iter().enumerate().filter(|(_, (_, stage))| stage.is_service()) {
         let until = history.stages.get(n + 1).map_or(NEVER, |(at, _)| *at);
         let fresh = waits.iter().filter(|wait| (*from..until).contains(&wait.from));
         for (wait, send) in fresh.filter_map(|wait| Some((wait, wait.send?))) {
             let stage = match stage {
-                Stage::CoreService => "while only a core was in order",
-                _ => "after all faults",
+                Stage::CoreService => "after the core had healed",
+                _ => "after all faults had ended",
             };
             let waited = wait.to.min(end).saturating_sub(wait.from);
             if waited > service {
                 let waited = waited.as_secs_f64();
-                violations.push(format!("{send} was fresh, {stage}, and had no answer for {waited:.3} s"));
+                violations.push(format!("{send} was sent {stage} and had no response for {waited:.3} s"));
                 continue;
             }
             let arrived = wait.arrived.unwrap_or(NEVER).min(end).saturating_sub(wait.to);
-            if wait.accepted && !wait.may_go && arrived > service {
+            if wait.accepted && !wait.may_be_dropped && arrived > service {
                 let arrived = arrived.as_secs_f64();
-                violations.push(format!("{send} was fresh, {stage}, and had not arrived for {arrived:.3} s"));
+                violations.push(format!("{send} was sent {stage} and was not delivered for {arrived:.3} s"));
             }
         }
     }
     violations
 }
 
-/// What was to come later, after all faults, and came much later than that: the cluster has to think of it by itself, since nothing
-/// else happens by then.
+/// Finds delayed messages in the calm stage that arrived too late. There is no other traffic then, so the cluster's
+/// timer has to fire by itself.
 fn overdue(history: &History, plan: &Plan) -> Vec<String> {
-    // What waits behind a large message on a slow link is late for the link's sake, and so is what goes back and forth a few times
-    // between servers that are far from each other, or what a lazy reader takes only when it comes back.
-    let is_slow = plan.mix.peer_rate.min(plan.mix.rate) < u64::MAX || plan.latency.end().0 >= 50 || plan.mix.lazy > 0;
-    let bound = if is_slow { plan.service.into() } else { OVERDUE };
-    let Some((calm, _)) = history.stages.iter().find(|(_, stage)| *stage == Stage::Calm) else { return Vec::new() };
+    // Slow links, high latency and lazy consumers delay deliveries legitimately, so they get the looser bound.
+    let is_slow = plan.mix.peer_bandwidth.min(plan.mix.client_bandwidth) < u64::MAX
+        || plan.latency.end().0 >= 50
+        || plan.mix.lazy_ack > 0;
+    let bound = if is_slow { plan.service_timeout.into() } else { MAX_DELAY_OVERSHOOT };
+    let Some((calm, _)) = history.stages.iter().find(|(_, stage)| *stage == Stage::Service) else { return Vec::new() };
     let mut due: BTreeMap<&SendKey, Duration> = BTreeMap::new();
     let mut violations = Vec::new();
-    for Entry { at, what, .. } in &history.entries {
+    for Entry { at, observation: what, .. } in &history.entries {
         match what {
-            What::Scheduled { send, after, .. } if at >= calm => {
+            Observation::Scheduled { send, after, .. } if at >= calm => {
                 due.insert(send, *at + Duration::from_millis(*after));
             }
-            What::Delivered { send: Some(send), .. } => {
+            Observation::Delivered { send: Some(send), .. } => {
                 let late = due.remove(send).map_or(Duration::ZERO, |due| at.saturating_sub(due));
                 if late > bound {
                     let late = late.as_secs_f64();
-                    violations.push(format!("{send} was for later, and came {late:.3} s after its time"));
+                    violations.push(format!("the delayed message {send} arrived {late:.3} s after it was due"));
                 }
             }
             _ => {}
@@ -187,34 +190,36 @@ fn overdue(history: &History, plan: &Plan) -> Vec<String> {
 }
 
 fn waits(history: &History) -> Vec<Wait<'_>> {
-    let dropping = history.dropping();
+    let dropping = history.lossy_inboxes();
     let mut waits: Vec<Wait<'_>> = Vec::new();
     let mut open: BTreeMap<(&Process, String), usize> = BTreeMap::new();
     let mut sends: BTreeMap<&SendKey, usize> = BTreeMap::new();
-    for Entry { at, process, what } in &history.entries {
+    for Entry { at, process, observation: what } in &history.entries {
         let key = match what {
-            What::Invoked { send, .. } | What::Accepted { send, .. } => format!("an answer to {send}"),
-            What::Refused { send, .. } | What::Unknown { send } => format!("an answer to {send}"),
-            What::Exchange(
+            Observation::Invoked { send, .. } | Observation::Accepted { send, .. } => format!("the outcome of {send}"),
+            Observation::Rejected { send, .. } | Observation::Unknown { send } => format!("the outcome of {send}"),
+            Observation::Exchange(
                 Exchange::Replying { reply, .. }
                 | Exchange::ReplyAccepted { reply }
-                | Exchange::ReplyRefused { reply, .. }
+                | Exchange::ReplyRejected { reply, .. }
                 | Exchange::ReplyUnknown { reply },
-            ) => format!("an answer to {reply}"),
-            What::Registering { name, question } | What::Registered { name, question, .. } => {
-                format!("the name {name} (question {question})")
+            ) => format!("the outcome of {reply}"),
+            Observation::Registering { name, request } | Observation::Registered { name, request, .. } => {
+                format!("the registration of {name} (request {request})")
             }
-            What::Attaching { session, inbox, .. }
-            | What::Attached { session, inbox, .. }
-            | What::Ended { session, inbox } => format!("attachment {session} to {inbox}"),
-            What::Waiting { question, .. } | What::Waited { question } => format!("an answer (question {question})"),
-            What::Delivered { send: Some(send), .. } => {
+            Observation::Attaching { session, inbox, .. }
+            | Observation::Attached { session, inbox, .. }
+            | Observation::Ended { session, inbox } => format!("attachment {session} to {inbox}"),
+            Observation::CallStarted { request, .. } | Observation::CallFinished { request } => {
+                format!("a response (request {request})")
+            }
+            Observation::Delivered { send: Some(send), .. } => {
                 if let Some(wait) = sends.get(send) {
                     waits[*wait].arrived.get_or_insert(*at);
                 }
                 continue;
             }
-            What::Died => {
+            Observation::Died => {
                 let mine: Vec<_> = open.keys().filter(|(owner, _)| *owner == process).cloned().collect();
                 mine.into_iter().filter_map(|key| open.remove(&key)).for_each(|wait| waits[wait].to = *at);
                 continue;
@@ -222,29 +227,39 @@ fn waits(history: &History) -> Vec<Wait<'_>> {
             _ => continue,
         };
         let send = match what {
-            What::Invoked { send, .. } => Some(send),
-            // Asked again, it has waited since it was asked first.
-            What::Registering { .. } if open.contains_key(&(process, key.clone())) => continue,
-            What::Registering { .. }
-            | What::Attaching { .. }
-            | What::Waiting { .. }
-            | What::Exchange(Exchange::Replying { .. }) => None,
+            Observation::Invoked { send, .. } => Some(send),
+            // A retry continues the wait of the first attempt.
+            Observation::Registering { .. } if open.contains_key(&(process, key.clone())) => continue,
+            Observation::Registering { .. }
+            | Observation::Attaching { .. }
+            | Observation::CallStarted { .. }
+            | Observation::Exchange(Exchange::Replying { .. }) => None,
             _ => {
                 if let Some(wait) = open.remove(&(process, key)) {
                     waits[wait].to = *at;
-                    waits[wait].accepted = matches!(what, What::Accepted { .. });
+                    waits[wait].accepted = matches!(what, Observation::Accepted { .. });
                 }
                 continue;
             }
         };
-        let may_go = matches!(what, What::Invoked { to, .. } if dropping.contains(to.as_str()));
-        let is_question = matches!(what, What::Waiting { .. });
+        let may_be_dropped = matches!(what, Observation::Invoked { to, .. } if dropping.contains(to.as_str()));
+        let is_client_call = matches!(what, Observation::CallStarted { .. });
         let named = match what {
-            What::Waiting { what, .. } => format!("{key} while {what}"),
+            Observation::CallStarted { what, .. } => format!("{key} while {what}"),
             _ => key.clone(),
         };
         let (arrived, accepted) = (None, false);
-        let wait = Wait { process, what: named, from: *at, to: NEVER, send, arrived, accepted, may_go, is_question };
+        let wait = Wait {
+            process,
+            what: named,
+            from: *at,
+            to: NEVER,
+            send,
+            arrived,
+            accepted,
+            may_be_dropped,
+            is_client_call,
+        };
         if let Some(send) = send {
             sends.insert(send, waits.len());
         }
@@ -258,140 +273,143 @@ fn waits(history: &History) -> Vec<Wait<'_>> {
 mod tests {
     use super::super::examples::*;
     use super::*;
-    use crate::history::Change;
+    use crate::history::ClientChange;
 
-    /// What happened at which second, with the plan's bounds of 5 and 8 seconds.
-    fn check(plan: &str, stages: &[(u64, Stage)], whats: Vec<(u64, What)>) -> Vec<String> {
-        let (times, whats): (Vec<u64>, Vec<What>) = whats.into_iter().unzip();
-        let mut history = complete(whats);
+    /// Checks a history of `(second, record)` pairs, with a service bound of 5 s and a wait limit of 8 s.
+    fn check(plan: &str, stages: &[(u64, Stage)], ops: Vec<(u64, Observation)>) -> Vec<String> {
+        let (times, ops): (Vec<u64>, Vec<Observation>) = ops.into_iter().unzip();
+        let mut history = complete(ops);
         history.entries.iter_mut().zip(times).for_each(|(entry, at)| entry.at = Duration::from_secs(at));
         history.stages = stages.iter().map(|(at, stage)| (Duration::from_secs(*at), *stage)).collect();
-        let plan = format!("duration 30s\nclients 2\nservice 5s\npatience 8s\n{plan}");
+        let plan = format!("duration 30s\nclients 2\nservice-timeout 5s\nstall-timeout 8s\n{plan}");
         super::check(&history, &plan.parse().unwrap())
     }
 
     #[test]
-    fn what_is_fresh_is_accepted_and_arrives_in_time() {
-        let stages = [(30, Stage::Heal), (40, Stage::Calm), (60, Stage::Stop)];
+    fn sends_after_faults_are_accepted_and_delivered_in_time() {
+        let stages = [(30, Stage::Heal), (40, Stage::Service), (60, Stage::Stop)];
         let service = |accepted_at, delivered_at| {
-            let whats = vec![(41, invoked(1)), (accepted_at, accepted(1, 1)), (delivered_at, delivered(1, 1, 1))];
-            check("", &stages, whats)
+            let ops = vec![(41, invoked(1)), (accepted_at, accepted(1, 1)), (delivered_at, delivered(1, 1, 1))];
+            check("", &stages, ops)
         };
         assert!(service(46, 51).is_empty());
-        assert!(service(47, 51)[0].contains("no answer for 6.000 s"));
-        assert!(service(42, 48)[0].contains("had not arrived for 6.000 s"));
-        let drops = Change::SetInbox { drops: true, keeps: 0 };
-        let drops = What::Enlisting { name: "client2".into(), question: 1, change: drops };
+        assert!(service(47, 51)[0].contains("no response for 6.000 s"));
+        assert!(service(42, 48)[0].contains("was not delivered for 6.000 s"));
+        let drops = ClientChange::SetInbox { drop_oldest: true, retain: 0 };
+        let drops = Observation::Updating { name: "client2".into(), request: 1, change: drops };
         let dropped = vec![(1, drops), (41, invoked(1)), (42, accepted(1, 1)), (59, registered())];
         assert!(check("", &stages, dropped).is_empty());
-        // Refused, it arrives nowhere; the end of the run may come before its time is up.
-        let refused = What::Refused { send: key(1), why: crate::history::Why::InboxFull };
-        assert!(check("", &stages, vec![(41, invoked(1)), (42, refused), (59, registered())]).is_empty());
+        // A rejected send needs no delivery, and the run may end before a send's deadline.
+        let rejected = Observation::Rejected { send: key(1), reason: crate::history::RejectReason::InboxFull };
+        assert!(check("", &stages, vec![(41, invoked(1)), (42, rejected), (59, registered())]).is_empty());
         assert!(check("", &stages, vec![(58, invoked(1)), (61, registered())]).is_empty());
         assert_eq!(check("", &stages, vec![(41, invoked(1)), (59, registered())]).len(), 1);
     }
 
     #[test]
-    fn what_is_for_later_comes_in_time_when_all_is_well() {
-        let stages = [(30, Stage::Heal), (40, Stage::Calm), (60, Stage::Stop)];
+    fn delayed_messages_arrive_on_time_without_faults() {
+        let stages = [(30, Stage::Heal), (40, Stage::Service), (60, Stage::Stop)];
         let scheduled = |at, came| {
-            let scheduled = What::Scheduled { send: key(1), due: 7, after: 2000 };
+            let scheduled = Observation::Scheduled { send: key(1), due: 7, after: 2000 };
             check("", &stages, vec![(at, scheduled), (came, delivered(1, 1, 1))])
         };
         assert!(scheduled(41, 44).is_empty());
-        assert!(scheduled(41, 45)[0].contains("came 2.000 s after its time"));
-        assert!(scheduled(31, 45).is_empty(), "it may have come due while the cluster was coming to rest");
+        assert!(scheduled(41, 45)[0].contains("arrived 2.000 s after it was due"));
+        assert!(scheduled(31, 45).is_empty(), "it may have become due while the cluster was healing");
     }
 
     #[test]
-    fn nobody_waits_too_long_while_a_majority_can_talk() {
-        let whats = |to| vec![(0, registered()), (1, invoked(1)), (to, accepted(1, 1)), (29, registered())];
-        let waits = |plan: &str, to| check(plan, &[], whats(to));
+    fn waits_are_bounded_while_a_quorum_is_reachable() {
+        let ops = |to| vec![(0, registered()), (1, invoked(1)), (to, accepted(1, 1)), (29, registered())];
+        let waits = |plan: &str, to| check(plan, &[], ops(to));
         assert!(waits("", 9).is_empty());
-        assert!(waits("", 10)[0].contains("9.000 s of it while a majority could talk"));
+        assert!(waits("", 10)[0].contains("9.000 s of it while a quorum was reachable"));
         assert!(waits("at 5s for 1s power-cut", 13).is_empty());
         assert_eq!(waits("at 5s for 1s power-cut", 15).len(), 1);
         assert!(waits("at 5s for 30s pause client1", 29).is_empty());
-        // As long as there is no cluster, all have to be there.
+        // Before bootstrap, the loss of any server excuses a wait.
         let late = vec![(1, invoked(1)), (12, registered()), (13, accepted(1, 1)), (29, registered())];
         assert!(check("at 2s for 9s crash a", &[], late.clone()).is_empty());
         assert_eq!(check("", &[], late).len(), 1);
-        // A client that died waits no more; nor is anything known of times after the run.
-        assert!(check("", &[], vec![(1, attaching(1)), (8, What::Died), (29, registered())]).is_empty());
+        // A wait ends when its client dies or the run ends.
+        assert!(check("", &[], vec![(1, attaching(1)), (8, Observation::Died), (29, registered())]).is_empty());
         assert_eq!(check("", &[], vec![(1, attaching(1)), (29, registered())]).len(), 1);
         assert!(check("", &[], vec![(1, attaching(1)), (8, registered())]).is_empty());
     }
 
     #[test]
-    fn whatever_the_library_is_asked_for_ends_in_time() {
+    fn client_calls_finish_in_time() {
         let waits = |to| {
-            let whats = vec![
+            let ops = vec![
                 (0, registered()),
-                (1, What::Waiting { question: 1, what: "detaching" }),
-                (to, What::Waited { question: 1 }),
+                (1, Observation::CallStarted { request: 1, what: "detaching" }),
+                (to, Observation::CallFinished { request: 1 }),
                 (29, registered()),
             ];
-            check("", &[], whats)
+            check("", &[], ops)
         };
         assert!(waits(9).is_empty());
         assert!(waits(10)[0].contains("while detaching"));
     }
 
     #[test]
-    fn what_was_quiet_when_the_faults_ended_stays_so_for_whoever_asks() {
-        let stages = [(30, Stage::Heal), (45, Stage::Calm), (60, Stage::Stop)];
+    fn last_quiet_period_extends_to_the_end_for_client_calls() {
+        let stages = [(30, Stage::Heal), (45, Stage::Service), (60, Stage::Stop)];
         let waits = |faults: &str, to| {
-            let question = [
+            let request = [
                 (0, registered()),
-                (26, What::Waiting { question: 1, what: "detaching" }),
-                (to, What::Waited { question: 1 }),
+                (26, Observation::CallStarted { request: 1, what: "detaching" }),
+                (to, Observation::CallFinished { request: 1 }),
                 (59, registered()),
             ];
-            check(faults, &stages, question.to_vec())
+            check(faults, &stages, request.to_vec())
         };
         assert!(waits("", 34).is_empty());
         assert!(waits("", 35)[0].contains("9.000 s of it"));
         assert_eq!(waits("at 28s for 10s crash a", 35).len(), 1, "two of three are left");
-        assert!(waits("at 28s for 10s power-cut", 44).is_empty(), "when it is over the plan does not say");
-        // Of a send it is looked by the stages whether it comes to its end.
+        assert!(
+            waits("at 28s for 10s power-cut", 44).is_empty(),
+            "the plan does not determine when the cluster recovers"
+        );
+        // After the faults, sends are bounded by the service stages instead.
         let send = vec![(0, registered()), (26, invoked(1)), (44, accepted(1, 1)), (44, delivered(1, 1, 1))];
         assert!(check("", &stages, send).is_empty());
     }
 
     #[test]
-    fn in_a_lull_connections_last_and_little_is_written() {
-        let mut lull = Lull::default();
+    fn idle_cluster_keeps_connections_and_writes_little() {
+        let mut idle = IdleChecker::default();
         assert!(
-            (0..8).all(|_| lull.read("a", "apply", "", false).is_ok()) && lull.read("b", "apply", "", false).is_ok()
+            (0..8).all(|_| idle.read("a", "apply", "", false).is_ok()) && idle.read("b", "apply", "", false).is_ok()
         );
-        assert!(lull.read("a", "apply", "", false).is_err() && lull.read("a", "apply", "", true).is_ok());
+        assert!(idle.read("a", "apply", "", false).is_err() && idle.read("a", "apply", "", true).is_ok());
         assert!(
-            (1..=5).all(|term| lull.read("a", "role", &format!("term={term} role=leader"), true).is_ok())
-                && lull.read("a", "role", "term=6 role=follower", true).is_ok()
+            (1..=5).all(|term| idle.read("a", "role", &format!("term={term} role=leader"), true).is_ok())
+                && idle.read("a", "role", "term=6 role=follower", true).is_ok()
         );
-        assert!(lull.read("b", "role", "term=6 role=leader", true).is_err());
-        assert!(lull.read("client1", "client_attached", "b", true).is_err());
-        assert!(lull.read("client1", "let_go", "WebSocket", true).is_err());
+        assert!(idle.read("b", "role", "term=6 role=leader", true).is_err());
+        assert!(idle.read("client1", "client_attached", "b", true).is_err());
+        assert!(idle.read("client1", "let_go", "WebSocket", true).is_err());
     }
 
     #[test]
-    fn only_a_slow_disk_may_be_taken_for_hanging() {
+    fn only_a_slow_disk_may_be_reported_as_stalled() {
         let read = |detail| super::read("a", "disk", detail).is_ok();
         assert!(read("hangs=true slow=true") && read("hangs=false slow=false"));
         assert!(!read("hangs=true slow=false"));
     }
 
     #[test]
-    fn a_name_may_be_asked_for_twice_at_once() {
+    fn concurrent_registrations_are_tracked_separately() {
         let name = || "client2".to_owned();
-        let asks = |question| What::Registering { name: name(), question };
-        let has = |question| What::Registered { name: name(), question, registration: 1 };
+        let asks = |request| Observation::Registering { name: name(), request };
+        let has = |request| Observation::Registered { name: name(), request, registration: 1 };
         let both = |first, second| check("", &[], vec![(1, asks(1)), (2, asks(2)), (first, has(1)), (second, has(2))]);
         assert!(both(3, 4).is_empty());
         assert!(both(3, 12)[0].contains("from 2.000 s on, 10.000 s of it"));
         let one = check("", &[], vec![(1, asks(1)), (2, asks(2)), (3, has(2)), (29, has(3))]);
         assert!(one.len() == 1 && one[0].contains("from 1.000 s on, 28.000 s of it"), "{one:?}");
-        // Asked again, it waits since the first time; and no longer than until the answer.
+        // A retried registration waits from the first attempt until the response.
         assert!(check("", &[], vec![(1, asks(1)), (6, asks(1)), (8, has(1)), (29, has(2))]).is_empty());
         assert_eq!(check("", &[], vec![(1, asks(1)), (6, asks(1)), (12, has(1))]).len(), 1);
     }

@@ -1,47 +1,47 @@
-//! Whether a backup holds what it promises: all that anybody can have been told before it was asked for, as of one moment.
+//! Checks that a backup is a point-in-time state that includes every entry applied before it was requested.
 
 use std::collections::BTreeMap;
 
 use super::fresh::Newest;
 use crate::scenario::Restored;
 
-/// The backups that are being made.
+/// Tracks the backups in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Backups {
-    /// What had been applied when each was asked for, by question.
+pub(crate) struct BackupChecker {
+    /// The newest applied entry at the time of each backup request, by request number.
     asked: BTreeMap<u64, Newest>,
 }
 
-impl Backups {
-    /// One is asked for. `newest`: what had been applied before.
-    pub(crate) fn asked(&mut self, question: u64, newest: &Newest) {
-        self.asked.insert(question, newest.clone());
+impl BackupChecker {
+    /// Records a backup request. `newest` is the newest entry applied so far.
+    pub(crate) fn asked(&mut self, request: u64, newest: &Newest) {
+        self.asked.insert(request, newest.clone());
     }
 
-    /// Judges one that was made. `digest_at` tells the state that the servers had behind an entry, if it is known.
+    /// Checks a finished backup. `digest_at` returns the servers' state digest after an entry, if known.
     ///
     /// # Errors
-    /// What it lacks, or how it contradicts the servers.
+    /// Fails if the backup is stale or its digest differs from the servers'.
     pub(crate) fn made(
         &mut self,
-        question: u64,
+        request: u64,
         found: &Restored,
         digest_at: impl Fn(u64) -> Option<String>,
     ) -> Result<(), String> {
-        let Some(before) = self.asked.remove(&question) else { return Ok(()) };
-        // A founder that loses its disk before anything was committed founds another cluster.
+        let Some(before) = self.asked.remove(&request) else { return Ok(()) };
+        // If an initial server loses its disk before the first commit, a different cluster is bootstrapped, and indexes
+        // are not comparable.
         if before.cluster == found.cluster && found.applied < before.index {
             return Err(format!(
-                "a backup ends with entry {}, and {} had applied entry {} before it was asked for",
+                "a backup ends at entry {}, but {} had applied entry {} before it was requested",
                 found.applied, before.host, before.index
             ));
         }
         let digest = format!("{:016x}", found.digest);
         match digest_at(found.applied) {
-            Some(known) if known != digest => Err(format!(
-                "a backup ends with entry {} and holds {digest}, where the servers had {known}",
-                found.applied
-            )),
+            Some(known) if known != digest => {
+                Err(format!("a backup at entry {} has digest {digest}, but the servers had {known}", found.applied))
+            }
             _ => Ok(()),
         }
     }
@@ -51,23 +51,23 @@ impl Backups {
 mod tests {
     use super::*;
 
-    fn judge(cluster: &str, applied: u64, digest: u64) -> Result<(), String> {
-        let mut backups = Backups::default();
+    fn verify(cluster: &str, applied: u64, digest: u64) -> Result<(), String> {
+        let mut backups = BackupChecker::default();
         backups.asked(1, &Newest { cluster: "1".into(), index: 7, host: "a".into() });
         let found = Restored { cluster: cluster.into(), applied, digest, contents: Vec::new() };
         backups.made(1, &found, |index| Some(format!("{index:016x}")))
     }
 
     #[test]
-    fn what_was_there_before_it_was_asked_for_must_be_in_it() {
-        assert_eq!(judge("1", 7, 7), Ok(()));
-        assert_eq!(judge("1", 9, 9), Ok(()));
-        assert!(judge("1", 6, 6).is_err_and(|why| why.contains("before it was asked for")));
-        assert_eq!(judge("2", 1, 1), Ok(()), "another cluster was founded meanwhile");
+    fn backup_contains_everything_applied_before_the_request() {
+        assert_eq!(verify("1", 7, 7), Ok(()));
+        assert_eq!(verify("1", 9, 9), Ok(()));
+        assert!(verify("1", 6, 6).is_err_and(|why| why.contains("before it was requested")));
+        assert_eq!(verify("2", 1, 1), Ok(()), "a different cluster was bootstrapped in between");
     }
 
     #[test]
-    fn it_must_be_the_state_of_one_moment() {
-        assert!(judge("1", 8, 7).is_err_and(|why| why.contains("where the servers had")));
+    fn backup_is_a_point_in_time_state() {
+        assert!(verify("1", 8, 7).is_err_and(|why| why.contains("but the servers had")));
     }
 }

@@ -1,81 +1,83 @@
-//! Whether the cluster's time passes as real time does, whoever leads: what expires and what is for later hang on it.
+//! Checks that cluster time advances at the rate of real time across leader changes. TTLs and delays depend on it.
 //!
-//! A message that comes a little late could have many reasons, so clients notice a wrong clock hardly ever. Here each
-//! stamp is held against the clock that the server which put it on an entry has to have: the time of the last entry of
-//! another leader that it has applied, and its own time since then. So nothing is forgotten when another one leads.
+//! Clients rarely notice a wrong clock, because a late message has many possible causes. This checker compares each
+//! entry's timestamp with what the leader's clock should show: the time of the last applied entry from another leader,
+//! plus the local time elapsed since.
 //!
-//! Its own stamps come back to it late, and set no clock. Nor does what the leader before it has put on entries, if it
-//! is behind its own stamps by then. But a leader that was elected since counts, even if this server is ahead of it: it
-//! may have been alone while all others were down, and the cluster's time stood still. That must not leap when it leads
-//! again.
+//! A server's own entries are applied late and do not adjust its clock. Nor do entries of earlier leaders that are
+//! older than its own stamps. Entries of a later leader always do, even if they set the clock back: the server may have
+//! been running alone while cluster time stood still, and time must not jump when it is elected again.
 
 use std::collections::BTreeMap;
 
 use super::raft::number;
 
-/// How far a stamp may be off (in milliseconds) from the ones before: clocks count whole ones.
-const OFF: u64 = 2;
-/// How far it may be off from an entry that was applied since. When that was is known to a step of the simulation.
-const ROUGHLY: u64 = 100;
+/// Tolerance between stamps of the same leader, for rounding to whole milliseconds.
+const EXACT_TOLERANCE_MS: u64 = 2;
+/// Tolerance relative to an applied entry, whose apply time is only known to one simulation step.
+const APPLY_TOLERANCE_MS: u64 = 100;
 
-/// The clocks of all servers. Feed it with everything that they tell.
+/// Tracks the clock of every server.
 #[derive(Debug, Default)]
-pub(crate) struct Clocks {
-    /// The cluster's time behind each entry.
+pub(crate) struct ClockChecker {
+    /// Cluster time after each entry, by index.
     times: BTreeMap<u64, u64>,
     servers: BTreeMap<String, Clock>,
 }
 
-/// A server's, in its present life.
+/// The clock of one server process.
 #[derive(Debug, Default)]
 struct Clock {
-    /// The server's own time when it was started.
+    /// Local time at which the process started.
     started: u64,
-    /// What its clock goes by.
-    set: Option<Set>,
-    /// The cluster's time behind the last entry that it has applied; 0 if it has applied none.
+    /// The reference point that the next stamp is compared with.
+    reference: Option<Reference>,
+    /// Cluster time after the last applied entry, or 0 if there is none.
     applied: u64,
-    /// The last stamp of its own, and the term in which it led.
+    /// The latest time that the server stamped or adopted. `term` is the last term in which it stamped.
     stamped: u64,
     term: u64,
 }
 
-/// What the cluster's time was at a moment of the server's own.
+/// A cluster time and the local time at which it was observed.
 #[derive(Debug, Clone, Copy)]
-struct Set {
+struct Reference {
     time: u64,
     own: u64,
-    /// How far the next stamp may be behind that, and ahead of it.
+    /// How far the next stamp may lag. `ahead` is how far it may lead.
     behind: u64,
     ahead: u64,
 }
 
-impl Clocks {
-    /// Reads what a host told. `own` tells the host's own time by now, in milliseconds.
+impl ClockChecker {
+    /// Checks one event from a host. `local_ms` returns the host's local time.
     ///
     /// # Errors
-    /// Time passes slower or faster for the cluster than for its leader, or leaps when another one leads.
+    /// Fails if cluster time drifts from the leader's local time or jumps at a leader change.
     pub(crate) fn read(
         &mut self,
         host: &str,
         kind: &str,
         detail: &str,
-        own: impl FnOnce() -> u64,
+        local_ms: impl FnOnce() -> u64,
     ) -> Result<(), String> {
         match kind {
-            "node" => drop(self.servers.insert(host.to_owned(), Clock { started: own(), ..Clock::default() })),
+            "node" => drop(self.servers.insert(host.to_owned(), Clock { started: local_ms(), ..Clock::default() })),
             "entry" => drop(self.times.insert(number(detail, "index")?, number(detail, "time")?)),
             "apply" => {
                 let known = self.times.range(..=number(detail, "index")?).next_back();
                 if let (Some((_, time)), Some(clock)) = (known, self.servers.get_mut(host)) {
-                    clock.applied(*time, number(detail, "term")?, own());
+                    clock.applied(*time, number(detail, "term")?, local_ms());
                 }
             }
             "stamped" => {
-                let (time, term, own) = (number(detail, "time")?, number(detail, "term")?, number(detail, "own")?);
+                let (time, term, local_ms) = (number(detail, "time")?, number(detail, "term")?, number(detail, "own")?);
                 let clock = self.servers.entry(host.to_owned()).or_default();
-                return clock.stamp(time, term, own).map_err(|right| {
-                    format!("{host} leads and takes it for {time} ms, and by what it has applied it is {right} ms")
+                return clock.stamp(time, term, local_ms).map_err(|expected| {
+                    format!(
+                        "leader {host} stamped cluster time {time} ms, but its applied entries imply \
+                         {expected} ms"
+                    )
                 });
             }
             _ => {}
@@ -85,8 +87,8 @@ impl Clocks {
 }
 
 impl Clock {
-    /// An entry of that term is applied, behind which the cluster's time is this.
-    fn applied(&mut self, time: u64, term: u64, own: u64) {
+    /// Records that an entry of `term` with cluster time `time` was applied.
+    fn applied(&mut self, time: u64, term: u64, local_ms: u64) {
         if time <= self.applied {
             return;
         }
@@ -94,24 +96,29 @@ impl Clock {
         if term <= self.term && time <= self.stamped {
             return;
         }
-        // Its checkpoint may have had that time already.
-        let since_start = if is_first { own.saturating_sub(self.started) } else { 0 };
-        self.set = Some(Set { time, own, behind: ROUGHLY, ahead: ROUGHLY + since_start });
+        // The server may have loaded this time from its checkpoint at startup.
+        let since_start = if is_first { local_ms.saturating_sub(self.started) } else { 0 };
+        self.reference = Some(Reference {
+            time,
+            own: local_ms,
+            behind: APPLY_TOLERANCE_MS,
+            ahead: APPLY_TOLERANCE_MS + since_start,
+        });
         self.stamped = time;
     }
 
-    /// It puts this time on an entry, as the leader of that term. If it is another one, gives the right one.
-    fn stamp(&mut self, time: u64, term: u64, own: u64) -> Result<(), u64> {
+    /// Checks a stamp made as leader of `term`. On a mismatch, returns the expected time.
+    fn stamp(&mut self, time: u64, term: u64, local_ms: u64) -> Result<(), u64> {
         (self.stamped, self.term) = (self.stamped.max(time), term);
-        let exactly = Set { time, own, behind: OFF, ahead: OFF };
-        let set = *self.set.get_or_insert(exactly);
-        let right = set.time + own.saturating_sub(set.own);
-        if time + set.behind < right || time > right + set.ahead {
-            return Err(right);
+        let exactly = Reference { time, own: local_ms, behind: EXACT_TOLERANCE_MS, ahead: EXACT_TOLERANCE_MS };
+        let set = *self.reference.get_or_insert(exactly);
+        let expected = set.time + local_ms.saturating_sub(set.own);
+        if time + set.behind < expected || time > expected + set.ahead {
+            return Err(expected);
         }
-        // The next ones are held against the first one, or a little would be lost with each.
-        if set.behind > OFF {
-            self.set = Some(exactly);
+        // Keep comparing with the first stamp, so that small errors cannot accumulate unnoticed.
+        if set.behind > EXACT_TOLERANCE_MS {
+            self.reference = Some(exactly);
         }
         Ok(())
     }
@@ -121,30 +128,30 @@ impl Clock {
 mod tests {
     use super::*;
 
-    /// What a server does.
+    /// One step of a server.
     #[derive(Debug, Clone, Copy)]
-    enum Does {
+    enum Action {
         Starts,
-        /// It puts this time on an entry. Where another one did so before, it has been elected since.
+        /// Stamps an entry with this time. A change of host implies a new term.
         Stamps(u64),
-        /// It applies the entry with this time.
+        /// Applies the entry with this time.
         Applies(u64),
     }
-    use Does::{Applies, Stamps, Starts};
+    use Action::{Applies, Stamps, Starts};
 
-    /// Who does what, and its own time by then.
-    fn read(done: &[(&str, u64, Does)]) -> Result<(), String> {
-        let (mut clocks, mut leader, mut terms) = (Clocks::default(), ("", 0), BTreeMap::new());
-        done.iter().try_for_each(|&(host, own, does)| {
-            let mut tell = |kind: &str, detail: String| clocks.read(host, kind, &detail, || own);
-            match does {
+    /// Feeds `(host, local time, action)` steps to a checker.
+    fn read(done: &[(&str, u64, Action)]) -> Result<(), String> {
+        let (mut clocks, mut leader, mut terms) = (ClockChecker::default(), ("", 0), BTreeMap::new());
+        done.iter().try_for_each(|&(host, local_ms, action)| {
+            let mut tell = |kind: &str, detail: String| clocks.read(host, kind, &detail, || local_ms);
+            match action {
                 Starts => tell("node", String::new()),
                 Stamps(time) => {
                     leader = if leader.0 == host { leader } else { (host, leader.1 + 1) };
                     terms.entry(time).or_insert(leader.1);
-                    tell("stamped", format!("time={time} term={} own={own}", leader.1))
+                    tell("stamped", format!("time={time} term={} own={local_ms}", leader.1))
                 }
-                // There is an entry for each millisecond. What nobody here has stamped is of a leader before them.
+                // The index equals the time. Entries that no step stamped belong to term 0.
                 Applies(time) => {
                     tell("entry", format!("index={time} time={time}"))?;
                     tell("apply", format!("index={time} term={}", terms.get(&time).unwrap_or(&0)))
@@ -159,26 +166,26 @@ mod tests {
             &[("a", 500, Stamps(10)), ("a", 510, Stamps(15))][..],
             &[("a", 500, Stamps(10)), ("a", 510, Stamps(30_020))],
             &[("a", 500, Stamps(10)), ("b", 700, Stamps(30)), ("b", 710, Stamps(31))],
-            // Two that lead in turn, as far as they know.
+            // Two servers that both believe they lead.
             &[("a", 500, Stamps(10)), ("b", 700, Stamps(30)), ("a", 510, Stamps(15))],
-            // A little with each entry.
+            // A small error with each entry.
             &[("a", 500, Stamps(10)), ("a", 510, Stamps(19)), ("a", 520, Stamps(28)), ("a", 530, Stamps(37))],
         ] {
-            read(done).expect_err("time passes otherwise");
+            read(done).expect_err("the clock is wrong");
         }
     }
 
     #[test]
-    fn a_clock_that_keeps_step_is_fine() {
+    fn accurate_clock_is_accepted() {
         for done in [
             &[("a", 500, Stamps(10)), ("a", 510, Stamps(20)), ("a", 5511, Stamps(5020))][..],
-            // Its own entries come back late, and say nothing about the time.
+            // A leader's own entries are applied late and do not adjust its clock.
             &[("a", 500, Stamps(10)), ("a", 900, Applies(10)), ("a", 910, Stamps(420))],
-            // It had yet to apply what the one before had stamped.
+            // The new leader applies its predecessor's last entry after its own first stamp.
             &[("b", 600, Stamps(90)), ("b", 602, Applies(100)), ("b", 605, Stamps(103)), ("b", 615, Stamps(113))],
-            // It had that time since it was started.
+            // The server loaded that time from its checkpoint at startup.
             &[("b", 600, Starts), ("b", 4000, Applies(100)), ("b", 4100, Stamps(3600)), ("b", 4200, Stamps(3700))],
-            // It has yet to apply what the one before had stamped, which is behind its own by now.
+            // An entry of the previous leader is applied after newer stamps.
             &[("a", 500, Stamps(10)), ("a", 2500, Stamps(2010)), ("a", 2600, Applies(1000)), ("a", 2700, Stamps(2210))],
         ] {
             assert_eq!(read(done), Ok(()));
@@ -186,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_where_it_was_when_another_one_leads() {
+    fn time_is_continuous_across_leader_changes() {
         let leads_again = |time| {
             read(&[
                 ("b", 0, Starts),
@@ -200,13 +207,13 @@ mod tests {
             ])
         };
         assert_eq!(leads_again(1980), Ok(()));
-        assert!(leads_again(3000).is_err_and(|why| why.contains("it is 1980 ms")));
+        assert!(leads_again(3000).is_err_and(|why| why.contains("imply 1980 ms")));
         assert!(leads_again(1500).is_err());
     }
 
     #[test]
-    fn who_reached_nobody_goes_by_the_others_when_it_leads_again() {
-        // They were all down meanwhile, so that the cluster's time stood still.
+    fn isolated_leader_adopts_cluster_time_when_reelected() {
+        // All other servers were down in between, so cluster time stood still.
         let leads_again = |time| {
             read(&[
                 ("a", 1000, Stamps(1000)),
@@ -220,6 +227,6 @@ mod tests {
             ])
         };
         assert_eq!(leads_again(1150), Ok(()));
-        assert!(leads_again(20_300).is_err_and(|why| why.contains("it is 1150 ms")));
+        assert!(leads_again(20_300).is_err_and(|why| why.contains("imply 1150 ms")));
     }
 }

@@ -1,38 +1,39 @@
-//! P1: every send that got its receipt is delivered, unless the registration that it went to was ended on purpose.
+//! P1 (durable): every send with a publish ack is delivered, unless its recipient was deregistered on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::names::Names;
-use crate::history::{Exchange, History, What};
+use super::names::NameHistory;
+use crate::history::{Exchange, History, Observation};
 
 pub(super) fn check(history: &History) -> Vec<String> {
     if !history.complete {
         return Vec::new();
     }
-    let names = Names::read(history);
+    let names = NameHistory::read(history);
     let mut accepted = BTreeMap::new();
     let mut delivered = BTreeSet::new();
     for entry in &history.entries {
-        match &entry.what {
-            What::Accepted { send, position } => drop(accepted.entry(send).or_insert((entry, Some(*position)))),
-            // The library has its receipt, and tells nobody the position.
-            What::Exchange(Exchange::NotReplied { send }) => drop(accepted.entry(send).or_insert((entry, None))),
-            What::Delivered { send: Some(send), .. } => drop(delivered.insert(send)),
+        match &entry.observation {
+            Observation::Accepted { send, offset } => drop(accepted.entry(send).or_insert((entry, Some(*offset)))),
+            // A request that timed out waiting for its reply had a publish ack, but the library does not expose the
+            // offset.
+            Observation::Exchange(Exchange::TimedOut { send }) => drop(accepted.entry(send).or_insert((entry, None))),
+            Observation::Delivered { send: Some(send), .. } => drop(delivered.insert(send)),
             _ => {}
         }
     }
-    let dropping = history.dropping();
+    let dropping = history.lossy_inboxes();
     let lost = accepted.into_iter().filter(|(send, _)| {
-        // What waits for a registration goes with it, and that somebody asked for its end is excuse enough; so is that its
-        // owner would rather have the latest.
+        // Loss is allowed if a deregistration of the recipient was requested, or if its inbox drops the oldest messages
+        // on overflow.
         !delivered.contains(send)
             && names.candidates(send).all(|one| one.ending == usize::MAX)
             && names.recipient(send).is_none_or(|name| !dropping.contains(name))
     });
-    lost.map(|(send, (entry, position))| {
+    lost.map(|(send, (entry, offset))| {
         let at = entry.at.as_secs_f64();
-        let place = position.map_or(String::new(), |position| format!(", at position {position}"));
-        format!("{send} was accepted at {at:.3} s{place}, and never delivered")
+        let place = offset.map_or(String::new(), |offset| format!(" at offset {offset}"));
+        format!("{send} was accepted at {at:.3} s{place} but never delivered")
     })
     .collect()
 }
@@ -41,7 +42,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
 mod tests {
     use super::super::examples::*;
     use super::*;
-    use crate::history::Change;
+    use crate::history::ClientChange;
 
     #[test]
     fn an_accepted_send_that_never_arrives_is_lost() {
@@ -60,30 +61,32 @@ mod tests {
     }
 
     #[test]
-    fn what_may_still_come_and_what_was_never_accepted_is_not_lost() {
+    fn pending_and_unaccepted_sends_are_not_lost() {
         let mut history = complete(vec![invoked(1), accepted(1, 1)]);
         history.complete = false;
         assert!(check(&history).is_empty());
-        let refused = What::Refused { send: key(2), why: crate::history::Why::InboxFull };
-        assert!(check(&complete(vec![invoked(1), What::Unknown { send: key(1) }, invoked(2), refused])).is_empty());
+        let rejected = Observation::Rejected { send: key(2), reason: crate::history::RejectReason::InboxFull };
+        assert!(
+            check(&complete(vec![invoked(1), Observation::Unknown { send: key(1) }, invoked(2), rejected])).is_empty()
+        );
         assert!(check(&good()).is_empty());
     }
 
     #[test]
-    fn what_went_with_its_registration_is_not_lost_and_what_came_after_it_is() {
-        let whats = |last: Vec<What>| {
+    fn deregistration_excuses_only_earlier_sends() {
+        let ops = |last: Vec<Observation>| {
             let first = vec![registered(), invoked(1), accepted(1, 1), deregistering(Some(1)), deregistered(Some(1))];
             complete([first, vec![registered_as(9)], last].concat())
         };
-        assert!(check(&whats(vec![])).is_empty());
-        assert_eq!(check(&whats(vec![invoked(2), accepted(2, 1)])).len(), 1);
-        // Its owner would rather have the latest, whether or not it is certain who had the name by then.
-        let change = Change::SetInbox { drops: true, keeps: 0 };
-        let drops = What::Enlisting { name: "client2".into(), question: 1, change };
+        assert!(check(&ops(vec![])).is_empty());
+        assert_eq!(check(&ops(vec![invoked(2), accepted(2, 1)])).len(), 1);
+        // Drop-oldest excuses a loss even if the registration that received the send is uncertain.
+        let change = ClientChange::SetInbox { drop_oldest: true, retain: 0 };
+        let drops = Observation::Updating { name: "client2".into(), request: 1, change };
         let early = vec![registering(), invoked(1), registered(), accepted(1, 1)];
         assert_eq!(check(&complete(early.clone())).len(), 1);
         assert!(check(&complete([early, vec![drops]].concat())).is_empty());
-        // Accepted by either of the two: nobody can tell.
+        // Either registration may have received the send.
         let between = vec![registered(), deregistering(Some(1)), invoked(1), registered_as(9), accepted(1, 1)];
         assert!(check(&complete(between)).is_empty());
     }

@@ -1,39 +1,39 @@
-//! Whether servers answer as of now: what was told to anybody, anywhere, before a question came to a server is known to it when it
-//! answers (linearizable reads).
+//! Checks that reads are linearizable: a server must have applied every entry that any server had applied when the read
+//! arrived.
 //!
-//! Somebody can have been told of whatever any server had applied by then. Clients notice a stale answer only if it is about what
-//! has changed a moment before; here each answer counts, whatever it is about.
+//! Clients only notice a stale read if it concerns data that has just changed. This checker inspects every read barrier
+//! instead.
 
 use std::collections::BTreeMap;
 
 use super::raft::field;
 
-/// The last entry that anybody has applied.
+/// The newest entry that any server has applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Newest {
-    /// In which cluster.
+    /// The id of the cluster that the entry belongs to.
     pub cluster: String,
-    /// Its index; 0 if there is none.
+    /// The entry's index, or 0 if there is none.
     pub index: u64,
-    /// Who applied it first.
+    /// The server that applied it first.
     pub host: String,
 }
 
-/// What servers have applied, and what they are about to answer. Feed it with everything that they tell.
+/// Tracks applied indexes and pending read barriers.
 #[derive(Debug, Default)]
-pub(crate) struct Fresh {
+pub(crate) struct LinearizabilityChecker {
     newest: Newest,
-    /// The last entry that each server has applied in its present life.
+    /// The last index that each server's current process has applied.
     applied: BTreeMap<String, u64>,
-    /// The newest entry when each look was asked for, by server and number.
+    /// The newest entry at the start of each read barrier, by server and barrier id.
     asked: BTreeMap<(String, String), Newest>,
 }
 
-impl Fresh {
-    /// Reads what a host told.
+impl LinearizabilityChecker {
+    /// Checks one event from a host.
     ///
     /// # Errors
-    /// A server that answers without having applied what somebody may have been told.
+    /// Fails if a server serves a read from a stale state.
     pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), String> {
         match kind {
             "node" => self.started(host, field(detail, "cluster").unwrap_or_default()),
@@ -52,8 +52,8 @@ impl Fresh {
                 let here = self.applied.get(host).copied().unwrap_or(0);
                 if let Some(Newest { index, host: other, .. }) = asked.filter(|newest| here < newest.index) {
                     return Err(format!(
-                        "{host} answers what is so now and has applied entry {here}, where {other} had applied entry {index} \
-                         before the question came"
+                        "{host} served a read at entry {here}, but {other} had applied entry {index} \
+                             before the read arrived"
                     ));
                 }
             }
@@ -62,13 +62,13 @@ impl Fresh {
         Ok(())
     }
 
-    /// What somebody may have been told of by now.
+    /// The newest entry whose effects a client may have seen.
     pub(crate) fn newest(&self) -> &Newest {
         &self.newest
     }
 
     fn started(&mut self, host: &str, cluster: &str) {
-        // A founder that loses its disk before anything was committed founds another one.
+        // If an initial server loses its disk before the first commit, a different cluster is bootstrapped.
         if self.newest.cluster != cluster {
             *self = Self::default();
             self.newest.cluster = cluster.to_owned();
@@ -82,44 +82,44 @@ impl Fresh {
 mod tests {
     use super::*;
 
-    /// What hosts told: `host kind detail`.
+    /// Feeds events to a new checker.
     fn read(lines: &[&str]) -> Result<(), String> {
-        let mut fresh = Fresh::default();
+        let mut checker = LinearizabilityChecker::default();
         lines.iter().try_for_each(|line| {
             let (host, rest) = line.split_once(' ').unwrap();
             let (kind, detail) = rest.split_once(' ').unwrap();
-            fresh.read(host, kind, detail)
+            checker.read(host, kind, detail)
         })
     }
 
-    const BEGUN: [&str; 4] =
+    const SETUP: [&str; 4] =
         ["a node cluster=1", "b node cluster=1", "a apply index=7 term=1 digest=0", "b apply index=5 term=1 digest=0"];
 
     fn rejects(lines: &[&str]) {
-        let error = read(&[&BEGUN, lines].concat()).expect_err("it is stale");
-        assert!(error.contains("before the question came"), "{error}");
+        let error = read(&[&SETUP, lines].concat()).expect_err("it is stale");
+        assert!(error.contains("before the read arrived"), "{error}");
     }
 
     #[test]
-    fn an_answer_without_what_somebody_may_know_is_rejected() {
+    fn stale_read_is_rejected() {
         rejects(&["b look.asked 0", "b look.ready 0"]);
         rejects(&["b look.asked 0", "b apply index=6 term=1 digest=0", "b look.ready 0"]);
-        // A restart forgets what was applied.
+        // A restart resets the applied index.
         rejects(&["b apply index=7 term=1 digest=0", "b node cluster=1", "b look.asked 0", "b look.ready 0"]);
     }
 
     #[test]
-    fn an_answer_with_all_of_it_is_fine() {
+    fn up_to_date_read_is_accepted() {
         let good: [&[&str]; 4] = [
             &["a look.asked 0", "a look.ready 0"],
             &["b look.asked 0", "b apply index=7 term=1 digest=0", "b look.ready 0"],
-            // What came later need not be there.
+            // Entries applied after the read arrived are not required.
             &["a look.asked 0", "b apply index=8 term=1 digest=0", "a look.ready 0"],
-            // Another cluster knows nothing of this one.
+            // Entries of a different cluster are not required.
             &["b node cluster=2", "b look.asked 0", "b look.ready 0"],
         ];
         for lines in good {
-            assert_eq!(read(&[&BEGUN, lines].concat()), Ok(()));
+            assert_eq!(read(&[&SETUP, lines].concat()), Ok(()));
         }
     }
 }

@@ -1,12 +1,12 @@
-//! P5: what was refused did not happen, what was delivered was sent, one send has one answer, and what is said of who
-//! is there, of what is full and of how a server stands is true.
+//! P5 (honest): a rejected send has no effect, every delivery matches a send, each send has one outcome, and client
+//! lists, "inbox full" errors and server status are accurate.
 
 mod answers;
 
 use std::collections::BTreeMap;
 
-use super::names::Names;
-use crate::history::{Exchange, History, SendKey, What, Why};
+use super::names::NameHistory;
+use crate::history::{Exchange, History, Observation, RejectReason, SendKey};
 use crate::plan::Mix;
 
 #[derive(Default)]
@@ -14,98 +14,108 @@ struct Send<'a> {
     to: &'a str,
     digest: u64,
     invoked: usize,
-    /// The reason that was given, if it was refused.
-    refused: Option<&'a Why>,
+    /// The reason, if the send was rejected.
+    rejected: Option<&'a RejectReason>,
     accepted: bool,
     delivered: bool,
 }
 
 pub(super) fn check(history: &History, mix: &Mix) -> Vec<String> {
-    let names = Names::read(history);
+    let names = NameHistory::read(history);
     let mut violations = Vec::new();
     let mut sends: BTreeMap<&SendKey, Send<'_>> = BTreeMap::new();
     for (order, entry) in history.entries.iter().enumerate() {
         let at = entry.at.as_secs_f64();
-        match &entry.what {
-            What::Invoked { send, to, digest } | What::Exchange(Exchange::Asked { send, to, digest, .. }) => {
+        match &entry.observation {
+            Observation::Invoked { send, to, digest }
+            | Observation::Exchange(Exchange::Requested { send, to, digest, .. }) => {
                 sends.insert(send, Send { to, digest: *digest, invoked: order, ..Send::default() });
             }
-            What::Accepted { send, .. } => {
+            Observation::Accepted { send, .. } => {
                 let sent = sends.entry(send).or_default();
-                if !sent.accepted && !names.may_be_there(send) {
-                    violations.push(format!("{send} was accepted at {at:.3} s, and nobody is called {}", sent.to));
+                if !sent.accepted && !names.may_have_recipient(send) {
+                    violations.push(format!("{send} was accepted at {at:.3} s, but {} is not registered", sent.to));
                 }
                 sent.accepted = true;
             }
-            What::Refused { send, why } => {
+            Observation::Rejected { send, reason: why } => {
                 let sent = sends.entry(send).or_default();
-                if let Some(earlier) = sent.refused.replace(why).filter(|earlier| *earlier != why) {
-                    violations.push(format!("{send} was refused twice, because of {earlier:?} and of {why:?}"));
+                if let Some(earlier) = sent.rejected.replace(why).filter(|earlier| *earlier != why) {
+                    violations
+                        .push(format!("{send} was rejected twice with different reasons: {earlier:?} and {why:?}"));
                 }
-                if let Some(untrue) = untrue(&names, send, sent, why, order) {
-                    violations.push(format!("{send} was refused at {at:.3} s: {untrue}"));
+                if let Some(problem) = false_rejection(&names, send, sent, why, order) {
+                    violations.push(format!("{send} was rejected at {at:.3} s: {problem}"));
                 }
             }
-            What::Delivered { send: Some(send), .. } if send.is_shared() => {}
-            What::Delivered { inbox, position, from, number, send, digest, notice, .. } => {
+            Observation::Delivered { send: Some(send), .. } if send.is_fanout() => {}
+            Observation::Delivered { inbox, offset, from, sequence, send, digest, receipt, .. } => {
                 let Some(send) = send else {
-                    // What became of a message has no body.
-                    if notice.is_some() {
+                    // A delivery receipt has no payload.
+                    if receipt.is_some() {
                         continue;
                     }
                     violations
-                        .push(format!("position {position} of {inbox} has a body that nobody sent, at {at:.3} s"));
+                        .push(format!("offset {offset} of {inbox} has a payload that no client sent, at {at:.3} s"));
                     continue;
                 };
                 let Some(sent) = sends.get_mut(send) else {
-                    violations.push(format!("{send} was delivered at {at:.3} s, and was never sent"));
+                    violations.push(format!("{send} was delivered at {at:.3} s but never sent"));
                     continue;
                 };
                 sent.delivered = true;
                 if sent.to != inbox {
-                    violations.push(format!("{send} was sent to {} and delivered to {inbox}, at {at:.3} s", sent.to));
+                    violations.push(format!("{send} was sent to {} but delivered to {inbox}, at {at:.3} s", sent.to));
                 }
                 if sent.digest != *digest {
-                    violations.push(format!("{send} was delivered with another body, at {at:.3} s"));
+                    violations.push(format!("{send} was delivered with a different payload, at {at:.3} s"));
                 }
-                if *from != send.sender || (send.is_numbered() && *number != send.number && !mix.streams_end()) {
-                    violations.push(format!("{send} was delivered as number {number} of {from}, at {at:.3} s"));
+                if *from != send.sender
+                    || (send.is_sequenced() && *sequence != send.sequence && !mix.producers_expire())
+                {
+                    violations.push(format!("{send} was delivered as sequence {sequence} of {from}, at {at:.3} s"));
                 }
             }
             _ => {}
         }
     }
     for (send, sent) in &sends {
-        if sent.refused.is_some() && sent.accepted {
-            violations.push(format!("{send} was both accepted and refused"));
+        if sent.rejected.is_some() && sent.accepted {
+            violations.push(format!("{send} was both accepted and rejected"));
         }
-        if sent.refused.is_some() && sent.delivered {
-            violations.push(format!("{send} was refused, and delivered all the same"));
+        if sent.rejected.is_some() && sent.delivered {
+            violations.push(format!("{send} was rejected but still delivered"));
         }
     }
-    violations.extend(answers::who(history, &names));
-    // How many bytes wait is no matter of the journals: the model of the office knows it.
-    if mix.room == Mix::default().room {
-        violations.extend(answers::full(history, &names, mix.inbox));
+    violations.extend(answers::client_lists(history, &names));
+    // Journals do not track backlog bytes. With a byte quota, the model checker verifies "inbox full" instead.
+    if mix.inbox_bytes == Mix::default().inbox_bytes {
+        violations.extend(answers::inbox_full(history, &names, mix.inbox_messages));
     }
     violations.extend(answers::status(history));
     violations
 }
 
-/// What is not true about a refusal.
-fn untrue(names: &Names<'_>, send: &SendKey, sent: &Send<'_>, why: &Why, order: usize) -> Option<String> {
+/// Returns why the rejection was unjustified, or `None` if it may be correct.
+fn false_rejection(
+    names: &NameHistory<'_>,
+    send: &SendKey,
+    sent: &Send<'_>,
+    why: &RejectReason,
+    order: usize,
+) -> Option<String> {
     match why {
-        Why::NoSuchClient => {
-            let there = names.there(sent.to, sent.invoked, order);
-            there.map(|_| format!("no such client, but {} is one", sent.to))
+        RejectReason::NoSuchClient => {
+            let there = names.certain_holder(sent.to, sent.invoked, order);
+            there.map(|_| format!("no such client, but {} is registered", sent.to))
         }
-        Why::StreamClosed => {
+        RejectReason::ProducerClosed => {
             let ended = names.may_have_ended(&send.sender, order);
-            (!ended).then(|| format!("its stream is closed, and nobody asked for the end of {}", send.sender))
+            (!ended).then(|| format!("producer closed, but {} was never deregistered", send.sender))
         }
-        // Whether it may have been: see `answers::full`. What was not sent is not to be delivered, which is judged below.
-        Why::InboxFull | Why::NotSent => None,
-        Why::Other(other) => Some(format!("{other}, for which there is no reason")),
+        // `InboxFull` is checked by `answers::inbox_full`. For `NotSent`, `check` verifies that nothing was delivered.
+        RejectReason::InboxFull | RejectReason::NotSent => None,
+        RejectReason::Other(other) => Some(format!("unexpected error: {other}")),
     }
 }
 
@@ -115,103 +125,109 @@ mod tests {
     use super::*;
 
     fn check(history: &History) -> Vec<String> {
-        super::check(history, &Mix { inbox: 0, ..Mix::default() })
+        super::check(history, &Mix { inbox_messages: 0, ..Mix::default() })
     }
 
-    fn rejects(whats: Vec<What>, expected: &str) {
-        let violations = check(&complete(whats));
+    fn assert_violation(ops: Vec<Observation>, expected: &str) {
+        let violations = check(&complete(ops));
         assert!(violations.iter().any(|text| text.contains(expected)), "{violations:?}");
     }
 
-    fn refused(number: u64, why: Why) -> What {
-        What::Refused { send: key(number), why }
+    fn rejected(sequence: u64, why: RejectReason) -> Observation {
+        Observation::Rejected { send: key(sequence), reason: why }
     }
 
     #[test]
-    fn what_was_refused_is_not_delivered_and_has_one_answer() {
-        rejects(vec![invoked(1), refused(1, Why::InboxFull), delivered(1, 1, 1)], "delivered all the same");
-        rejects(vec![invoked(1), delivered(1, 1, 1), refused(1, Why::InboxFull)], "delivered all the same");
-        rejects(vec![invoked(1), accepted(1, 1), refused(1, Why::InboxFull)], "both");
-        rejects(vec![invoked(1), refused(1, Why::NoSuchClient), refused(1, Why::InboxFull)], "refused twice");
+    fn rejected_send_is_not_delivered_and_has_one_outcome() {
+        assert_violation(vec![invoked(1), rejected(1, RejectReason::InboxFull), delivered(1, 1, 1)], "still delivered");
+        assert_violation(vec![invoked(1), delivered(1, 1, 1), rejected(1, RejectReason::InboxFull)], "still delivered");
+        assert_violation(vec![invoked(1), accepted(1, 1), rejected(1, RejectReason::InboxFull)], "both");
+        assert_violation(
+            vec![invoked(1), rejected(1, RejectReason::NoSuchClient), rejected(1, RejectReason::InboxFull)],
+            "rejected twice",
+        );
     }
 
     #[test]
-    fn nothing_is_delivered_that_was_not_sent_like_that() {
-        rejects(vec![delivered(1, 1, 1)], "never sent");
-        let changed = |change: fn(&mut What)| {
+    fn deliveries_match_what_was_sent() {
+        assert_violation(vec![delivered(1, 1, 1)], "never sent");
+        let changed = |change: fn(&mut Observation)| {
             let mut delivery = delivered(1, 1, 1);
             change(&mut delivery);
             vec![invoked(1), delivery]
         };
-        rejects(
+        assert_violation(
             changed(|d| {
-                if let What::Delivered { digest, .. } = d {
+                if let Observation::Delivered { digest, .. } = d {
                     *digest = 9
                 }
             }),
-            "another body",
+            "different payload",
         );
-        rejects(
+        assert_violation(
             changed(|d| {
-                if let What::Delivered { from, .. } = d {
+                if let Observation::Delivered { from, .. } = d {
                     *from = "x".into()
                 }
             }),
             "of x",
         );
-        rejects(
+        assert_violation(
             changed(|d| {
-                if let What::Delivered { number, .. } = d {
-                    *number = 9
+                if let Observation::Delivered { sequence, .. } = d {
+                    *sequence = 9
                 }
             }),
-            "number 9",
+            "sequence 9",
         );
-        rejects(
+        assert_violation(
             changed(|d| {
-                if let What::Delivered { inbox, .. } = d {
+                if let Observation::Delivered { inbox, .. } = d {
                     *inbox = "x".into()
                 }
             }),
             "delivered to x",
         );
-        rejects(
+        assert_violation(
             changed(|d| {
-                if let What::Delivered { send, .. } = d {
+                if let Observation::Delivered { send, .. } = d {
                     *send = None
                 }
             }),
-            "nobody sent",
+            "no client sent",
         );
     }
 
     #[test]
-    fn no_such_client_is_said_only_of_one_that_may_not_be_there() {
-        let refusal = || vec![invoked(1), refused(1, Why::NoSuchClient)];
-        rejects([vec![registered()], refusal()].concat(), "but client2 is one");
-        assert!(check(&complete(refusal())).is_empty());
-        assert!(check(&complete([vec![registered(), deregistering(None)], refusal()].concat())).is_empty());
-        // Registered while the send was on its way: either answer is true.
-        assert!(check(&complete(vec![invoked(1), registered(), refused(1, Why::NoSuchClient)])).is_empty());
-        // There again, and for certain.
+    fn no_such_client_requires_a_possibly_absent_recipient() {
+        let rejection = || vec![invoked(1), rejected(1, RejectReason::NoSuchClient)];
+        assert_violation([vec![registered()], rejection()].concat(), "but client2 is registered");
+        assert!(check(&complete(rejection())).is_empty());
+        assert!(check(&complete([vec![registered(), deregistering(None)], rejection()].concat())).is_empty());
+        // The recipient registered while the send was in flight, so either outcome is correct.
+        assert!(check(&complete(vec![invoked(1), registered(), rejected(1, RejectReason::NoSuchClient)])).is_empty());
+        // The name is certainly registered again.
         let again = vec![registered(), deregistering(Some(1)), deregistered(Some(1)), registered_as(9)];
-        rejects([again, refusal()].concat(), "but client2 is one");
+        assert_violation([again, rejection()].concat(), "but client2 is registered");
         assert!(check(&good()).is_empty());
     }
 
     #[test]
-    fn nothing_is_accepted_for_nobody() {
-        rejects(vec![invoked(1), accepted(1, 1)], "nobody is called client2");
+    fn send_to_an_absent_recipient_is_not_accepted() {
+        assert_violation(vec![invoked(1), accepted(1, 1)], "client2 is not registered");
         let gone = vec![registering(), registered(), deregistering(Some(1)), deregistered(Some(1))];
-        rejects([gone.clone(), vec![invoked(1), accepted(1, 1)]].concat(), "nobody is called client2");
+        assert_violation([gone.clone(), vec![invoked(1), accepted(1, 1)]].concat(), "client2 is not registered");
         assert!(check(&complete([gone, vec![invoked(1), registering(), accepted(1, 1)]].concat())).is_empty());
     }
 
     #[test]
-    fn a_refusal_has_a_reason() {
-        rejects(vec![invoked(1), refused(1, Why::Other("a whim".into()))], "a whim, for which");
-        rejects(vec![invoked(1), refused(1, Why::StreamClosed)], "nobody asked for the end of client1");
-        let ending = What::Deregistering { name: "client1".into(), registration: None };
-        assert!(check(&complete(vec![invoked(1), ending, refused(1, Why::StreamClosed)])).is_empty());
+    fn rejection_needs_a_valid_reason() {
+        assert_violation(
+            vec![invoked(1), rejected(1, RejectReason::Other("some error".into()))],
+            "unexpected error: some error",
+        );
+        assert_violation(vec![invoked(1), rejected(1, RejectReason::ProducerClosed)], "client1 was never deregistered");
+        let ending = Observation::Deregistering { name: "client1".into(), registration: None };
+        assert!(check(&complete(vec![invoked(1), ending, rejected(1, RejectReason::ProducerClosed)])).is_empty());
     }
 }

@@ -1,37 +1,37 @@
-//! Whether servers agree on who belongs to the cluster: who votes, who learns and who is listed as of an entry.
+//! Checks that servers agree on the voters, learners and listed servers at each log index.
 //!
-//! What a server holds of that is in no digest of the state: Raft's membership is kept beside it, in the checkpoint and in
-//! what a snapshot says of itself. One that is wrong there does no harm until a restart counts votes by it. So the
-//! first to apply an entry that changes it says what comes of it, everybody who applies that entry later must say the
-//! same, and a snapshot must bring what was in force at its entry.
+//! The Raft membership is stored beside the state, in checkpoints and snapshot metadata, so the state digest does not
+//! cover it. An error there stays hidden until a restarted server counts votes. The first server to apply a change
+//! defines the expected membership. Other servers must report the same, and a snapshot must carry the membership in
+//! force at its index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::raft::number;
 
-/// What was told. Feed it with everything that servers tell.
+/// Tracks the membership that servers report.
 #[derive(Debug, Default)]
-pub(crate) struct Members {
-    /// What came of each entry that changed something, and who said so first.
-    told: BTreeMap<u64, (String, String)>,
-    /// Hosts that have just installed a snapshot, and not said yet what it brought.
+pub(crate) struct MembershipChecker {
+    /// For each index that changed the membership: the first server to report it, and the result.
+    changes: BTreeMap<u64, (String, String)>,
+    /// Hosts that have installed a snapshot but not yet reported its membership.
     installed: BTreeSet<String>,
-    /// The last entry that anybody has applied: what it and those before it change was told by then.
+    /// The highest index that any server has applied. All changes up to it have been reported.
     applied: Option<u64>,
 }
 
-impl Members {
-    /// Reads what a host told.
+impl MembershipChecker {
+    /// Checks one event from a host.
     ///
     /// # Errors
-    /// Two servers that disagree, or what cannot be read.
+    /// Fails if two servers disagree.
     pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), String> {
         match kind {
             "snapshot.installed" => {
                 self.installed.insert(host.to_owned());
                 Ok(())
             }
-            // A process may end between the two.
+            // A process can crash between installing a snapshot and reporting its membership.
             "node" => {
                 self.installed.remove(host);
                 Ok(())
@@ -45,23 +45,28 @@ impl Members {
         }
     }
 
-    /// `index=… voters=… learners=… listed=…`.
+    /// Checks a reported membership.
     fn servers(&mut self, host: &str, detail: &str) -> Result<(), String> {
-        let read =
-            detail.split_once(' ').and_then(|(index, who)| Some((index.strip_prefix("index=")?.parse().ok()?, who)));
-        let Some((index, who)) = read else {
-            return Err(format!("{host} tells of servers what cannot be read: {detail}"));
+        let read = detail
+            .split_once(' ')
+            .and_then(|(index, membership)| Some((index.strip_prefix("index=")?.parse().ok()?, membership)));
+        let Some((index, membership)) = read else {
+            return Err(format!("{host} reported a malformed membership: {detail}"));
         };
         let installed = self.installed.remove(host);
-        let is_known = installed || self.applied >= Some(index) || self.told.range(index + 1..).next().is_some();
-        let known = if is_known { self.told.range(..=index).next_back() } else { self.told.get_key_value(&index) };
+        let is_known = installed || self.applied >= Some(index) || self.changes.range(index + 1..).next().is_some();
+        let known =
+            if is_known { self.changes.range(..=index).next_back() } else { self.changes.get_key_value(&index) };
         match known {
-            Some((at, (other, known))) if known != who => {
-                let how = if installed { "of its snapshot" } else { "of" };
-                Err(format!("by entry {at}, {other} says {known}; and {host} says {how} entry {index} {who}"))
+            Some((at, (other, known))) if known != membership => {
+                let how = if installed { "for its snapshot at" } else { "at" };
+                Err(format!(
+                    "membership mismatch: at entry {at}, {other} reports {known}, but {host} reports \
+                     {how} entry {index} {membership}"
+                ))
             }
             None if !installed => {
-                self.told.insert(index, (host.to_owned(), who.to_owned()));
+                self.changes.insert(index, (host.to_owned(), membership.to_owned()));
                 Ok(())
             }
             _ => Ok(()),
@@ -73,9 +78,9 @@ impl Members {
 mod tests {
     use super::*;
 
-    /// What hosts told: `host kind detail`.
+    /// Feeds events to a new checker.
     fn read(lines: &[&str]) -> Result<(), String> {
-        let mut members = Members::default();
+        let mut members = MembershipChecker::default();
         lines.iter().try_for_each(|line| {
             let (host, rest) = line.split_once(' ').unwrap();
             let (kind, detail) = rest.split_once(' ').unwrap();
@@ -83,7 +88,7 @@ mod tests {
         })
     }
 
-    fn rejects(lines: &[&str], expected: &str) {
+    fn assert_violation(lines: &[&str], expected: &str) {
         let error = read(lines).expect_err(expected);
         assert!(error.contains(expected), "{error}");
     }
@@ -95,43 +100,47 @@ mod tests {
     ];
 
     #[test]
-    fn the_same_again_is_fine() {
+    fn repeated_report_is_accepted() {
         assert_eq!(read(&[&CHANGES[..], &[CHANGES[1], "b node incarnation=2", CHANGES[2]]].concat()), Ok(()));
         let later = "b servers index=5 voters=a,b learners=c listed=a,b,c";
         assert_eq!(read(&[&CHANGES[..], &[later]].concat()), Ok(()));
     }
 
     #[test]
-    fn a_snapshot_brings_what_was_in_force() {
+    fn snapshot_carries_the_membership_at_its_index() {
         let installed = "c snapshot.installed index=7";
         let right = "c servers index=7 voters=a,b learners=c listed=a,b,c";
         assert_eq!(read(&[&CHANGES[..], &[installed, right]].concat()), Ok(()));
         let late = "c servers index=12 voters=a,b,c learners= listed=a,b,c";
         assert_eq!(read(&[&CHANGES[..], &["c snapshot.installed index=12", late]].concat()), Ok(()));
         let wrong = "c servers index=7 voters=a,b learners= listed=a,b";
-        rejects(&[&CHANGES[..], &[installed, wrong]].concat(), "c says of its snapshot entry 7");
+        assert_violation(&[&CHANGES[..], &[installed, wrong]].concat(), "c reports for its snapshot at entry 7");
         let late = "c servers index=12 voters=a,b learners=c listed=a,b,c";
-        rejects(&[&CHANGES[..], &["c snapshot.installed index=12", late]].concat(), "by entry 9, a says");
+        assert_violation(&[&CHANGES[..], &["c snapshot.installed index=12", late]].concat(), "at entry 9, a reports");
     }
 
     #[test]
-    fn another_answer_to_the_same_entry_is_rejected() {
+    fn conflicting_membership_is_rejected() {
         let other = "b servers index=5 voters=a,b learners= listed=a,b,c";
-        rejects(&[&CHANGES[..], &[other]].concat(), "by entry 5, a says");
+        assert_violation(&[&CHANGES[..], &[other]].concat(), "at entry 5, a reports");
     }
 
     #[test]
     fn a_change_that_the_first_did_not_see_is_rejected() {
         let unseen = "b servers index=7 voters=a,b,d learners= listed=a,b,c";
-        rejects(&[&CHANGES[..], &[unseen]].concat(), "b says of entry 7");
-        // Also if nothing has changed since.
+        assert_violation(&[&CHANGES[..], &[unseen]].concat(), "b reports at entry 7");
+        // An unreported change is also detected if it is the last one.
         let last = "b servers index=12 voters=a,b,d learners= listed=a,b,c";
-        assert_eq!(read(&[&CHANGES[..], &["a apply index=11 term=1", last]].concat()), Ok(()), "it is the first");
-        rejects(&[&CHANGES[..], &["a apply index=12 term=1", last]].concat(), "b says of entry 12");
+        assert_eq!(
+            read(&[&CHANGES[..], &["a apply index=11 term=1", last]].concat()),
+            Ok(()),
+            "b is the first to apply entry 12"
+        );
+        assert_violation(&[&CHANGES[..], &["a apply index=12 term=1", last]].concat(), "b reports at entry 12");
     }
 
     #[test]
-    fn what_cannot_be_read_is_told() {
-        rejects(&["a servers voters=a"], "cannot be read");
+    fn malformed_event_is_reported() {
+        assert_violation(&["a servers voters=a"], "malformed membership");
     }
 }

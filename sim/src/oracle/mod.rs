@@ -1,11 +1,12 @@
-//! One file per promise: whether what the clients saw keeps it.
+//! The oracle: checkers for Restante's guarantees.
 //!
-//! Each check is a pure function over a [`History`], with hand-made histories that it must reject and accept. A history
-//! that is not complete is judged by what it shows: what may still come is not missing yet. What nobody knows (a send
-//! without an answer, a registration that may have ended) is never held against anybody.
+//! History checkers are pure functions over the clients' [`History`], one per guarantee, and are tested with
+//! hand-written histories. In an incomplete history, anything that may still happen is not counted as missing. An
+//! uncertain fact, such as a send without a response, never causes a violation. Further history checkers cover
+//! presence, fan-out, timing and request/reply.
 //!
-//! Seven more look at servers, since they tell of what clients cannot see: [`raft`] at their logs and votes, [`members`] at who
-//! belongs to the cluster, [`fresh`] at how new the state is that they answer from, [`clock`] at how the cluster's time passes, [`office`] at what came of each entry, [`backups`] at what is in backups, and [`bounded`] at their sizes. [`presence`] is the part of honest that is about who comes and goes, [`sharing`] says what the promises mean for what goes to many, [`schedule`] what they mean in time, and [`requests`] what they mean for a request and its reply. [`names`] says which registration a name stood for.
+//! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
+//! linearizable reads, cluster time, the effects of each entry, backups and resource limits.
 
 pub(crate) mod available;
 pub(crate) mod backups;
@@ -33,55 +34,62 @@ use std::fmt;
 use crate::history::History;
 use crate::plan::Plan;
 
-/// The promises that are checked, by the design's names.
+/// A guarantee that the oracle checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Promise {
-    /// What was accepted is delivered.
+pub enum Guarantee {
+    /// P1: every accepted message is delivered.
     Durable,
-    /// Nothing enters an inbox twice, and a repeated delivery is marked as one.
-    Once,
-    /// A stream's messages stay in order, and an inbox is one sequence.
-    Order,
-    /// An older reader counts no more once a newer one is attached.
-    OneReader,
-    /// Answers are true, and nothing is delivered that nobody sent.
+    /// P2: a message is stored at most once, and a redelivery is flagged.
+    Deduplicated,
+    /// P3: a producer's messages keep their order, and all consumers of an inbox see the same order.
+    Ordered,
+    /// P4: attaching a consumer fences the previous one.
+    Exclusive,
+    /// P5: responses are accurate, and only messages that were sent are delivered.
     Honest,
-    /// While a majority can talk, nobody waits longer than the plan says.
+    /// P6: operations finish in time while a quorum is reachable.
     Available,
-    /// Nothing grows over its limit.
+    /// P7: no resource exceeds its limit.
     Bounded,
 }
 
-impl Promise {
-    /// All of them.
-    pub const ALL: [Self; 7] =
-        [Self::Durable, Self::Once, Self::Order, Self::OneReader, Self::Honest, Self::Available, Self::Bounded];
+impl Guarantee {
+    /// All guarantees, in order.
+    pub const ALL: [Self; 7] = [
+        Self::Durable,
+        Self::Deduplicated,
+        Self::Ordered,
+        Self::Exclusive,
+        Self::Honest,
+        Self::Available,
+        Self::Bounded,
+    ];
 
-    /// What breaks this promise in the history of a run of `plan`.
+    /// Returns the violations of this guarantee in the history of a run of `plan`.
     pub fn check(self, history: &History, plan: &Plan) -> Vec<Violation> {
         let mut texts = match self {
             Self::Durable => durable::check(history),
-            Self::Once => once::check(history),
-            Self::Order => order::check(history),
-            Self::OneReader => one_reader::check(history),
+            Self::Deduplicated => once::check(history),
+            Self::Ordered => order::check(history),
+            Self::Exclusive => one_reader::check(history),
             Self::Honest => [honest::check(history, &plan.mix), presence::check(history)].concat(),
             Self::Available => available::check(history, plan),
-            Self::Bounded => bounded::check(history, plan.mix.inbox),
+            Self::Bounded => bounded::check(history, plan.mix.inbox_messages),
         };
-        texts.extend(sharing::check(history, self, plan.mix.streams_end()));
+        texts.extend(sharing::check(history, self, plan.mix.producers_expire()));
         texts.extend(schedule::check(history, self));
         texts.extend(requests::check(history, plan, self));
-        texts.into_iter().map(|text| Violation { promise: self, text }).collect()
+        texts.into_iter().map(|text| Violation { guarantee: self, text }).collect()
     }
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for Guarantee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Durable => "durable",
-            Self::Once => "once",
-            Self::Order => "in order",
-            Self::OneReader => "one reader",
+            Self::Deduplicated => "deduplicated",
+            Self::Ordered => "ordered",
+            Self::Exclusive => "exclusive",
             Self::Honest => "honest",
             Self::Available => "available",
             Self::Bounded => "bounded",
@@ -89,37 +97,37 @@ impl fmt::Display for Promise {
     }
 }
 
-/// A promise that was broken.
+/// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
-    pub promise: Promise,
-    /// How, in a sentence.
+    /// The guarantee that was violated.
+    pub guarantee: Guarantee,
+    /// A one-sentence description of the violation.
     pub text: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.promise, self.text)
+        write!(f, "{}: {}", self.guarantee, self.text)
     }
 }
 
-/// Reads what a host told. Some clients keep no journal, judge what they see by themselves, and say so: `PROMISE: how it is broken`.
+/// Handles the events of workloads that keep no journal and report violations themselves.
 ///
 /// # Errors
-/// A promise is broken.
+/// Returns the reported violation.
 pub(crate) fn read(kind: &str, detail: &str) -> Result<(), Violation> {
-    let told = |promise: Promise| {
-        let text = detail.strip_prefix(&promise.to_string())?.strip_prefix(": ")?.to_owned();
-        Some(Violation { promise, text })
+    let parse = |guarantee: Guarantee| {
+        let text = detail.strip_prefix(&guarantee.to_string())?.strip_prefix(": ")?.to_owned();
+        Some(Violation { guarantee, text })
     };
-    Promise::ALL.into_iter().filter(|_| kind == "broken").find_map(told).map_or(Ok(()), Err)
+    Guarantee::ALL.into_iter().filter(|_| kind == "broken").find_map(parse).map_or(Ok(()), Err)
 }
 
-/// What breaks any promise of safety.
+/// Returns the violations of all safety guarantees, that is, all but [`Guarantee::Available`].
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
-    let safety = Promise::ALL.into_iter().filter(|promise| *promise != Promise::Available);
-    safety.flat_map(|promise| promise.check(history, plan)).collect()
+    let safety = Guarantee::ALL.into_iter().filter(|guarantee| *guarantee != Guarantee::Available);
+    safety.flat_map(|guarantee| guarantee.check(history, plan)).collect()
 }
 
 #[cfg(test)]
@@ -127,9 +135,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_to_be_broken_is_taken_as_that() {
-        for promise in Promise::ALL {
-            let broken = Violation { promise, text: "two: of one".to_owned() };
+    fn reported_violation_is_parsed() {
+        for guarantee in Guarantee::ALL {
+            let broken = Violation { guarantee, text: "text: with a colon".to_owned() };
             assert_eq!(read("broken", &broken.to_string()), Err(broken.clone()));
             assert_eq!(read("let_go", &broken.to_string()), Ok(()));
         }

@@ -1,68 +1,68 @@
-//! Which registration a name stood for, as far as the clients' journals tell.
+//! Reconstructs from the journals which registration held each name, and when.
 //!
-//! What a client asked for may happen at any moment between its question and its answer, and after a question without
-//! an answer at any moment for ever. Moments are places in the history.
+//! A request takes effect at some point between its start and its response. Without a response it may take effect at
+//! any later point. All times in this module are indexes into the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Exchange, History, Process, SendKey, What};
+use crate::history::{Exchange, History, Observation, Process, SendKey};
 
-/// Never, as far as anybody knows.
+/// The time of something that is not known to have happened.
 const NEVER: usize = usize::MAX;
 
-/// One registration.
+/// Bounds on the lifetime of one registration.
 #[derive(Debug)]
 pub(super) struct Registration {
     pub id: u64,
-    /// It was not there before.
+    /// The registration did not exist before this time.
     begins: usize,
-    /// It was there by then, since somebody had its receipt.
-    receipted: usize,
-    /// Somebody asked for its end: from then on it may be gone.
+    /// The registration existed by this time, because a client got the response.
+    confirmed: usize,
+    /// Deregistration was requested at this time, so the registration may be gone from then on.
     pub ending: usize,
-    /// It was gone by then.
+    /// The registration was gone by this time.
     pub ended: usize,
 }
 
-/// All that is known of one name.
+/// Everything known about one name.
 #[derive(Debug, Default)]
-struct OneName {
-    /// Ids ascending.
+struct NameRecord {
+    /// Sorted by id.
     registrations: Vec<Registration>,
-    /// The first time that somebody asked for it.
+    /// When the first register request started.
     asked: Option<usize>,
-    /// Questions for it without an answer.
+    /// Start times of register requests without a response.
     open: BTreeSet<usize>,
-    /// When somebody asked for the end of whichever holds it.
+    /// Start times of requests to deregister by name, which can hit any registration.
     endings: Vec<usize>,
 }
 
-/// The names of a run, and where its sends went.
+/// The registrations of all names in a run, and the recipients of its sends.
 #[derive(Debug, Default)]
-pub(super) struct Names<'a> {
-    names: BTreeMap<&'a str, OneName>,
+pub(super) struct NameHistory<'a> {
+    names: BTreeMap<&'a str, NameRecord>,
     /// The registration of each attachment.
     sessions: BTreeMap<u64, u64>,
     sends: BTreeMap<&'a SendKey, Sent<'a>>,
-    /// The questions for a name that wait for an answer.
-    questions: BTreeMap<(&'a Process, u64), usize>,
+    /// Start times of the register requests that await a response.
+    requests: BTreeMap<(&'a Process, u64), usize>,
 }
 
-/// A send, between its question and its answer.
+/// A send, with the times of its start and its response.
 #[derive(Debug, Clone, Copy)]
 struct Sent<'a> {
     to: &'a str,
     invoked: usize,
     answered: usize,
-    /// Where it was delivered from, if it was.
+    /// The registration that it was delivered from, if any.
     delivered: Option<u64>,
 }
 
-impl<'a> Names<'a> {
+impl<'a> NameHistory<'a> {
     pub fn read(history: &'a History) -> Self {
         let mut names = Self::default();
         for (order, entry) in history.entries.iter().enumerate() {
-            names.read_entry(order, &entry.process, &entry.what);
+            names.read_entry(order, &entry.process, &entry.observation);
         }
         for name in names.names.values_mut() {
             name.finish();
@@ -70,25 +70,25 @@ impl<'a> Names<'a> {
         names
     }
 
-    fn read_entry(&mut self, order: usize, process: &'a Process, what: &'a What) {
+    fn read_entry(&mut self, order: usize, process: &'a Process, what: &'a Observation) {
         match what {
-            What::Registering { name, question } => {
+            Observation::Registering { name, request } => {
                 let known = self.names.entry(name).or_default();
                 known.asked.get_or_insert(order);
                 known.open.insert(order);
-                // Asked again, the first time may still come to be.
-                self.questions.insert((process, *question), order);
+                // A retry replaces the tracked attempt, so the earlier attempt stays open and may still take effect.
+                self.requests.insert((process, *request), order);
             }
-            What::Registered { name, question, registration } => {
-                let asked = self.questions.remove(&(process, *question));
+            Observation::Registered { name, request, registration } => {
+                let asked = self.requests.remove(&(process, *request));
                 let known = self.names.entry(name).or_default();
                 if let Some(asked) = asked {
                     known.open.remove(&asked);
                 }
                 known.asked.get_or_insert(order);
-                known.receipted(*registration, order);
+                known.confirm(*registration, order);
             }
-            What::Deregistering { name, registration } => {
+            Observation::Deregistering { name, registration } => {
                 let known = self.names.entry(name).or_default();
                 match registration {
                     None => known.endings.push(order),
@@ -98,22 +98,22 @@ impl<'a> Names<'a> {
                     }
                 }
             }
-            What::Deregistered { name, registration: Some(id) } => {
+            Observation::Deregistered { name, registration: Some(id) } => {
                 let known = self.names.entry(name).or_default();
                 let registration = known.registrations.iter_mut().find(|one| one.id == *id);
                 registration.into_iter().for_each(|one| one.ended = one.ended.min(order));
             }
-            What::Invoked { send, to, .. } | What::Exchange(Exchange::Asked { send, to, .. }) => {
+            Observation::Invoked { send, to, .. } | Observation::Exchange(Exchange::Requested { send, to, .. }) => {
                 self.sends.insert(send, Sent { to, invoked: order, answered: NEVER, delivered: None });
             }
-            What::Accepted { send, .. }
-            | What::Refused { send, .. }
-            | What::Exchange(Exchange::Replied { send, .. } | Exchange::NotReplied { send }) => {
+            Observation::Accepted { send, .. }
+            | Observation::Rejected { send, .. }
+            | Observation::Exchange(Exchange::Replied { send, .. } | Exchange::TimedOut { send }) => {
                 let sent = self.sends.get_mut(send);
                 sent.into_iter().for_each(|sent| sent.answered = sent.answered.min(order));
             }
-            What::Attached { session, registration, .. } => drop(self.sessions.insert(*session, *registration)),
-            What::Delivered { session, send: Some(send), .. } => {
+            Observation::Attached { session, registration, .. } => drop(self.sessions.insert(*session, *registration)),
+            Observation::Delivered { session, send: Some(send), .. } => {
                 let registration = self.of_session(*session);
                 if let Some(sent) = self.sends.get_mut(send) {
                     sent.delivered.get_or_insert(registration);
@@ -123,24 +123,24 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// The registration that an attachment reads; 0 before its receipt.
+    /// The registration that an attachment consumes, or 0 if the attach got no response.
     pub fn of_session(&self, session: u64) -> u64 {
         self.sessions.get(&session).copied().unwrap_or(0)
     }
 
-    /// The recipient and registration that a send is in, if it is in any inbox and that is known for certain.
+    /// The recipient and registration that would hold the send, if they are certain.
     pub fn of_send(&self, send: &SendKey) -> Option<(&'a str, u64)> {
         let sent = self.sends.get(send)?;
-        let certain = || self.there(sent.to, sent.invoked, sent.answered).map(|one| one.id);
+        let certain = || self.certain_holder(sent.to, sent.invoked, sent.answered).map(|one| one.id);
         sent.delivered.or_else(certain).map(|registration| (sent.to, registration))
     }
 
-    /// To whom a send goes.
+    /// The recipient of a send.
     pub fn recipient(&self, send: &SendKey) -> Option<&'a str> {
         self.sends.get(send).map(|sent| sent.to)
     }
 
-    /// The registrations that a send may be in.
+    /// The registrations that may have received a send.
     pub fn candidates(&self, send: &SendKey) -> impl Iterator<Item = &Registration> {
         let found = self.sends.get(send).and_then(|sent| Some((sent, self.names.get(sent.to)?)));
         found.into_iter().flat_map(|(sent, name)| {
@@ -149,8 +149,8 @@ impl<'a> Names<'a> {
         })
     }
 
-    /// Whether a send may have found a recipient: somebody is known, or may have registered without anybody knowing.
-    pub fn may_be_there(&self, send: &SendKey) -> bool {
+    /// Whether the recipient may have existed during the send, counting register requests without a response.
+    pub fn may_have_recipient(&self, send: &SendKey) -> bool {
         let unknown = self.sends.get(send).is_some_and(|sent| {
             let name = self.names.get(sent.to);
             name.is_some_and(|name| name.open.iter().any(|asked| *asked <= sent.answered))
@@ -158,32 +158,32 @@ impl<'a> Names<'a> {
         unknown || self.candidates(send).next().is_some()
     }
 
-    /// The registration that held `name` all the time from one moment to another, if one did for certain.
-    pub fn there(&self, name: &str, from: usize, to: usize) -> Option<&Registration> {
+    /// The registration that certainly held `name` throughout `from..=to`, if any.
+    pub fn certain_holder(&self, name: &str, from: usize, to: usize) -> Option<&Registration> {
         let mut all = self.names.get(name)?.registrations.iter();
-        all.find(|one| one.receipted <= from && one.ending >= to)
+        all.find(|one| one.confirmed <= from && one.ending >= to)
     }
 
-    /// Whether nobody held `name` at any time from one moment to another, for certain.
-    pub fn nobody_there(&self, name: &str, from: usize, to: usize) -> bool {
+    /// Whether `name` was certainly unregistered throughout `from..=to`.
+    pub fn certainly_unregistered(&self, name: &str, from: usize, to: usize) -> bool {
         let Some(known) = self.names.get(name) else { return true };
         known.asked.is_none_or(|asked| asked > to)
             || (known.open.first().is_none_or(|asked| *asked > to)
                 && known.registrations.iter().all(|one| one.ended < from || one.begins > to))
     }
 
-    /// The registration of that id.
+    /// Looks up a registration of `name` by id.
     pub fn registration(&self, name: &str, id: u64) -> Option<&Registration> {
         self.names.get(name)?.registrations.iter().find(|one| one.id == id)
     }
 
-    /// Names that were registered for certain all the time from one moment to another.
-    pub fn all_there(&self, from: usize, to: usize) -> impl Iterator<Item = (&'a str, &Registration)> {
+    /// The names that were certainly registered throughout `from..=to`.
+    pub fn certainly_registered(&self, from: usize, to: usize) -> impl Iterator<Item = (&'a str, &Registration)> {
         let names = self.names.keys().copied();
-        names.filter_map(move |name| self.there(name, from, to).map(|one| (name, one)))
+        names.filter_map(move |name| self.certain_holder(name, from, to).map(|one| (name, one)))
     }
 
-    /// Whether the end of any registration of `name` was asked for before that moment.
+    /// Whether a deregistration of `name` was requested earlier than `before`.
     pub fn may_have_ended(&self, name: &str, before: usize) -> bool {
         let Some(known) = self.names.get(name) else { return false };
         let mut asked = known.endings.iter().copied().chain(known.registrations.iter().map(|one| one.ending));
@@ -191,31 +191,31 @@ impl<'a> Names<'a> {
     }
 }
 
-impl OneName {
-    fn receipted(&mut self, id: u64, order: usize) {
+impl NameRecord {
+    fn confirm(&mut self, id: u64, order: usize) {
         if self.registrations.iter().any(|one| one.id == id) {
             return;
         }
-        let registration = Registration { id, begins: 0, receipted: order, ending: NEVER, ended: NEVER };
+        let registration = Registration { id, begins: 0, confirmed: order, ending: NEVER, ended: NEVER };
         let at = self.registrations.partition_point(|one| one.id < id);
         self.registrations.insert(at, registration);
     }
 
-    /// A name has one holder at a time, so each registration is gone when the next one is there, and is not there
-    /// before the one before may be gone.
+    /// Tightens the bounds. A name has one registration at a time, so each ends before the next is confirmed and starts
+    /// only after the previous one may have ended.
     fn finish(&mut self) {
         let endings = &self.endings;
         for one in &mut self.registrations {
-            // It may find whoever holds the name at any time after it was asked.
-            let any = endings.iter().map(|asked| (*asked).max(one.receipted)).min();
+            // A request to deregister by name can hit any registration that exists after it started.
+            let any = endings.iter().map(|asked| (*asked).max(one.confirmed)).min();
             one.ending = any.map_or(one.ending, |any| any.min(one.ending));
         }
         let first = self.asked.unwrap_or(0);
         let mut before = first;
         for at in 0..self.registrations.len() {
-            let next = self.registrations.get(at + 1).map_or(NEVER, |next| next.receipted);
+            let next = self.registrations.get(at + 1).map_or(NEVER, |next| next.confirmed);
             let one = &mut self.registrations[at];
-            one.begins = before.min(one.receipted);
+            one.begins = before.min(one.confirmed);
             one.ended = one.ended.min(next);
             before = one.ending.max(first);
         }
@@ -228,18 +228,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registration_may_be_there_from_the_question_and_is_from_the_receipt() {
+    fn registration_is_possible_from_the_request_and_certain_from_the_response() {
         let history = complete(vec![registering(), registered(), invoked(1), accepted(1, 1)]);
-        let names = Names::read(&history);
-        assert_eq!(names.there("client2", 2, 3).map(|one| one.id), Some(1));
-        assert!(names.there("client2", 0, 3).is_none());
-        assert!(!names.nobody_there("client2", 0, 1));
-        assert!(names.nobody_there("nobody", 0, 9));
+        let names = NameHistory::read(&history);
+        assert_eq!(names.certain_holder("client2", 2, 3).map(|one| one.id), Some(1));
+        assert!(names.certain_holder("client2", 0, 3).is_none());
+        assert!(!names.certainly_unregistered("client2", 0, 1));
+        assert!(names.certainly_unregistered("absent", 0, 9));
         assert_eq!(names.of_send(&key(1)), Some(("client2", 1)));
     }
 
     #[test]
-    fn one_that_ends_is_followed_by_another() {
+    fn registrations_follow_each_other() {
         let history = complete(vec![
             registered(),
             invoked(1),
@@ -252,41 +252,44 @@ mod tests {
             invoked(3),
             accepted(3, 2),
         ]);
-        let names = Names::read(&history);
-        let candidates = |number| names.candidates(&key(number)).map(|one| one.id).collect::<Vec<_>>();
+        let names = NameHistory::read(&history);
+        let candidates = |sequence| names.candidates(&key(sequence)).map(|one| one.id).collect::<Vec<_>>();
         assert_eq!((candidates(1), candidates(2), candidates(3)), (vec![1, 9], vec![9], vec![9]));
         assert_eq!((names.of_send(&key(1)), names.of_send(&key(3))), (None, Some(("client2", 9))));
         assert!(names.may_have_ended("client2", 3) && !names.may_have_ended("client2", 2));
     }
 
     #[test]
-    fn the_end_of_whoever_holds_the_name_is_any_ones() {
+    fn deregistering_by_name_may_end_any_registration() {
         let history = complete(vec![registered(), deregistering(None), registered_as(9), invoked(1), accepted(1, 1)]);
-        let names = Names::read(&history);
-        assert!(names.there("client2", 3, 4).is_none());
+        let names = NameHistory::read(&history);
+        assert!(names.certain_holder("client2", 3, 4).is_none());
         assert!(names.candidates(&key(1)).all(|one| one.ending < NEVER));
     }
 
     #[test]
-    fn between_two_there_is_nobody_unless_somebody_asked() {
+    fn name_is_free_between_registrations_unless_requested() {
         let ended = vec![registering(), registered(), deregistering(Some(1)), deregistered(Some(1)), invoked(1)];
         let history = complete(ended.clone());
-        assert!(Names::read(&history).nobody_there("client2", 4, 5));
+        assert!(NameHistory::read(&history).certainly_unregistered("client2", 4, 5));
         let history = complete([ended, vec![registering()]].concat());
-        assert!(!Names::read(&history).nobody_there("client2", 4, 6));
+        assert!(!NameHistory::read(&history).certainly_unregistered("client2", 4, 6));
     }
 
     #[test]
-    fn each_question_for_a_name_has_its_own_answer() {
-        let asks = |question| What::Registering { name: "client2".into(), question };
-        let has = |question| What::Registered { name: "client2".into(), question, registration: 1 };
-        let nobody = |whats: Vec<What>| {
+    fn each_register_request_has_its_own_response() {
+        let asks = |request| Observation::Registering { name: "client2".into(), request };
+        let has = |request| Observation::Registered { name: "client2".into(), request, registration: 1 };
+        let is_free = |ops: Vec<Observation>| {
             let ended = [deregistering(Some(1)), deregistered(Some(1)), invoked(1), accepted(1, 1)];
-            let (from, whats) = (whats.len() + 2, whats.into_iter().chain(ended).collect());
-            Names::read(&complete(whats)).nobody_there("client2", from, from + 1)
+            let (from, ops) = (ops.len() + 2, ops.into_iter().chain(ended).collect());
+            NameHistory::read(&complete(ops)).certainly_unregistered("client2", from, from + 1)
         };
-        assert!(nobody(vec![asks(1), asks(2), has(1), has(2)]));
-        assert!(!nobody(vec![asks(1), asks(2), has(2)]), "the other one may come to be at any time");
-        assert!(!nobody(vec![asks(1), asks(1), has(1)]), "and so may the first copy of one that was asked twice");
+        assert!(is_free(vec![asks(1), asks(2), has(1), has(2)]));
+        assert!(!is_free(vec![asks(1), asks(2), has(2)]), "the unanswered request may still take effect");
+        assert!(
+            !is_free(vec![asks(1), asks(1), has(1)]),
+            "the first attempt of a retried request may still take effect"
+        );
     }
 }

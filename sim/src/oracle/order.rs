@@ -1,124 +1,126 @@
-//! P3: messages of one stream are in the inbox in the order sent, and its numbers are used up one after another; an
-//! inbox is one sequence, and every reader sees the same one, without leaving anything out that is not acknowledged.
+//! P3 (ordered): a producer's messages are stored in the order sent, and its sequences are used without gaps. Every
+//! consumer of an inbox sees the same order and skips no unacked message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::names::Names;
-use crate::history::{History, SendKey, What, Why};
+use super::names::NameHistory;
+use crate::history::{History, Observation, RejectReason, SendKey};
 
 #[derive(Default)]
 struct Inbox<'a> {
-    /// What is known to be where, from deliveries and from receipts.
-    places: BTreeMap<u64, &'a SendKey>,
-    /// The last position that each attachment delivered.
+    /// The send at each offset, known from deliveries and publish acks.
+    sends: BTreeMap<u64, &'a SendKey>,
+    /// The last offset delivered to each attachment.
     last: BTreeMap<u64, u64>,
-    /// Acknowledged by anybody: all up to here, and single ones above.
-    floor: u64,
+    /// All offsets up to here were acked by some consumer. `above` holds the individual acks beyond it.
+    ack_floor: u64,
     above: BTreeSet<u64>,
 }
 
 impl<'a> Inbox<'a> {
-    /// Something is known to be at `position`; what was known before, if that is something else.
-    fn place(&mut self, position: u64, send: &'a SendKey) -> Option<&'a SendKey> {
-        let before = *self.places.entry(position).or_insert(send);
+    /// Records `send` at `offset`. Returns the earlier send if a different one is already known there.
+    fn record(&mut self, offset: u64, send: &'a SendKey) -> Option<&'a SendKey> {
+        let before = *self.sends.entry(offset).or_insert(send);
         (before != send).then_some(before)
     }
 
-    fn acknowledge(&mut self, from: u64, to: u64) {
-        if from <= self.floor + 1 {
-            self.floor = self.floor.max(to);
+    fn ack(&mut self, from: u64, to: u64) {
+        if from <= self.ack_floor + 1 {
+            self.ack_floor = self.ack_floor.max(to);
         } else {
             self.above.extend(from..=to);
         }
-        while self.above.remove(&(self.floor + 1)) {
-            self.floor += 1;
+        while self.above.remove(&(self.ack_floor + 1)) {
+            self.ack_floor += 1;
         }
     }
 
-    /// The first position between the two that nobody acknowledged, of those that stay until somebody does.
-    fn left_out(&self, after: u64, before: u64, stays: impl Fn(u64) -> bool) -> Option<u64> {
-        (after.max(self.floor) + 1..before).find(|position| !self.above.contains(position) && stays(*position))
+    /// The first unacked offset strictly between `after` and `before` for which `stays` holds.
+    fn first_skipped(&self, after: u64, before: u64, stays: impl Fn(u64) -> bool) -> Option<u64> {
+        (after.max(self.ack_floor) + 1..before).find(|offset| !self.above.contains(offset) && stays(*offset))
     }
 }
 
-/// The inbox of one registration.
-type Place<'a> = (&'a str, u64);
+/// A client name and registration id.
+type InboxId<'a> = (&'a str, u64);
 
-/// Where that says that a send is.
-fn placed<'a>(what: &'a What, names: &Names<'a>) -> Option<(Place<'a>, u64, &'a SendKey)> {
+/// The inbox, offset and send that a journal record reveals, if any.
+fn location_of<'a>(what: &'a Observation, names: &NameHistory<'a>) -> Option<(InboxId<'a>, u64, &'a SendKey)> {
     match what {
-        What::Accepted { send, position } => names.of_send(send).map(|inbox| (inbox, *position, send)),
-        What::Delivered { session, inbox, position, send: Some(send), .. } => {
-            Some(((inbox.as_str(), names.of_session(*session)), *position, send))
+        Observation::Accepted { send, offset } => names.of_send(send).map(|inbox| (inbox, *offset, send)),
+        Observation::Delivered { session, inbox, offset, send: Some(send), .. } => {
+            Some(((inbox.as_str(), names.of_session(*session)), *offset, send))
         }
         _ => None,
     }
 }
 
-/// Places of messages that stay there until they are acknowledged, whatever expires or makes room around them.
-fn lasting<'a>(history: &'a History, names: &Names<'a>) -> BTreeSet<(Place<'a>, u64)> {
-    let (expiring, dropping) = (history.expiring(), history.dropping());
-    let places = history.entries.iter().filter_map(|entry| placed(&entry.what, names));
-    let lasting = places.filter(|((name, _), _, send)| !expiring.contains(send) && !dropping.contains(name));
-    lasting.map(|(inbox, position, _)| (inbox, position)).collect()
+/// The locations of messages that can neither expire nor be dropped.
+fn lasting<'a>(history: &'a History, names: &NameHistory<'a>) -> BTreeSet<(InboxId<'a>, u64)> {
+    let (expiring, dropping) = (history.sends_with_ttl(), history.lossy_inboxes());
+    let locations = history.entries.iter().filter_map(|entry| location_of(&entry.observation, names));
+    let lasting = locations.filter(|((name, _), _, send)| !expiring.contains(send) && !dropping.contains(name));
+    lasting.map(|(inbox, offset, _)| (inbox, offset)).collect()
 }
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    let names = Names::read(history);
+    let names = NameHistory::read(history);
     let mut violations = Vec::new();
-    // What expires or is dropped leaves its place empty, and nobody can name that one. Where there is such, only what is known to
-    // be in a place, and to stay there, may not be left out.
-    let is_withdrawn = !history.expiring().is_empty() || !history.dropping().is_empty();
+    // Expired and dropped messages leave gaps at unknown offsets. If the run has any, only skipping a message known to
+    // be lasting is a violation.
+    let is_withdrawn = !history.sends_with_ttl().is_empty() || !history.lossy_inboxes().is_empty();
     let lasting = is_withdrawn.then(|| lasting(history, &names));
-    let whats = history.entries.iter().map(|entry| &entry.what);
-    let delayed = whats.filter_map(|what| match what {
-        What::Posted { send, delayed: true, .. } => Some(send),
+    let ops = history.entries.iter().map(|entry| &entry.observation);
+    let delayed = ops.filter_map(|what| match what {
+        Observation::FanoutInvoked { send, delayed: true, .. } => Some(send),
         _ => None,
     });
     let delayed: BTreeSet<&SendKey> = delayed.collect();
-    let mut inboxes: BTreeMap<Place<'_>, Inbox<'_>> = BTreeMap::new();
+    let mut inboxes: BTreeMap<InboxId<'_>, Inbox<'_>> = BTreeMap::new();
     for entry in &history.entries {
         let at = entry.at.as_secs_f64();
-        if let Some((inbox, position, send)) = placed(&entry.what, &names)
-            && let Some(before) = inboxes.entry(inbox).or_default().place(position, send)
+        if let Some((inbox, offset, send)) = location_of(&entry.observation, &names)
+            && let Some(before) = inboxes.entry(inbox).or_default().record(offset, send)
         {
             let name = inbox.0;
-            violations.push(format!("position {position} of {name} is {before}, and at {at:.3} s it is {send}"));
+            violations.push(format!("offset {offset} of {name} was {before}, but at {at:.3} s it is {send}"));
         }
-        match &entry.what {
-            What::Passed { session, inbox: name, to } => {
+        match &entry.observation {
+            Observation::Skipped { session, inbox: name, to } => {
                 let inbox = inboxes.entry((name.as_str(), names.of_session(*session))).or_default();
                 inbox.last.insert(*session, *to);
             }
-            What::Delivered { session, inbox: name, position, .. } => {
-                let place = (name.as_str(), names.of_session(*session));
-                let inbox = inboxes.entry(place).or_default();
-                let last = inbox.last.insert(*session, *position).unwrap_or(0);
-                let stays = |position| lasting.as_ref().is_none_or(|lasting| lasting.contains(&(place, position)));
-                if *position < last {
-                    violations.push(format!("position {position} of {name} came after {last}, at {at:.3} s"));
-                } else if let Some(left_out) = inbox.left_out(last, *position, stays) {
+            Observation::Delivered { session, inbox: name, offset, .. } => {
+                let inbox_id = (name.as_str(), names.of_session(*session));
+                let inbox = inboxes.entry(inbox_id).or_default();
+                let last = inbox.last.insert(*session, *offset).unwrap_or(0);
+                let stays = |offset| lasting.as_ref().is_none_or(|lasting| lasting.contains(&(inbox_id, offset)));
+                if *offset < last {
+                    violations.push(format!("offset {offset} of {name} was delivered after {last}, at {at:.3} s"));
+                } else if let Some(skipped) = inbox.first_skipped(last, *offset, stays) {
                     violations.push(format!(
-                        "position {position} of {name} came at {at:.3} s, and {left_out}, which nobody acknowledged, \
-                         was left out"
+                        "offset {offset} of {name} was delivered at {at:.3} s, skipping the unacked \
+                             offset {skipped}"
                     ));
                 }
             }
-            What::Acknowledged { session, inbox, from, to } => {
+            Observation::Acked { session, inbox, from, to } => {
                 let inbox = (inbox.as_str(), names.of_session(*session));
-                inboxes.entry(inbox).or_default().acknowledge(*from, *to);
+                inboxes.entry(inbox).or_default().ack(*from, *to);
             }
             _ => {}
         }
     }
     for ((name, _), inbox) in &inboxes {
         let mut last: BTreeMap<(&str, u64), u64> = BTreeMap::new();
-        // What comes later stands in no order with the rest of its stream.
-        for (position, send) in inbox.places.iter().filter(|(_, send)| !delayed.contains(*send)) {
-            let before = last.insert((&send.sender, send.stream), send.number);
-            if let Some(before) = before.filter(|before| *before > send.number) {
-                violations
-                    .push(format!("position {position} of {name} is {send}, behind number {before} of its stream"));
+        // Delayed messages are exempt from producer order.
+        for (offset, send) in inbox.sends.iter().filter(|(_, send)| !delayed.contains(*send)) {
+            let before = last.insert((&send.sender, send.producer), send.sequence);
+            if let Some(before) = before.filter(|before| *before > send.sequence) {
+                violations.push(format!(
+                    "offset {offset} of {name} is {send}, stored after sequence {before} of the same \
+                         producer"
+                ));
             }
         }
     }
@@ -126,29 +128,32 @@ pub(super) fn check(history: &History) -> Vec<String> {
     violations
 }
 
-/// Numbers that were used up though one before them was certainly not: the cluster takes the last one plus one only.
+/// Finds producers that used a sequence although an earlier one was certainly unused. The cluster must only accept the
+/// next sequence.
 fn gaps(history: &History) -> Vec<String> {
     let mut free: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     let mut used: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for entry in &history.entries {
-        let (send, uses) = match &entry.what {
-            What::Accepted { send, .. } | What::Delivered { send: Some(send), .. } => (send, true),
-            What::Refused { send, why: Why::NoSuchClient | Why::InboxFull } => (send, true),
-            What::Refused { send, .. } => (send, false),
+        let (send, uses) = match &entry.observation {
+            Observation::Accepted { send, .. } | Observation::Delivered { send: Some(send), .. } => (send, true),
+            Observation::Rejected { send, reason: RejectReason::NoSuchClient | RejectReason::InboxFull } => {
+                (send, true)
+            }
+            Observation::Rejected { send, .. } => (send, false),
             _ => continue,
         };
-        let stream = (send.sender.as_str(), send.stream);
+        let producer = (send.sender.as_str(), send.producer);
         if uses {
-            let last = used.entry(stream).or_default();
-            *last = send.number.max(*last);
+            let last = used.entry(producer).or_default();
+            *last = send.sequence.max(*last);
         } else {
-            let first = free.entry(stream).or_insert(u64::MAX);
-            *first = send.number.min(*first);
+            let first = free.entry(producer).or_insert(u64::MAX);
+            *first = send.sequence.min(*first);
         }
     }
-    let gap = |(stream, free): (&(&str, u64), &u64)| {
-        let used = used.get(stream).filter(|used| *used > free)?;
-        Some(format!("number {free} of stream {} of {} was not carried out, and {used} was", stream.1, stream.0))
+    let gap = |(producer, free): (&(&str, u64), &u64)| {
+        let used = used.get(producer).filter(|used| *used > free)?;
+        Some(format!("sequence {free} of producer {} of {} was not applied, but {used} was", producer.1, producer.0))
     };
     free.iter().filter_map(gap).collect()
 }
@@ -157,78 +162,89 @@ fn gaps(history: &History) -> Vec<String> {
 mod tests {
     use super::super::examples::*;
     use super::*;
-    use crate::history::{Change, To};
+    use crate::history::{ClientChange, Recipients};
 
-    fn rejects(whats: Vec<What>, expected: &str) {
-        let violations = check(&complete([vec![registered()], whats].concat()));
+    fn assert_violation(ops: Vec<Observation>, expected: &str) {
+        let violations = check(&complete([vec![registered()], ops].concat()));
         assert!(violations.iter().any(|text| text.contains(expected)), "{violations:?}");
     }
 
     #[test]
-    fn a_streams_messages_are_in_the_order_sent() {
-        rejects(vec![delivered(1, 1, 2), delivered(1, 2, 1)], "behind number 2");
-        // Also if only the receipts tell.
-        rejects(vec![invoked(1), invoked(2), accepted(1, 2), accepted(2, 1)], "behind number 2");
+    fn producer_order_is_preserved() {
+        assert_violation(vec![delivered(1, 1, 2), delivered(1, 2, 1)], "after sequence 2");
+        // Publish acks alone are enough to detect it.
+        assert_violation(vec![invoked(1), invoked(2), accepted(1, 2), accepted(2, 1)], "after sequence 2");
     }
 
     #[test]
-    fn every_reader_sees_the_same_sequence() {
-        rejects(vec![delivered(1, 1, 1), again(delivered(2, 1, 2))], "position 1 of client2 is client1.1.1, and");
-        rejects(
+    fn every_consumer_sees_the_same_order() {
+        assert_violation(
+            vec![delivered(1, 1, 1), as_redelivery(delivered(2, 1, 2))],
+            "offset 1 of client2 was client1.1.1, but",
+        );
+        assert_violation(
             vec![invoked(1), accepted(1, 1), attached(1), delivered(1, 1, 2)],
-            "position 1 of client2 is client1.1.1, and",
+            "offset 1 of client2 was client1.1.1, but",
         );
     }
 
     #[test]
-    fn a_reader_goes_forward_and_leaves_nothing_out() {
-        rejects(vec![delivered(1, 1, 1), delivered(1, 2, 2), delivered(1, 1, 1)], "came after 2");
-        rejects(vec![delivered(1, 1, 1), delivered(1, 3, 3)], "2, which nobody acknowledged");
-        rejects(vec![delivered(1, 2, 2)], "1, which nobody acknowledged");
+    fn consumer_advances_without_skipping() {
+        assert_violation(vec![delivered(1, 1, 1), delivered(1, 2, 2), delivered(1, 1, 1)], "delivered after 2");
+        assert_violation(vec![delivered(1, 1, 1), delivered(1, 3, 3)], "unacked offset 2");
+        assert_violation(vec![delivered(1, 2, 2)], "unacked offset 1");
     }
 
     #[test]
-    fn what_has_expired_or_made_room_may_be_left_out_and_nothing_else() {
-        let to = To::Clients(vec!["client2".into()]);
-        let posted = What::Posted { send: key(1), to, digest: 1, receipt: false, expires: 40, delayed: false };
+    fn only_expired_or_dropped_messages_may_be_skipped() {
+        let to = Recipients::Clients(vec!["client2".into()]);
+        let posted =
+            Observation::FanoutInvoked { send: key(1), to, digest: 1, receipt: false, ttl_ms: 40, delayed: false };
         let before = vec![registered(), posted, invoked(2), accepted(2, 2), attached(1), attached(2)];
-        let passes = |rest: Vec<What>| check(&complete([before.clone(), rest].concat())).is_empty();
+        let passes = |rest: Vec<Observation>| check(&complete([before.clone(), rest].concat())).is_empty();
         assert!(passes(vec![delivered(1, 2, 2)]));
-        assert!(passes(vec![delivered(1, 1, 1), delivered(1, 2, 2), again(delivered(2, 2, 2))]));
+        assert!(passes(vec![delivered(1, 1, 1), delivered(1, 2, 2), as_redelivery(delivered(2, 2, 2))]));
         assert!(!passes(vec![delivered(1, 3, 3)]), "the second one does not expire");
-        assert!(passes(vec![acknowledged_one(1, 2), delivered(1, 3, 3)]));
-        let change = Change::SetInbox { drops: true, keeps: 0 };
-        let drops = What::Enlisting { name: "client2".into(), question: 1, change };
+        assert!(passes(vec![acked_one(1, 2), delivered(1, 3, 3)]));
+        let change = ClientChange::SetInbox { drop_oldest: true, retain: 0 };
+        let drops = Observation::Updating { name: "client2".into(), request: 1, change };
         assert!(passes(vec![drops, delivered(1, 3, 3)]));
     }
 
     #[test]
-    fn what_is_acknowledged_may_be_left_out() {
-        let single = What::Acknowledged { session: 1, inbox: "client2".into(), from: 2, to: 2 };
+    fn acked_messages_may_be_skipped() {
+        let single = Observation::Acked { session: 1, inbox: "client2".into(), from: 2, to: 2 };
         let first = vec![delivered(1, 1, 1), delivered(1, 2, 2), delivered(1, 3, 3), single];
-        let whats = |rest: Vec<What>| complete([first.clone(), rest].concat());
-        assert!(check(&whats(vec![again(delivered(2, 1, 1)), again(delivered(2, 3, 3))])).is_empty());
-        assert!(!check(&whats(vec![again(delivered(2, 3, 3))])).is_empty());
-        assert!(check(&whats(vec![acknowledged(1, 1), again(delivered(2, 3, 3))])).is_empty());
+        let ops = |rest: Vec<Observation>| complete([first.clone(), rest].concat());
+        assert!(check(&ops(vec![as_redelivery(delivered(2, 1, 1)), as_redelivery(delivered(2, 3, 3))])).is_empty());
+        assert!(!check(&ops(vec![as_redelivery(delivered(2, 3, 3))])).is_empty());
+        assert!(check(&ops(vec![acked(1, 1), as_redelivery(delivered(2, 3, 3))])).is_empty());
         assert!(check(&good()).is_empty());
     }
 
     #[test]
-    fn the_next_registration_has_a_sequence_of_its_own() {
+    fn each_registration_has_its_own_offsets() {
         let second = [deregistering(Some(1)), registered_as(9), attached_to(2, 9), invoked(2), delivered(2, 1, 2)];
-        let whats = |second: &[What]| [&[registered(), attached(1), delivered(1, 1, 1)], second].concat();
-        assert!(check(&complete(whats(&second))).is_empty());
-        // The same again, but as if it were the same inbox.
-        rejects(whats(&[attached_to(2, 1), delivered(2, 1, 2)]), "position 1 of client2 is client1.1.1, and");
+        let ops = |second: &[Observation]| [&[registered(), attached(1), delivered(1, 1, 1)], second].concat();
+        assert!(check(&complete(ops(&second))).is_empty());
+        // The same deliveries are a violation within one registration.
+        assert_violation(ops(&[attached_to(2, 1), delivered(2, 1, 2)]), "offset 1 of client2 was client1.1.1, but");
     }
 
     #[test]
-    fn numbers_are_used_up_one_after_another() {
-        let refused = |why| What::Refused { send: key(1), why };
-        let gap = "number 1 of stream 1 of client1 was not carried out, and 2 was";
-        rejects(vec![invoked(1), invoked(2), refused(Why::StreamClosed), accepted(2, 1)], gap);
-        rejects(vec![invoked(1), invoked(2), accepted(2, 1), refused(Why::Other(String::new()))], gap);
-        for fine in [refused(Why::InboxFull), refused(Why::NoSuchClient), What::Unknown { send: key(1) }] {
+    fn sequences_have_no_gaps() {
+        let rejected = |why| Observation::Rejected { send: key(1), reason: why };
+        let gap = "sequence 1 of producer 1 of client1 was not applied, but 2 was";
+        assert_violation(vec![invoked(1), invoked(2), rejected(RejectReason::ProducerClosed), accepted(2, 1)], gap);
+        assert_violation(
+            vec![invoked(1), invoked(2), accepted(2, 1), rejected(RejectReason::Other(String::new()))],
+            gap,
+        );
+        for fine in [
+            rejected(RejectReason::InboxFull),
+            rejected(RejectReason::NoSuchClient),
+            Observation::Unknown { send: key(1) },
+        ] {
             assert!(check(&complete(vec![registered(), invoked(1), invoked(2), fine, accepted(2, 1)])).is_empty());
         }
     }

@@ -1,6 +1,6 @@
-//! What clients do besides sending and reading at their pace, and the quotas that they run into.
+//! The workload mix: optional client behaviours, server limits and environment settings.
 //!
-//! A line each, left out of a plan's text where it says what is so anyway.
+//! Each field is one line of plan text, omitted if it has its default value.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -11,335 +11,355 @@ use restante_proto::limits;
 
 use super::parse::{millis, number, range};
 use super::{Millis, range as range_text};
-use crate::random::Stream;
+use crate::random::SeededRng;
 
-/// What clients do. Most are chances: so many of a hundred.
+/// Workload and limit settings of a plan. The keyword in plan text is the field name with `-` for `_`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mix {
-    /// Send streams that a client uses at once, like several programs of its name.
-    pub programs: u64,
-    /// Inboxes that a client reads, most of them on one connection.
+    /// Number of concurrent producers per client.
+    pub producers: u64,
+    /// Number of inboxes that each client consumes, mostly over one connection.
     pub inboxes: u64,
-    /// Sends that go to the first client.
-    pub hot: u64,
-    /// Streams whose next send waits for the receipt of the one before.
-    pub closed: u64,
-    /// Sends for whose receipt nobody waits.
-    pub forget: u64,
-    /// Streams that are dropped with sends on their way.
-    pub abandon: u64,
-    /// Clients that close with sends on their way, and come back.
-    pub quit: u64,
-    /// Clients that end their registration now and then, and register again.
-    pub renew: u64,
-    /// Clients whose inbox another program takes now and then, and gives back.
-    pub steal: u64,
-    /// Attachments that fall asleep now and then.
-    pub sleepy: u64,
-    /// For how long.
-    pub sleep: RangeInclusive<Millis>,
-    /// Attachments that acknowledge nothing until the faults are over.
-    pub deaf: u64,
-    /// Attachments that acknowledge each message by itself, and leave some out until they end.
-    pub picky: u64,
-    /// Attachments that put things off: they acknowledge when their window is full, or when somebody waits for it, and look at nothing
-    /// any more in the last moment before they leave.
-    pub lazy: u64,
-    /// Clients that also write to servers by hand, and repeat each send at another one.
-    pub by_hand: u64,
-    /// Clients that ask who is there, and servers how they stand.
-    pub ask: u64,
-    /// Clients that read by HTTP, and send by it besides.
+    /// Percentage of sends addressed to the first client.
+    pub hotspot: u64,
+    /// Percentage of producers that wait for each publish ack before the next send.
+    pub closed_loop: u64,
+    /// Percentage of sends whose publish ack is not awaited.
+    pub fire_and_forget: u64,
+    /// Percentage of producers that are dropped with sends in flight.
+    pub drop_producer: u64,
+    /// Percentage of clients that close with sends in flight, then reconnect.
+    pub reconnect: u64,
+    /// Percentage of clients that periodically deregister and register again.
+    pub reregister: u64,
+    /// Percentage of clients whose inbox a second consumer periodically takes over.
+    pub takeover: u64,
+    /// Percentage of consumers that pause occasionally.
+    pub slow_consumer: u64,
+    /// How long a slow consumer pauses.
+    pub consumer_pause: RangeInclusive<Millis>,
+    /// Percentage of consumers that ack nothing until the faults end.
+    pub no_ack: u64,
+    /// Percentage of consumers that ack messages individually and skip some until they detach.
+    pub selective_ack: u64,
+    /// Percentage of consumers that ack only when their prefetch is full or the run waits for it, and that stop reading
+    /// shortly before they detach.
+    pub lazy_ack: u64,
+    /// Percentage of clients that also write protocol frames directly, and repeat each send at a second server.
+    pub raw_protocol: u64,
+    /// Percentage of clients that list clients and query server status.
+    pub queries: u64,
+    /// Percentage of clients that consume over HTTP and also send over it.
     pub http: u64,
-    /// Of them, those that speak `/v1` and not the older routes, where nobody shares.
-    pub api: u64,
-    /// Of what these send, that goes as a batch.
-    pub batches: u64,
-    /// Clients that join channels, send to many, and ask what becomes of it.
-    pub share: u64,
-    /// Clients that ask others and wait for their replies.
-    pub request: u64,
-    /// Clients that also say whatever a client may say, sense or nonsense, under names that nobody else uses.
-    pub wild: u64,
-    /// Clients that have a page which shows an inbox that nobody reads.
-    pub pages: u64,
-    /// Clients that make backups.
+    /// Percentage of HTTP clients that use `/v1` instead of the legacy routes. Applies only without `fanout`.
+    pub http_v1: u64,
+    /// Percentage of `/v1` sends that use the batch route.
+    pub http_batches: u64,
+    /// Percentage of clients that subscribe to topics, make fan-out sends and request delivery receipts.
+    pub fanout: u64,
+    /// Percentage of clients that use request/reply.
+    pub request_reply: u64,
+    /// Percentage of clients that also send arbitrary valid and invalid commands, under separate names.
+    pub fuzz: u64,
+    /// Percentage of clients that use the console's routes on an inbox without a consumer.
+    pub console: u64,
+    /// Percentage of clients that take backups.
     pub backup: u64,
-    /// How often the first client uses an inbox that it has for itself, by one server after the other.
-    pub locker: u64,
-    /// Whether somebody has clients moved away from a server as soon as it stands still.
-    pub caretaker: u64,
-    /// Connections whose settings are unusual: small windows, little room, short patience.
-    pub tuned: u64,
-    /// Sends that expire, long after the run: what comes due before that does not wait for them.
-    pub expiring: u64,
-    /// Sends, of a thousand, with a body about as large as it may be.
-    pub large: u64,
-    /// Messages that may wait in one inbox.
-    pub inbox: u64,
-    /// Sends of one stream that may be unconfirmed.
-    pub window: u64,
-    /// Milliseconds after which the cluster closes a send stream that was silent.
-    pub idle: u64,
-    /// Bytes of commands that a server holds for its clients.
-    pub pending: u64,
-    /// Commands that a server sends into the log together.
-    pub batch: u64,
-    /// Connections that a server accepts.
-    pub connections: u64,
-    /// Send streams that a client may have open.
-    pub streams: u64,
-    /// Bytes that may wait in one inbox.
-    pub room: u64,
-    /// Bytes of a snapshot that go to another server at once.
-    pub chunk: u64,
-    /// Bytes that a server delivers, shows or verifies at once.
-    pub portion: u64,
-    /// Milliseconds within which a server verifies all that it has stored.
-    pub scrub: u64,
-    /// Bytes that a socket takes before the other end has read any.
-    pub socket: u64,
-    /// Bytes a second that a connection of a client carries, each way.
-    pub rate: u64,
-    /// Bytes a second that a connection between servers carries, each way.
-    pub peer_rate: u64,
-    /// Milliseconds that each sync of a checkpoint takes longer than others, at most: much may happen while one is written.
-    pub flush: u64,
-    /// Milliseconds for which nothing happens once everything has healed: what has to last for a while shows whether it does.
-    pub lull: u64,
-    /// Servers that come back at another port when they start again.
-    pub moves: u64,
-    /// Whether the servers were told of other quotas than the one that founds the cluster. Those count for nothing.
-    pub unalike: u64,
+    /// Number of rounds in which the first client writes and reads a private inbox through alternating servers.
+    pub read_your_writes: u64,
+    /// If 1, a workload reassigns a server's clients as soon as the server stops responding.
+    pub failover: u64,
+    /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
+    pub odd_settings: u64,
+    /// Percentage of sends with a TTL that outlasts the run. These must not delay earlier timers.
+    pub long_ttl: u64,
+    /// Sends per thousand with a payload near the maximum size.
+    pub large_payloads: u64,
+    /// Maximum backlog of an inbox, in messages.
+    pub inbox_messages: u64,
+    /// Maximum number of unconfirmed sends per producer.
+    pub max_in_flight: u64,
+    /// Time after which the cluster closes an idle producer.
+    pub producer_idle_ms: u64,
+    /// Maximum bytes of uncommitted client commands per server.
+    pub max_pending_bytes: u64,
+    /// Maximum number of commands per batch.
+    pub max_batch: u64,
+    /// Maximum number of connections per server.
+    pub max_connections: u64,
+    /// Maximum number of open producers per client.
+    pub producers_per_client: u64,
+    /// Maximum backlog of an inbox, in bytes.
+    pub inbox_bytes: u64,
+    /// Size of a snapshot chunk, in bytes.
+    pub snapshot_chunk: u64,
+    /// Bytes that a server delivers, peeks or scrubs in one step.
+    pub read_batch_bytes: u64,
+    /// Period in which a server scrubs all its data.
+    pub scrub_ms: u64,
+    /// Socket buffer size per direction, in bytes.
+    pub socket_buffer: u64,
+    /// Bandwidth of a client connection, in bytes per second each way.
+    pub client_bandwidth: u64,
+    /// Bandwidth of a connection between servers, in bytes per second each way.
+    pub peer_bandwidth: u64,
+    /// Maximum extra duration of a checkpoint sync, so that other events can overlap a checkpoint.
+    pub checkpoint_sync_ms: u64,
+    /// Length of an idle period after healing, which tests that connections and leadership stay stable.
+    pub idle_period_ms: u64,
+    /// Percentage of server restarts that pick a random port.
+    pub port_change: u64,
+    /// If 1, the other servers are configured with different quotas than the bootstrap server. Theirs must be ignored.
+    pub mismatched_quotas: u64,
 }
 
 impl Default for Mix {
     fn default() -> Self {
         Self {
-            programs: 1,
+            producers: 1,
             inboxes: 1,
-            hot: 0,
-            closed: 0,
-            forget: 0,
-            abandon: 0,
-            quit: 0,
-            renew: 0,
-            steal: 0,
-            sleepy: 0,
-            sleep: Millis(100)..=Millis(2000),
-            deaf: 0,
-            picky: 0,
-            lazy: 0,
-            by_hand: 0,
-            ask: 0,
+            hotspot: 0,
+            closed_loop: 0,
+            fire_and_forget: 0,
+            drop_producer: 0,
+            reconnect: 0,
+            reregister: 0,
+            takeover: 0,
+            slow_consumer: 0,
+            consumer_pause: Millis(100)..=Millis(2000),
+            no_ack: 0,
+            selective_ack: 0,
+            lazy_ack: 0,
+            raw_protocol: 0,
+            queries: 0,
             http: 0,
-            api: 0,
-            batches: 0,
-            share: 0,
-            request: 0,
-            wild: 0,
-            pages: 0,
+            http_v1: 0,
+            http_batches: 0,
+            fanout: 0,
+            request_reply: 0,
+            fuzz: 0,
+            console: 0,
             backup: 0,
-            locker: 0,
-            caretaker: 0,
-            tuned: 0,
-            expiring: 0,
-            large: 0,
-            inbox: limits::INBOX_MESSAGES_DEFAULT,
-            window: u64::from(limits::STREAM_WINDOW_DEFAULT),
-            idle: limits::STREAM_IDLE_MS_DEFAULT,
-            pending: limits::PENDING_BYTES_DEFAULT as u64,
-            batch: limits::BATCH_COMMANDS_MAX as u64,
-            connections: limits::CONNECTIONS_DEFAULT as u64,
-            streams: u64::from(limits::STREAMS_PER_CLIENT_DEFAULT),
-            room: limits::INBOX_BYTES_DEFAULT,
-            chunk: limits::SNAPSHOT_CHUNK_BYTES as u64,
-            portion: 1 << 20,
-            scrub: limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64,
-            socket: u64::MAX,
-            rate: u64::MAX,
-            peer_rate: u64::MAX,
-            flush: 0,
-            lull: 0,
-            moves: 0,
-            unalike: 0,
+            read_your_writes: 0,
+            failover: 0,
+            odd_settings: 0,
+            long_ttl: 0,
+            large_payloads: 0,
+            inbox_messages: limits::INBOX_MESSAGES_DEFAULT,
+            max_in_flight: u64::from(limits::PRODUCER_IN_FLIGHT_DEFAULT),
+            producer_idle_ms: limits::PRODUCER_IDLE_MS_DEFAULT,
+            max_pending_bytes: limits::PENDING_BYTES_DEFAULT as u64,
+            max_batch: limits::BATCH_COMMANDS_MAX as u64,
+            max_connections: limits::CONNECTIONS_DEFAULT as u64,
+            producers_per_client: u64::from(limits::PRODUCERS_PER_CLIENT_DEFAULT),
+            inbox_bytes: limits::INBOX_BYTES_DEFAULT,
+            snapshot_chunk: limits::SNAPSHOT_CHUNK_BYTES as u64,
+            read_batch_bytes: 1 << 20,
+            scrub_ms: limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64,
+            socket_buffer: u64::MAX,
+            client_bandwidth: u64::MAX,
+            peer_bandwidth: u64::MAX,
+            checkpoint_sync_ms: 0,
+            idle_period_ms: 0,
+            port_change: 0,
+            mismatched_quotas: 0,
         }
     }
 }
 
-/// The word of each setting that is a number, where it is, and its bounds.
-type Numbers = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 46];
+/// The keyword, field accessor and valid range of each numeric setting.
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 46];
 
-const NUMBERS: Numbers = [
-    ("programs", |mix| &mut mix.programs, 1..=8),
+const NUMERIC_SETTINGS: NumericSettings = [
+    ("producers", |mix| &mut mix.producers, 1..=8),
     ("inboxes", |mix| &mut mix.inboxes, 1..=8),
-    ("hot", |mix| &mut mix.hot, 0..=100),
-    ("closed", |mix| &mut mix.closed, 0..=100),
-    ("forget", |mix| &mut mix.forget, 0..=100),
-    ("abandon", |mix| &mut mix.abandon, 0..=100),
-    ("quit", |mix| &mut mix.quit, 0..=100),
-    ("renew", |mix| &mut mix.renew, 0..=100),
-    ("steal", |mix| &mut mix.steal, 0..=100),
-    ("sleepy", |mix| &mut mix.sleepy, 0..=100),
-    ("deaf", |mix| &mut mix.deaf, 0..=100),
-    ("picky", |mix| &mut mix.picky, 0..=100),
-    ("lazy", |mix| &mut mix.lazy, 0..=100),
-    ("by-hand", |mix| &mut mix.by_hand, 0..=100),
-    ("ask", |mix| &mut mix.ask, 0..=100),
+    ("hotspot", |mix| &mut mix.hotspot, 0..=100),
+    ("closed-loop", |mix| &mut mix.closed_loop, 0..=100),
+    ("fire-and-forget", |mix| &mut mix.fire_and_forget, 0..=100),
+    ("drop-producer", |mix| &mut mix.drop_producer, 0..=100),
+    ("reconnect", |mix| &mut mix.reconnect, 0..=100),
+    ("reregister", |mix| &mut mix.reregister, 0..=100),
+    ("takeover", |mix| &mut mix.takeover, 0..=100),
+    ("slow-consumer", |mix| &mut mix.slow_consumer, 0..=100),
+    ("no-ack", |mix| &mut mix.no_ack, 0..=100),
+    ("selective-ack", |mix| &mut mix.selective_ack, 0..=100),
+    ("lazy-ack", |mix| &mut mix.lazy_ack, 0..=100),
+    ("raw-protocol", |mix| &mut mix.raw_protocol, 0..=100),
+    ("queries", |mix| &mut mix.queries, 0..=100),
     ("http", |mix| &mut mix.http, 0..=100),
-    ("api", |mix| &mut mix.api, 0..=100),
-    ("batches", |mix| &mut mix.batches, 0..=100),
-    ("share", |mix| &mut mix.share, 0..=100),
-    ("request", |mix| &mut mix.request, 0..=100),
-    ("wild", |mix| &mut mix.wild, 0..=100),
-    ("pages", |mix| &mut mix.pages, 0..=100),
+    ("http-v1", |mix| &mut mix.http_v1, 0..=100),
+    ("http-batches", |mix| &mut mix.http_batches, 0..=100),
+    ("fanout", |mix| &mut mix.fanout, 0..=100),
+    ("request-reply", |mix| &mut mix.request_reply, 0..=100),
+    ("fuzz", |mix| &mut mix.fuzz, 0..=100),
+    ("console", |mix| &mut mix.console, 0..=100),
     ("backup", |mix| &mut mix.backup, 0..=100),
-    ("locker", |mix| &mut mix.locker, 0..=1000),
-    ("caretaker", |mix| &mut mix.caretaker, 0..=1),
-    ("tuned", |mix| &mut mix.tuned, 0..=100),
-    ("expiring", |mix| &mut mix.expiring, 0..=100),
-    ("large", |mix| &mut mix.large, 0..=1000),
-    ("inbox", |mix| &mut mix.inbox, 1..=u64::MAX),
-    // A client keeps a little below it.
-    ("window", |mix| &mut mix.window, 2..=u32::MAX as u64),
-    ("idle", |mix| &mut mix.idle, 1..=u64::MAX),
-    ("pending", |mix| &mut mix.pending, 1..=u64::MAX),
-    ("batch", |mix| &mut mix.batch, 1..=limits::BATCH_COMMANDS_MAX as u64),
-    ("connections", |mix| &mut mix.connections, 1..=u64::MAX),
-    ("streams", |mix| &mut mix.streams, 1..=u32::MAX as u64),
-    ("room", |mix| &mut mix.room, 1..=u64::MAX),
-    ("chunk", |mix| &mut mix.chunk, 1..=1 << 30),
-    ("portion", |mix| &mut mix.portion, 1..=1 << 20),
-    ("scrub", |mix| &mut mix.scrub, 1..=u64::MAX),
-    ("socket", |mix| &mut mix.socket, 1..=u64::MAX),
-    ("rate", |mix| &mut mix.rate, 1000..=u64::MAX),
-    ("peer-rate", |mix| &mut mix.peer_rate, 1000..=u64::MAX),
-    ("flush", |mix| &mut mix.flush, 0..=10_000),
-    ("lull", |mix| &mut mix.lull, 0..=3_600_000),
-    ("moves", |mix| &mut mix.moves, 0..=100),
-    ("unalike", |mix| &mut mix.unalike, 0..=1),
+    ("read-your-writes", |mix| &mut mix.read_your_writes, 0..=1000),
+    ("failover", |mix| &mut mix.failover, 0..=1),
+    ("odd-settings", |mix| &mut mix.odd_settings, 0..=100),
+    ("long-ttl", |mix| &mut mix.long_ttl, 0..=100),
+    ("large-payloads", |mix| &mut mix.large_payloads, 0..=1000),
+    ("inbox-messages", |mix| &mut mix.inbox_messages, 1..=u64::MAX),
+    // At least 2, because the client stays slightly below the limit.
+    ("max-in-flight", |mix| &mut mix.max_in_flight, 2..=u32::MAX as u64),
+    ("producer-idle-ms", |mix| &mut mix.producer_idle_ms, 1..=u64::MAX),
+    ("max-pending-bytes", |mix| &mut mix.max_pending_bytes, 1..=u64::MAX),
+    ("max-batch", |mix| &mut mix.max_batch, 1..=limits::BATCH_COMMANDS_MAX as u64),
+    ("max-connections", |mix| &mut mix.max_connections, 1..=u64::MAX),
+    ("producers-per-client", |mix| &mut mix.producers_per_client, 1..=u32::MAX as u64),
+    ("inbox-bytes", |mix| &mut mix.inbox_bytes, 1..=u64::MAX),
+    ("snapshot-chunk", |mix| &mut mix.snapshot_chunk, 1..=1 << 30),
+    ("read-batch-bytes", |mix| &mut mix.read_batch_bytes, 1..=1 << 20),
+    ("scrub-ms", |mix| &mut mix.scrub_ms, 1..=u64::MAX),
+    ("socket-buffer", |mix| &mut mix.socket_buffer, 1..=u64::MAX),
+    ("client-bandwidth", |mix| &mut mix.client_bandwidth, 1000..=u64::MAX),
+    ("peer-bandwidth", |mix| &mut mix.peer_bandwidth, 1000..=u64::MAX),
+    ("checkpoint-sync-ms", |mix| &mut mix.checkpoint_sync_ms, 0..=10_000),
+    ("idle-period-ms", |mix| &mut mix.idle_period_ms, 0..=3_600_000),
+    ("port-change", |mix| &mut mix.port_change, 0..=100),
+    ("mismatched-quotas", |mix| &mut mix.mismatched_quotas, 0..=1),
 ];
 
-/// Habits of a share of the clients, or of their readers and connections, and how likely a plan has them.
-const SHARES: [(&str, f64); 12] = [
+/// Percentage settings that are drawn independently, with the probability that a plan enables each.
+const PERCENT_SETTINGS: [(&str, f64); 12] = [
     ("http", 0.35),
-    ("share", 0.5),
-    ("request", 0.4),
-    ("api", 0.7),
-    ("batches", 0.5),
-    ("tuned", 0.4),
-    ("picky", 0.3),
-    // Not where clients share: see below.
-    ("wild", 0.8),
-    ("pages", 0.5),
+    ("fanout", 0.5),
+    ("request-reply", 0.4),
+    ("http-v1", 0.7),
+    ("http-batches", 0.5),
+    ("odd-settings", 0.4),
+    ("selective-ack", 0.3),
+    // `draw_percentages` disables the next two in plans with fan-out.
+    ("fuzz", 0.8),
+    ("console", 0.5),
     ("backup", 0.2),
-    ("moves", 0.15),
-    ("expiring", 0.4),
+    ("port-change", 0.15),
+    ("long-ttl", 0.4),
 ];
+
+/// Names the RNG stream that draws a setting. Changing a label changes the plan of every seed.
+fn rng_label(keyword: &str) -> &str {
+    match keyword {
+        "fanout" => "share",
+        "request-reply" => "request",
+        "http-v1" => "api",
+        "http-batches" => "batches",
+        "odd-settings" => "tuned",
+        "selective-ack" => "picky",
+        "fuzz" => "wild",
+        "console" => "pages",
+        "port-change" => "moves",
+        "long-ttl" => "expiring",
+        other => other,
+    }
+}
 
 impl Mix {
-    /// Reads a line, if it is one of these.
+    /// Parses one line. Returns `Ok(false)` if `word` is not a mix setting.
     pub(super) fn read_line(&mut self, word: &str, rest: &str) -> Result<bool, String> {
-        if word == "sleep" {
-            self.sleep = range(rest, millis)?;
+        if word == "consumer-pause" {
+            self.consumer_pause = range(rest, millis)?;
             return Ok(true);
         }
-        let Some((_, at, bounds)) = NUMBERS.iter().find(|(name, ..)| *name == word) else { return Ok(false) };
+        let Some((_, field, bounds)) = NUMERIC_SETTINGS.iter().find(|(name, ..)| *name == word) else {
+            return Ok(false);
+        };
         let value: u64 = number(rest)?;
         if !bounds.contains(&value) {
-            return Err(format!("`{word}` is {} to {}", bounds.start(), bounds.end()));
+            return Err(format!("`{word}` must be between {} and {}", bounds.start(), bounds.end()));
         }
-        *at(self) = value;
+        *field(self) = value;
         Ok(true)
     }
 
-    /// Draws the [`SHARES`], each from a stream of its own: one that is added moves no other draw.
-    pub(super) fn draw_shares(&mut self, stream: impl Fn(&str) -> Stream) {
-        for (word, chance) in SHARES {
-            let mut random = stream(word);
-            if random.random_bool(chance)
-                && let Some((_, at, _)) = NUMBERS.iter().find(|(name, ..)| *name == word)
+    /// Draws the [`PERCENT_SETTINGS`]. Each has its own RNG, so adding one does not change the others.
+    pub(super) fn draw_percentages(&mut self, rng_for: impl Fn(&str) -> SeededRng) {
+        for (word, chance) in PERCENT_SETTINGS {
+            let mut rng = rng_for(rng_label(word));
+            if rng.random_bool(chance)
+                && let Some((_, field, _)) = NUMERIC_SETTINGS.iter().find(|(name, ..)| *name == word)
             {
-                *at(self) = random.random_range(1..=100);
+                *field(self) = rng.random_range(1..=100);
             }
         }
-        // Backups know large messages only if they are made while some wait.
-        if self.large > 0 && stream("large backups").random_bool(0.5) {
+        // Enable backups often with large payloads, or backups would rarely contain any.
+        if self.large_payloads > 0 && rng_for("large backups").random_bool(0.5) {
             self.backup = 100;
         }
-        // What goes to everybody comes to those names, too, of which the judge of sharing knows nothing.
-        if self.share > 0 {
-            (self.wild, self.pages) = (0, 0);
+        // Broadcasts would reach the names of these workloads, which the fan-out checker does not track.
+        if self.fanout > 0 {
+            (self.fuzz, self.console) = (0, 0);
         }
     }
 
-    /// Whether streams are closed in the middle of a run: a client's sends go on in another one, under other numbers.
-    pub fn streams_end(&self) -> bool {
-        self.idle < limits::STREAM_IDLE_MS_DEFAULT
+    /// Whether idle producers are closed during the run, so that sends continue on a new producer with new sequences.
+    pub fn producers_expire(&self) -> bool {
+        self.producer_idle_ms < limits::PRODUCER_IDLE_MS_DEFAULT
     }
 
-    /// Whether those who ask have one question after the other, and those who are asked reply at once.
-    pub fn asks_briskly(&self) -> bool {
-        self.request % 4 == 1
+    /// Whether requesters send back to back and responders reply immediately.
+    pub fn has_rapid_requests(&self) -> bool {
+        self.request_reply % 4 == 1
     }
 
-    /// Draws that streams end soon, in some of the plans where every stream is the library's, which opens another one by itself.
-    pub(super) fn draw_idle(&mut self, random: &mut Stream) {
-        if random.random_bool(0.7) && self.by_hand + self.http + self.request == 0 {
-            self.idle = *[400, 1000, 3000].choose(random).unwrap_or(&1000);
-            // What waits is numbered anew then, also what goes on terms of its own.
-            self.expiring = self.expiring.max(30);
+    /// Sometimes draws a short producer idle timeout. Only for plans where all sends use the client library, which
+    /// reopens producers automatically.
+    pub(super) fn draw_producer_idle(&mut self, rng: &mut SeededRng) {
+        if rng.random_bool(0.7) && self.raw_protocol + self.http + self.request_reply == 0 {
+            self.producer_idle_ms = *[400, 1000, 3000].choose(rng).unwrap_or(&1000);
+            // Queued sends get new sequences when a producer reopens. Cover that for sends with options too.
+            self.long_ttl = self.long_ttl.max(30);
         }
     }
 
-    /// Draws more than one inbox for each client, in some of the plans.
-    pub(super) fn draw_inboxes(&mut self, random: &mut Stream) {
-        if random.random_bool(0.2) {
-            self.inboxes = random.random_range(2..=4);
+    /// Sometimes gives each client several inboxes.
+    pub(super) fn draw_inboxes(&mut self, rng: &mut SeededRng) {
+        if rng.random_bool(0.2) {
+            self.inboxes = rng.random_range(2..=4);
         }
     }
 
-    /// Draws small batches, in some of the plans: with what is usual, none is ever full. Who sends without a session waits for what
-    /// becomes of one batch, so that it matters more there which one it is.
-    pub(super) fn draw_batch(&mut self, random: &mut Stream) {
-        if random.random_bool(if self.http > 0 { 0.6 } else { 0.3 }) {
-            self.batch = *[1, 2, 3, 8].choose(random).unwrap_or(&1);
+    /// Sometimes draws a small batch limit, since the default is never reached. This is more likely with HTTP, where a
+    /// request waits for the outcome of one particular batch.
+    pub(super) fn draw_batch(&mut self, rng: &mut SeededRng) {
+        if rng.random_bool(if self.http > 0 { 0.6 } else { 0.3 }) {
+            self.max_batch = *[1, 2, 3, 8].choose(rng).unwrap_or(&1);
         }
     }
 
-    /// Draws a mix: in a third of the plans, nothing special. Who has no session is drawn apart from it, since that came
-    /// later and moves no other draw.
-    pub(super) fn draw(random: &mut Stream) -> Self {
+    /// Draws the base mix; 30% of plans keep the defaults. Other settings use separate RNGs, so that they do not shift
+    /// these draws.
+    pub(super) fn draw(rng: &mut SeededRng) -> Self {
         let mut mix = Self::default();
-        if random.random_bool(0.3) {
+        if rng.random_bool(0.3) {
             return mix;
         }
-        let mut some = |chance: f64, most: u64| match random.random_bool(chance) {
-            true => random.random_range(1..=most),
+        let mut maybe = |chance: f64, max: u64| match rng.random_bool(chance) {
+            true => rng.random_range(1..=max),
             false => 0,
         };
-        mix.programs = 1 + some(0.5, 3);
-        mix.hot = some(0.3, 90);
-        mix.closed = some(0.4, 100);
-        mix.forget = some(0.4, 60);
-        mix.abandon = some(0.3, 60);
-        mix.quit = some(0.25, 60);
-        mix.renew = some(0.25, 100);
-        mix.steal = some(0.25, 100);
-        mix.sleepy = some(0.4, 100);
-        mix.deaf = some(0.3, 60);
-        mix.by_hand = some(0.3, 100);
-        mix.ask = some(0.5, 100);
-        mix.large = some(0.08, 20);
-        mix.sleep = Millis(some(0.5, 100))..=Millis(100 + some(0.8, 4000));
-        if random.random_bool(0.35) {
-            mix.inbox = *[1, 3, 10, 30, 100].choose(random).unwrap_or(&10);
+        mix.producers = 1 + maybe(0.5, 3);
+        mix.hotspot = maybe(0.3, 90);
+        mix.closed_loop = maybe(0.4, 100);
+        mix.fire_and_forget = maybe(0.4, 60);
+        mix.drop_producer = maybe(0.3, 60);
+        mix.reconnect = maybe(0.25, 60);
+        mix.reregister = maybe(0.25, 100);
+        mix.takeover = maybe(0.25, 100);
+        mix.slow_consumer = maybe(0.4, 100);
+        mix.no_ack = maybe(0.3, 60);
+        mix.raw_protocol = maybe(0.3, 100);
+        mix.queries = maybe(0.5, 100);
+        mix.large_payloads = maybe(0.08, 20);
+        mix.consumer_pause = Millis(maybe(0.5, 100))..=Millis(100 + maybe(0.8, 4000));
+        if rng.random_bool(0.35) {
+            mix.inbox_messages = *[1, 3, 10, 30, 100].choose(rng).unwrap_or(&10);
         }
-        if random.random_bool(0.3) {
-            mix.window = *[2, 4, 16, 64].choose(random).unwrap_or(&16);
+        if rng.random_bool(0.3) {
+            mix.max_in_flight = *[2, 4, 16, 64].choose(rng).unwrap_or(&16);
         }
-        if random.random_bool(0.3) {
-            mix.pending = *[1, 1 << 10, 16 << 10, 256 << 10].choose(random).unwrap_or(&1);
+        if rng.random_bool(0.3) {
+            mix.max_pending_bytes = *[1, 1 << 10, 16 << 10, 256 << 10].choose(rng).unwrap_or(&1);
         }
         mix
     }
@@ -347,15 +367,15 @@ impl Mix {
 
 impl fmt::Display for Mix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut mine, mut usual) = (self.clone(), Self::default());
-        for (word, at, _) in NUMBERS {
-            let value = *at(&mut mine);
-            if value != *at(&mut usual) {
+        let (mut actual, mut default) = (self.clone(), Self::default());
+        for (word, field, _) in NUMERIC_SETTINGS {
+            let value = *field(&mut actual);
+            if value != *field(&mut default) {
                 writeln!(f, "{word} {value}")?;
             }
         }
-        if self.sleep != usual.sleep {
-            writeln!(f, "sleep {}", range_text(&self.sleep))?;
+        if self.consumer_pause != default.consumer_pause {
+            writeln!(f, "consumer-pause {}", range_text(&self.consumer_pause))?;
         }
         Ok(())
     }
@@ -368,21 +388,21 @@ pub(super) mod tests {
     use super::*;
     use crate::plan::Plan;
 
-    /// Any mix.
+    /// A strategy for arbitrary valid mixes.
     pub(in crate::plan) fn mix() -> impl Strategy<Value = Mix> {
-        let numbers: Vec<_> = NUMBERS.iter().map(|(_, _, bounds)| bounds.clone()).collect();
+        let numbers: Vec<_> = NUMERIC_SETTINGS.iter().map(|(_, _, bounds)| bounds.clone()).collect();
         let sleep = (0u64..100, 100u64..100_000).prop_map(|(from, to)| Millis(from)..=Millis(to));
         (numbers, sleep).prop_map(|(numbers, sleep)| {
-            let mut mix = Mix { sleep, ..Mix::default() };
-            NUMBERS.iter().zip(numbers).for_each(|((_, at, _), value)| *at(&mut mix) = value);
+            let mut mix = Mix { consumer_pause: sleep, ..Mix::default() };
+            NUMERIC_SETTINGS.iter().zip(numbers).for_each(|((_, field, _), value)| *field(&mut mix) = value);
             mix
         })
     }
 
     #[test]
-    fn what_is_usual_is_not_written_and_every_number_has_its_bounds() {
+    fn defaults_are_omitted_and_bounds_enforced() {
         assert_eq!(Mix::default().to_string(), "");
-        for (word, _, bounds) in NUMBERS {
+        for (word, _, bounds) in NUMERIC_SETTINGS {
             let mut mix = Mix::default();
             assert_eq!(mix.read_line(word, &bounds.start().to_string()), Ok(true));
             if let Some(more) = bounds.end().checked_add(1) {
@@ -393,13 +413,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn seeds_draw_everything_and_leave_everything_out() {
+    fn seeds_both_set_and_omit_every_setting() {
         let mixes: Vec<Mix> = (0..400).map(|seed| Plan::from_seed(seed).mix).collect();
-        for (word, at, bounds) in NUMBERS {
-            let usual = *at(&mut Mix::default());
-            let drawn = mixes.iter().filter(|mix| *at(&mut (*mix).clone()) != usual).count();
+        for (word, field, bounds) in NUMERIC_SETTINGS {
+            let default = *field(&mut Mix::default());
+            let drawn = mixes.iter().filter(|mix| *field(&mut (*mix).clone()) != default).count();
             assert!((5..390).contains(&drawn), "{word} is drawn by {drawn} seeds");
-            assert!(mixes.iter().all(|mix| bounds.contains(at(&mut mix.clone()))), "{word}");
+            assert!(mixes.iter().all(|mix| bounds.contains(field(&mut mix.clone()))), "{word}");
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Everything random about one run, as text that a person can read and edit.
+//! The plan: a complete, editable text description of one run.
 //!
 //! ```text
 //! seed 42
 //! servers a b c
 //! clients 6
 //! messages 40
-//! body 16..400
+//! payload 16..400
 //! at 2.1s for 1.3s crash a
 //! at 4s for 2s partition a | b c
 //! at 5s for 4s remove a
 //! ```
 //!
-//! One line is one setting or one fault interval, and no line needs another one: deleting any leaves a valid plan. A
-//! setting that is not there has its default; a fault that names a host which is not there does nothing (and
-//! [`Plan::warnings`] says so). A plan's text ([`std::fmt::Display`]) parses back to the plan ([`std::str::FromStr`]).
-//! Lines that start with `#` are comments.
+//! Each line is one setting or one fault, and deleting any line leaves a valid plan. A missing setting takes its
+//! default. A fault that names an unknown host does nothing, and [`Plan::warnings`] reports it. Lines that start with
+//! `#` are comments. [`std::fmt::Display`] and [`std::str::FromStr`] round-trip.
 //!
-//! A fault may name `leader`: whichever server leads when it begins.
+//! In a fault, the host name `leader` means the server that leads when the fault begins.
 //!
-//! To add a setting: a field of [`Plan`], a line each in `display` and `parse`. To add a kind of fault: see `fault`.
+//! To add a setting, add a field to [`Plan`] and a line each to its `Display` implementation and to `parse`. To add a
+//! fault, see `fault`.
 
 mod fault;
 mod mix;
@@ -39,9 +39,9 @@ pub use self::fault::{
     Operation, Rate,
 };
 pub use self::mix::Mix;
-pub use self::parse::BadPlan;
+pub use self::parse::ParsePlanError;
 
-/// A span of simulated time, in milliseconds: turmoil's timers know nothing finer.
+/// A simulated duration in milliseconds, the resolution of turmoil's timers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);
 
@@ -63,57 +63,58 @@ impl fmt::Display for Millis {
     }
 }
 
-/// Everything random about one run.
+/// The complete input of one run. A setting's keyword in plan text is its field name with `-` for `_`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// What every stream of random numbers of the run grows from.
+    /// Seeds every RNG of the run.
     pub seed: u64,
-    /// The names of the servers that found the cluster.
+    /// The servers that bootstrap the cluster.
     pub servers: Vec<String>,
-    /// Servers that are there, empty, and belong to no cluster until they are added.
+    /// Empty servers that stay outside the cluster until an `add` fault.
     pub spares: Vec<String>,
-    /// How many clients; they are called `client1`, `client2`…
+    /// Number of clients, named `client1`, `client2` and so on.
     pub clients: u32,
-    /// How many messages each client sends.
+    /// Number of messages that each client sends.
     pub messages: u32,
-    /// How many bytes a message's body has.
-    pub body: RangeInclusive<u64>,
-    /// How long a client waits between two sends.
-    pub pace: RangeInclusive<Millis>,
-    /// How many bytes of bodies a server keeps in memory: with more, it takes a checkpoint and reads them back.
-    pub memory: u64,
-    /// How many log entries stay when the log is cleaned. A server that lacks more gets a snapshot.
-    pub keep: u64,
-    /// How many bytes a segment of the log has. After two of them a server takes a checkpoint and cleans the log.
-    pub segment: u64,
-    /// How many bytes of recent log entries a server keeps in memory, and of its checkpoint.
-    pub cache: u64,
-    /// Silence after which a follower stands for election. A leader says three times as often that it is there.
-    pub election: RangeInclusive<Millis>,
-    /// How long the network takes for one segment, one way.
+    /// Payload size in bytes.
+    pub payload: RangeInclusive<u64>,
+    /// Time between two sends of a client.
+    pub send_interval: RangeInclusive<Millis>,
+    /// Bytes of payloads that a server keeps in memory. Beyond that it writes a checkpoint and reads payloads from
+    /// disk.
+    pub payload_cache: u64,
+    /// Number of log entries kept after a purge. A follower that is further behind needs a snapshot.
+    pub retain_entries: u64,
+    /// Size of a WAL segment. A server writes a checkpoint and purges the log after two segments.
+    pub segment_bytes: u64,
+    /// Size of each server's log entry cache and of its checkpoint cache.
+    pub cache_bytes: u64,
+    /// Raft election timeout. Leaders send three heartbeats per timeout.
+    pub election_timeout: RangeInclusive<Millis>,
+    /// One-way network latency.
     pub latency: RangeInclusive<Millis>,
     /// How long blocking work waits for a thread.
-    pub work: RangeInclusive<Millis>,
-    /// How long a disk's sync takes.
-    pub sync: RangeInclusive<Millis>,
-    /// The step of the simulation: within it, hosts do not see each other.
+    pub blocking_delay: RangeInclusive<Millis>,
+    /// Duration of a disk sync.
+    pub sync_time: RangeInclusive<Millis>,
+    /// Length of a simulation step. Hosts do not see each other's actions within a step.
     pub tick: Millis,
-    /// How long the safety phase lasts, in which the faults are.
+    /// Length of the safety phase, during which faults are injected.
     pub duration: Millis,
-    /// The servers whose faults end with the safety phase, while those of the others last on until the core has shown
-    /// that it serves. Nobody: all faults end at once.
+    /// The servers that heal first after the safety phase. Faults on the other servers continue until this majority has
+    /// shown that it can serve. If empty, all faults end together.
     pub core: Vec<String>,
-    /// How long the core has for everything that was accepted to arrive and for its servers to be equal.
+    /// Time limit for the core to deliver all accepted messages and converge.
     pub core_liveness: Millis,
-    /// How long after the end of all faults everything must be delivered and equal.
+    /// Time limit, after all faults end, to deliver all accepted messages and converge.
     pub liveness: Millis,
-    /// After the faults, a fresh send is accepted within this time, and has arrived within it again.
-    pub service: Millis,
-    /// During the faults, a client waits no longer than this while a majority can talk, and it with them.
-    pub patience: Millis,
-    /// What the clients do.
+    /// After the faults, the time limit for a new send to be accepted, and again for it to be delivered.
+    pub service_timeout: Millis,
+    /// During the faults, the longest a client may wait while it can reach a healthy majority.
+    pub stall_timeout: Millis,
+    /// The workload mix and limits.
     pub mix: Mix,
-    /// The faults, each by itself.
+    /// The scheduled faults.
     pub faults: Vec<Interval>,
 }
 
@@ -125,23 +126,23 @@ impl Default for Plan {
             spares: Vec::new(),
             clients: 4,
             messages: 50,
-            body: 16..=400,
-            pace: Millis(0)..=Millis(40),
-            memory: 1 << 20,
-            keep: 512,
-            segment: 16 << 20,
-            cache: 1 << 20,
-            election: Millis(150)..=Millis(300),
+            payload: 16..=400,
+            send_interval: Millis(0)..=Millis(40),
+            payload_cache: 1 << 20,
+            retain_entries: 512,
+            segment_bytes: 16 << 20,
+            cache_bytes: 1 << 20,
+            election_timeout: Millis(150)..=Millis(300),
             latency: Millis(1)..=Millis(8),
-            work: Millis(0)..=Millis(1),
-            sync: Millis(0)..=Millis(4),
+            blocking_delay: Millis(0)..=Millis(1),
+            sync_time: Millis(0)..=Millis(4),
             tick: Millis(1),
             duration: Millis(10_000),
             core: Vec::new(),
             core_liveness: Millis(20_000),
             liveness: Millis(20_000),
-            service: Millis(5_000),
-            patience: Millis(8_000),
+            service_timeout: Millis(5_000),
+            stall_timeout: Millis(8_000),
             mix: Mix::default(),
             faults: Vec::new(),
         }
@@ -149,32 +150,32 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// The names of all hosts that may be servers: founders and spares.
+    /// The names of all server hosts: initial servers, then spares.
     pub fn server_hosts(&self) -> Vec<String> {
         self.servers.iter().chain(&self.spares).cloned().collect()
     }
 
-    /// How many disks may be lost in the whole run: a minority of the smallest cluster that there may be.
-    pub fn losses_allowed(&self) -> usize {
+    /// How many servers may lose data in the run: a minority of the smallest cluster that the plan can produce.
+    pub fn max_disk_losses(&self) -> usize {
         let removals = self.faults.iter().filter(|i| matches!(i.fault, Fault::Membership(MembershipFault::Remove(_))));
         (self.servers.len().saturating_sub(removals.count()).max(1) - 1) / 2
     }
 
-    /// How many servers may lose what was durable on their disks, in the whole run. A leader is known by name only when
-    /// the plan runs: it counts as another one each time.
-    pub fn losses(&self) -> usize {
-        let leaders = self.struck_by_line().filter(|host| *host == LEADER).count();
-        self.struck().len() + leaders
+    /// An upper bound on the servers that lose durable data. Each fault on `leader` counts as a different server, since
+    /// the leader is unknown until the run.
+    pub fn disk_losses(&self) -> usize {
+        let leaders = self.damage_targets().filter(|host| *host == LEADER).count();
+        self.damaged_servers().len() + leaders
     }
 
-    /// The servers of which lines that name them take away what was durable.
-    pub(crate) fn struck(&self) -> BTreeSet<String> {
-        self.struck_by_line().filter(|host| *host != LEADER).map(str::to_owned).collect()
+    /// The servers that data-destroying faults name explicitly.
+    pub(crate) fn damaged_servers(&self) -> BTreeSet<String> {
+        self.damage_targets().filter(|host| *host != LEADER).map(str::to_owned).collect()
     }
 
-    fn struck_by_line(&self) -> impl Iterator<Item = &str> {
+    fn damage_targets(&self) -> impl Iterator<Item = &str> {
         self.faults.iter().filter_map(|interval| match &interval.fault {
-            Fault::Disk(fault) if fault.destroys() => Some(fault.host()),
+            Fault::Disk(fault) if fault.destroys_data() => Some(fault.host()),
             _ => None,
         })
     }
@@ -184,7 +185,7 @@ impl Plan {
         (1..=self.clients).map(|n| format!("client{n}")).collect()
     }
 
-    /// The names of all inboxes: the clients' own, then their others.
+    /// The names of all inboxes: each client's own, then the additional ones.
     pub fn inbox_names(&self) -> Vec<String> {
         let mut names = self.client_names();
         for n in 2..=self.mix.inboxes {
@@ -193,14 +194,15 @@ impl Plan {
         names
     }
 
-    /// The core, if the plan has one that can serve while the other servers are out of order: a majority, of which a
-    /// majority again has kept its disks. A server that lost its disk comes back as another member, for which the
-    /// others have to make room.
-    pub fn standing_core(&self) -> Option<Vec<String>> {
+    /// Returns the core if it can serve while the other servers are faulty.
+    ///
+    /// It must be a proper subset of the servers, and its members that keep their data must form a majority. A server
+    /// that lost its disk does not count, because it rejoins as a new replica, which needs a quorum.
+    pub fn viable_core(&self) -> Option<Vec<String>> {
         let core: Vec<String> = self.servers.iter().filter(|name| self.core.contains(name)).cloned().collect();
         let lost = |name: &&String| self.faults.iter().any(|interval| interval.fault.loses_disk_of(name));
         let kept = core.iter().filter(|name| !lost(name)).count();
-        // What is a majority depends on who belongs to the cluster. A drained server does.
+        // Membership changes alter what a majority is. A drain does not.
         let is_drain = |fault: &Fault| matches!(fault, Fault::Membership(MembershipFault::Drain(_)));
         let is_change = |fault: &Fault| matches!(fault, Fault::Membership(_)) && !is_drain(fault);
         if self.faults.iter().any(|interval| is_change(&interval.fault)) {
@@ -209,26 +211,33 @@ impl Plan {
         (kept > self.servers.len() / 2 && core.len() < self.servers.len()).then_some(core)
     }
 
-    /// What the plan says that will have no effect, or not the one that is meant, a sentence each.
+    /// Describes each part of the plan that will not have its intended effect.
     pub fn warnings(&self) -> Vec<String> {
         let clients = self.client_names();
         let mut warnings = Vec::new();
-        if !self.core.is_empty() && self.standing_core().is_none() {
-            warnings
-                .push(format!("`core {}` is no majority that kept its disks, or is everybody", self.core.join(" ")));
+        if !self.core.is_empty() && self.viable_core().is_none() {
+            warnings.push(format!(
+                "`core {}` is ignored: it must be a majority with intact disks, and not all servers",
+                self.core.join(" ")
+            ));
         }
-        if self.mix.streams_end() && self.mix.by_hand + self.mix.http + self.mix.request > 0 {
-            warnings.push("with `idle`, what `by-hand`, `http` and `request` send is judged wrongly".to_owned());
+        if self.mix.producers_expire() && self.mix.raw_protocol + self.mix.http + self.mix.request_reply > 0 {
+            warnings.push(
+                "`producer-idle-ms` makes the checkers unreliable for `raw-protocol`, `http` and \
+                 `request-reply` sends"
+                    .to_owned(),
+            );
         }
         for interval in &self.faults {
             for host in interval.fault.hosts() {
                 if host != LEADER && !self.servers.iter().chain(&self.spares).chain(&clients).any(|name| *name == host)
                 {
-                    warnings.push(format!("`{interval}` names {host}, which is no host of this plan"));
+                    warnings.push(format!("`{interval}` names {host}, which is not a host of this plan"));
                 }
             }
             if interval.at >= self.duration {
-                warnings.push(format!("`{interval}` begins after the safety phase, which lasts {}", self.duration));
+                warnings
+                    .push(format!("`{interval}` is ignored: it begins after the safety phase of {}", self.duration));
             }
         }
         warnings
@@ -248,16 +257,16 @@ impl fmt::Display for Plan {
         }
         writeln!(f, "clients {}", self.clients)?;
         writeln!(f, "messages {}", self.messages)?;
-        writeln!(f, "body {}", range(&self.body))?;
-        writeln!(f, "pace {}", range(&self.pace))?;
-        writeln!(f, "memory {}", self.memory)?;
-        writeln!(f, "keep {}", self.keep)?;
-        writeln!(f, "segment {}", self.segment)?;
-        writeln!(f, "cache {}", self.cache)?;
-        writeln!(f, "election {}", range(&self.election))?;
+        writeln!(f, "payload {}", range(&self.payload))?;
+        writeln!(f, "send-interval {}", range(&self.send_interval))?;
+        writeln!(f, "payload-cache {}", self.payload_cache)?;
+        writeln!(f, "retain-entries {}", self.retain_entries)?;
+        writeln!(f, "segment-bytes {}", self.segment_bytes)?;
+        writeln!(f, "cache-bytes {}", self.cache_bytes)?;
+        writeln!(f, "election-timeout {}", range(&self.election_timeout))?;
         writeln!(f, "latency {}", range(&self.latency))?;
-        writeln!(f, "work {}", range(&self.work))?;
-        writeln!(f, "sync {}", range(&self.sync))?;
+        writeln!(f, "blocking-delay {}", range(&self.blocking_delay))?;
+        writeln!(f, "sync-time {}", range(&self.sync_time))?;
         writeln!(f, "tick {}", self.tick)?;
         writeln!(f, "duration {}", self.duration)?;
         if !self.core.is_empty() {
@@ -265,8 +274,8 @@ impl fmt::Display for Plan {
         }
         writeln!(f, "core-liveness {}", self.core_liveness)?;
         writeln!(f, "liveness {}", self.liveness)?;
-        writeln!(f, "service {}", self.service)?;
-        writeln!(f, "patience {}", self.patience)?;
+        writeln!(f, "service-timeout {}", self.service_timeout)?;
+        writeln!(f, "stall-timeout {}", self.stall_timeout)?;
         write!(f, "{}", self.mix)?;
         self.faults.iter().try_for_each(|interval| writeln!(f, "{interval}"))
     }

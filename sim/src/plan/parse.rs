@@ -1,4 +1,4 @@
-//! A plan's text, back to the plan.
+//! The parser for plan text.
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -7,22 +7,22 @@ use restante_proto::Name;
 
 use super::{Fault, Interval, LEADER, Millis, Plan};
 
-/// Why a text is no plan.
+/// A syntax or range error in plan text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line} of the plan, {text:?}: {problem}")]
-pub struct BadPlan {
-    /// Which line, counted from 1.
+#[error("line {line} of the plan, {text:?}: {reason}")]
+pub struct ParsePlanError {
+    /// The line number, from 1.
     pub line: usize,
-    /// The line.
+    /// The text of the line.
     pub text: String,
-    /// What is wrong with it.
-    pub problem: String,
+    /// What is wrong with the line.
+    pub reason: String,
 }
 
 impl FromStr for Plan {
-    type Err = BadPlan;
+    type Err = ParsePlanError;
 
-    fn from_str(text: &str) -> Result<Self, BadPlan> {
+    fn from_str(text: &str) -> Result<Self, ParsePlanError> {
         let mut plan = Self::default();
         let mut seen: Vec<&str> = Vec::new();
         for (index, line) in text.lines().enumerate() {
@@ -30,15 +30,15 @@ impl FromStr for Plan {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let bad = |problem: String| BadPlan { line: index + 1, text: line.to_owned(), problem };
+            let invalid = |reason: String| ParsePlanError { line: index + 1, text: line.to_owned(), reason };
             let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
             if word != "at" {
                 if seen.contains(&word) {
-                    return Err(bad(format!("`{word}` is there twice")));
+                    return Err(invalid(format!("`{word}` is set twice")));
                 }
                 seen.push(word);
             }
-            plan.read_line(word, rest.trim()).map_err(bad)?;
+            plan.read_line(word, rest.trim()).map_err(invalid)?;
         }
         Ok(plan)
     }
@@ -51,71 +51,71 @@ impl Plan {
             "servers" => {
                 self.servers = names(rest)?;
                 if self.servers.iter().any(|name| name == LEADER) {
-                    return Err(format!("`{LEADER}` stands for whichever server leads, so none is called that"));
+                    return Err(format!("`{LEADER}` is reserved for the current leader and cannot name a server"));
                 }
             }
             "spares" => self.spares = names(rest)?,
             "clients" => self.clients = number(rest)?,
             "messages" => self.messages = number(rest)?,
-            "body" => self.body = range(rest, number)?,
-            "pace" => self.pace = range(rest, millis)?,
-            "memory" => self.memory = number(rest)?,
-            "keep" => self.keep = number(rest)?,
-            "segment" => match number(rest)? {
-                bytes if (4096..=1 << 30).contains(&bytes) => self.segment = bytes,
-                _ => return Err("`segment` is 4096 to 1073741824".to_owned()),
+            "payload" => self.payload = range(rest, number)?,
+            "send-interval" => self.send_interval = range(rest, millis)?,
+            "payload-cache" => self.payload_cache = number(rest)?,
+            "retain-entries" => self.retain_entries = number(rest)?,
+            "segment-bytes" => match number(rest)? {
+                bytes if (4096..=1 << 30).contains(&bytes) => self.segment_bytes = bytes,
+                _ => return Err("`segment-bytes` must be between 4096 and 1073741824".to_owned()),
             },
-            "cache" => self.cache = number(rest)?,
-            "election" => self.election = range(rest, positive)?,
+            "cache-bytes" => self.cache_bytes = number(rest)?,
+            "election-timeout" => self.election_timeout = range(rest, positive)?,
             "latency" => self.latency = range(rest, millis)?,
-            "work" => self.work = range(rest, millis)?,
-            "sync" => self.sync = range(rest, millis)?,
+            "blocking-delay" => self.blocking_delay = range(rest, millis)?,
+            "sync-time" => self.sync_time = range(rest, millis)?,
             "tick" => self.tick = positive(rest)?,
             "duration" => self.duration = positive(rest)?,
             "core" => self.core = names(rest)?,
             "core-liveness" => self.core_liveness = positive(rest)?,
             "liveness" => self.liveness = positive(rest)?,
-            "service" => self.service = positive(rest)?,
-            "patience" => self.patience = positive(rest)?,
+            "service-timeout" => self.service_timeout = positive(rest)?,
+            "stall-timeout" => self.stall_timeout = positive(rest)?,
             "at" => self.faults.push(interval(rest)?),
             word if self.mix.read_line(word, rest)? => {}
-            other => return Err(format!("`{other}` is no setting; faults begin with `at`")),
+            other => return Err(format!("unknown setting `{other}`; a fault line starts with `at`")),
         }
         Ok(())
     }
 }
 
 fn interval(text: &str) -> Result<Interval, String> {
-    let shape = || "a fault is `at TIME for TIME KIND WHO`".to_owned();
-    let (at, rest) = text.split_once(" for ").ok_or_else(shape)?;
-    let (lasts, rest) = rest.trim().split_once(' ').ok_or_else(shape)?;
+    let usage = || "expected `at TIME for TIME KIND ARGS`".to_owned();
+    let (at, rest) = text.split_once(" for ").ok_or_else(usage)?;
+    let (lasts, rest) = rest.trim().split_once(' ').ok_or_else(usage)?;
     let (kind, who) = rest.trim().split_once(' ').unwrap_or((rest.trim(), ""));
-    Ok(Interval { at: millis(at)?, lasts: millis(lasts)?, fault: Fault::parse(kind, who.trim())? })
+    Ok(Interval { at: millis(at)?, duration: millis(lasts)?, fault: Fault::parse(kind, who.trim())? })
 }
 
 pub(super) fn groups(text: &str) -> Result<Vec<Vec<String>>, String> {
     let groups = text.split('|').map(names).collect::<Result<Vec<_>, _>>()?;
     if groups.len() < 2 {
-        return Err("groups are separated by `|`, and there are at least two".to_owned());
+        return Err("expected at least two groups, separated by `|`".to_owned());
     }
-    no_repeats(groups.iter().flatten())?;
+    check_unique(groups.iter().flatten())?;
     Ok(groups)
 }
 
 pub(super) fn names(text: &str) -> Result<Vec<String>, String> {
     let names = text.split_whitespace().map(name).collect::<Result<Vec<_>, _>>()?;
     if names.is_empty() {
-        return Err("a name is missing".to_owned());
+        return Err("expected a host name".to_owned());
     }
-    no_repeats(names.iter())?;
+    check_unique(names.iter())?;
     Ok(names)
 }
 
-pub(super) fn no_repeats<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), String> {
+pub(super) fn check_unique<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), String> {
     let mut names: Vec<&String> = names.collect();
     names.sort();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(format!("`{}` is there twice", pair[0])),
+        Some(pair) => Err(format!("`{}` is listed twice", pair[0])),
         None => Ok(()),
     }
 }
@@ -126,39 +126,39 @@ pub(super) fn name(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is no number that fits here"))
+    text.trim().parse().map_err(|_| format!("invalid number {text:?}: expected an integer in the setting's range"))
 }
 
 pub(super) fn range<T: PartialOrd>(
     text: &str,
-    one: impl Fn(&str) -> Result<T, String>,
+    parse_bound: impl Fn(&str) -> Result<T, String>,
 ) -> Result<RangeInclusive<T>, String> {
-    let (from, to) = text.split_once("..").ok_or("a range is `FROM..TO`")?;
-    let (from, to) = (one(from)?, one(to)?);
+    let (from, to) = text.split_once("..").ok_or("expected a range `FROM..TO`")?;
+    let (from, to) = (parse_bound(from)?, parse_bound(to)?);
     if from > to { Err("the range ends before it begins".to_owned()) } else { Ok(from..=to) }
 }
 
 fn positive(text: &str) -> Result<Millis, String> {
     match millis(text)? {
-        Millis(0) => Err("it must be more than nothing".to_owned()),
+        Millis(0) => Err("the duration must be greater than zero".to_owned()),
         some => Ok(some),
     }
 }
 
-/// `250ms`, `2s`, `2.25s`.
+/// Parses a duration such as `250ms`, `2s` or `2.25s`.
 pub(super) fn millis(text: &str) -> Result<Millis, String> {
     let text = text.trim();
-    let bad = || format!("{text:?} is no time: `250ms`, `2s` or `2.25s`");
+    let invalid = || format!("invalid time {text:?}: expected a value like `250ms`, `2s` or `2.25s`");
     if let Some(number) = text.strip_suffix("ms") {
-        return number.parse().map(Millis).map_err(|_| bad());
+        return number.parse().map(Millis).map_err(|_| invalid());
     }
-    let seconds = text.strip_suffix('s').ok_or_else(bad)?;
+    let seconds = text.strip_suffix('s').ok_or_else(invalid)?;
     let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
     if !digits(whole) || !digits(fraction) || fraction.len() > 3 {
-        return Err(bad());
+        return Err(invalid());
     }
-    let whole: u64 = whole.parse().map_err(|_| bad())?;
-    let fraction: u64 = format!("{fraction:0<3}").parse().map_err(|_| bad())?;
-    whole.checked_mul(1000).and_then(|ms| ms.checked_add(fraction)).map(Millis).ok_or_else(bad)
+    let whole: u64 = whole.parse().map_err(|_| invalid())?;
+    let fraction: u64 = format!("{fraction:0<3}").parse().map_err(|_| invalid())?;
+    whole.checked_mul(1000).and_then(|ms| ms.checked_add(fraction)).map(Millis).ok_or_else(invalid)
 }

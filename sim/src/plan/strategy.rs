@@ -1,29 +1,40 @@
-//! Plans for proptest: random ones, which shrink the way that [`crate::shrink`] does.
+//! A proptest strategy for plans, which shrinks with [`crate::shrink`].
 //!
-//! Whether a smaller plan fails as the first one did is up to the test, which sees the verdict: see [`crate::check`].
+//! The test decides whether a smaller plan fails in the same way, since only it sees the verdict; see [`crate::check`].
 
 use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use rand::{Rng, RngExt};
 
 use super::{Fault, HostFault, Plan};
-use crate::random::stream;
+use crate::random::seeded_rng;
 use crate::shrink::Shrinker;
 
-/// Settings that any plan may have from any other. The rest depends on each other: how long elections take, say, on how far the servers
-/// are from each other.
-const FREE: [&str; 10] = ["clients", "messages", "body", "pace", "memory", "segment", "cache", "keep", "work", "sync"];
+/// Settings that can be copied between plans. Others depend on each other, such as the election timeout and the
+/// latency.
+const INDEPENDENT_SETTINGS: [&str; 10] = [
+    "clients",
+    "messages",
+    "payload",
+    "send-interval",
+    "payload-cache",
+    "segment-bytes",
+    "cache-bytes",
+    "retain-entries",
+    "blocking-delay",
+    "sync-time",
+];
 
-/// Random plans: what seeds grow into, and two of them crossed.
+/// Generates plans from random seeds. About half are a crossover of two plans.
 #[derive(Debug, Clone, Copy)]
 pub struct Plans {
-    /// What a seed grows into.
-    pub of: fn(u64) -> Plan,
+    /// Generates the plan for a seed.
+    pub generate: fn(u64) -> Plan,
 }
 
 impl Default for Plans {
     fn default() -> Self {
-        Self { of: Plan::from_seed }
+        Self { generate: Plan::from_seed }
     }
 }
 
@@ -33,36 +44,36 @@ impl Strategy for Plans {
 
     fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
         let (seed, other) = (runner.rng().next_u64(), runner.rng().next_u64());
-        // The lowest bit of the other one says whether there is one.
-        let plan = (self.of)(seed);
-        let plan = if other & 1 == 0 { plan } else { crossed(&plan, &(self.of)(other)) };
+        // The lowest bit of the second seed decides whether to cross over.
+        let plan = (self.generate)(seed);
+        let plan = if other & 1 == 0 { plan } else { crossover(&plan, &(self.generate)(other)) };
         Ok(PlanTree { current: plan.clone(), shrinker: Shrinker::new(plan), proposed: false })
     }
 }
 
-/// The first plan with some settings and some faults of the second. It has only faults that any plan can bear any
-/// number of: hosts that go down and come back, links and clocks.
-fn crossed(one: &Plan, other: &Plan) -> Plan {
-    let mut random = stream(one.seed, "plan: crossing");
+/// Returns `base` with some settings and faults of `other`. Only host, network and clock faults are copied, because any
+/// plan tolerates any number of them.
+fn crossover(base: &Plan, other: &Plan) -> Plan {
+    let mut rng = seeded_rng(base.seed, "plan: crossing");
     let theirs = other.to_string();
     let mut text = String::new();
-    for line in one.to_string().lines() {
+    for line in base.to_string().lines() {
         let word = line.split(' ').next().unwrap_or_default();
-        let is_there = |line: &&str| line.split(' ').next() == Some(word);
-        let line = match theirs.lines().find(is_there) {
-            Some(theirs) if FREE.contains(&word) && random.random_bool(0.5) => theirs,
+        let same_keyword = |line: &&str| line.split(' ').next() == Some(word);
+        let line = match theirs.lines().find(same_keyword) {
+            Some(theirs) if INDEPENDENT_SETTINGS.contains(&word) && rng.random_bool(0.5) => theirs,
             _ => line,
         };
         text.push_str(line);
         text.push('\n');
     }
-    // Both are plans, so a line of either is a line of one.
-    let mut plan = text.parse().unwrap_or_else(|_| one.clone());
+    // Every line comes from a valid plan, so parsing should not fail.
+    let mut plan = text.parse().unwrap_or_else(|_| base.clone());
     for interval in &other.faults {
-        // The bounds of the other plan were drawn with its ambushes in mind.
+        // Ambushes need longer liveness bounds, which the base plan may not have.
         let is_ambush = matches!(interval.fault, Fault::Host(HostFault::Ambush(_)));
-        let bearable = !is_ambush && matches!(interval.fault, Fault::Host(_) | Fault::Network(_) | Fault::Clock(_));
-        if bearable && interval.at < plan.duration && random.random_bool(0.5) {
+        let is_safe = !is_ambush && matches!(interval.fault, Fault::Host(_) | Fault::Network(_) | Fault::Clock(_));
+        if is_safe && interval.at < plan.duration && rng.random_bool(0.5) {
             plan.faults.push(interval.clone());
         }
     }
@@ -70,17 +81,17 @@ fn crossed(one: &Plan, other: &Plan) -> Plan {
     plan
 }
 
-/// A plan and the smaller ones that are left to try.
+/// A generated plan and its shrinking state.
 #[derive(Debug, Clone)]
 pub struct PlanTree {
     shrinker: Shrinker,
     current: Plan,
-    /// Whether `current` is a proposal whose end is not known.
+    /// Whether `current` is a candidate whose result is not known yet.
     proposed: bool,
 }
 
 impl PlanTree {
-    /// To the next proposal, or back to the smallest plan that failed.
+    /// Moves to the next candidate, or back to the smallest failing plan if none is left.
     fn advance(&mut self) -> bool {
         self.proposed = match self.shrinker.propose() {
             Some(plan) => {
@@ -103,7 +114,7 @@ impl ValueTree for PlanTree {
         self.current.clone()
     }
 
-    /// The current plan failed.
+    /// Called when the current plan failed.
     fn simplify(&mut self) -> bool {
         if self.proposed {
             self.shrinker.still_fails();
@@ -111,7 +122,7 @@ impl ValueTree for PlanTree {
         self.advance()
     }
 
-    /// The current plan passed.
+    /// Called when the current plan passed.
     fn complicate(&mut self) -> bool {
         self.proposed && self.advance()
     }
@@ -124,22 +135,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plans_differ_and_have_no_more_than_a_plan_can_bear() {
+    fn crossover_keeps_servers_and_disk_faults() {
         let mut runner = TestRunner::deterministic();
         let mut crossed = 0;
         for _ in 0..200 {
             let plan = Plans::default().new_tree(&mut runner).unwrap().current();
-            let grown = Plan::from_seed(plan.seed);
-            crossed += u32::from(plan != grown);
+            let generated = Plan::from_seed(plan.seed);
+            crossed += u32::from(plan != generated);
             let disks = |plan: &Plan| plan.faults.iter().filter(|i| matches!(i.fault, Fault::Disk(_))).count();
-            assert_eq!((disks(&plan), &plan.servers), (disks(&grown), &grown.servers));
+            assert_eq!((disks(&plan), &plan.servers), (disks(&generated), &generated.servers));
             assert_eq!(plan.to_string().parse::<Plan>(), Ok(plan));
         }
         assert!((50..150).contains(&crossed), "{crossed}");
     }
 
     #[test]
-    fn proptest_ends_with_a_small_plan_that_fails() {
+    fn proptest_shrinks_to_a_minimal_plan() {
         let config = Config { failure_persistence: None, max_shrink_iters: u32::MAX, ..Config::default() };
         let rng = TestRng::deterministic_rng(config.rng_algorithm);
         let mut runner = TestRunner::new_with_rng(config, rng);

@@ -1,4 +1,4 @@
-//! Text and back, and that every line stands alone.
+//! Tests of plan parsing and formatting.
 
 use proptest::prelude::*;
 
@@ -119,7 +119,7 @@ fn fault() -> impl Strategy<Value = Fault> {
 }
 
 fn plan() -> impl Strategy<Value = Plan> {
-    let interval = (millis(), millis(), fault()).prop_map(|(at, lasts, fault)| Interval { at, lasts, fault });
+    let interval = (millis(), millis(), fault()).prop_map(|(at, lasts, fault)| Interval { at, duration: lasts, fault });
     let cluster = (any::<u64>(), names(1), any::<u32>(), any::<u32>(), span(any::<u64>()));
     let delays = (span(millis()), span(millis()), span(millis()), span(millis()));
     let settings = (any::<u64>(), 4096u64..=1 << 30, any::<u64>(), any::<u64>(), span(positive()), names(0));
@@ -127,24 +127,46 @@ fn plan() -> impl Strategy<Value = Plan> {
     let core = (prop::collection::btree_set(name(), 0..4), super::mix::tests::mix());
     (cluster, settings, delays, phases, core, prop::collection::vec(interval, 0..8)).prop_map(
         |(
-            (seed, servers, clients, messages, body),
-            (memory, segment, cache, keep, election, spares),
-            (pace, latency, work, sync),
-            (tick, duration, core_liveness, liveness, service, patience),
+            (seed, servers, clients, messages, payload),
+            (payload_cache, segment_bytes, cache_bytes, retain_entries, election_timeout, spares),
+            (send_interval, latency, blocking_delay, sync_time),
+            (tick, duration, core_liveness, liveness, service_timeout, stall_timeout),
             (core, mix),
             faults,
         )| {
             let core = core.into_iter().collect();
-            let plan = Plan { seed, servers, clients, messages, body, memory, segment, cache, ..Plan::default() };
-            let plan = Plan { pace, keep, spares, latency, work, sync, tick, duration, liveness, faults, ..plan };
-            Plan { core, core_liveness, service, patience, mix, election, ..plan }
+            let plan = Plan {
+                seed,
+                servers,
+                clients,
+                messages,
+                payload,
+                payload_cache,
+                segment_bytes,
+                cache_bytes,
+                ..Plan::default()
+            };
+            let plan = Plan {
+                send_interval,
+                retain_entries,
+                spares,
+                latency,
+                blocking_delay,
+                sync_time,
+                tick,
+                duration,
+                liveness,
+                faults,
+                ..plan
+            };
+            Plan { core, core_liveness, service_timeout, stall_timeout, mix, election_timeout, ..plan }
         },
     )
 }
 
 proptest! {
     #[test]
-    fn a_plans_text_parses_back_to_the_plan(plan in plan()) {
+    fn plan_text_round_trips(plan in plan()) {
         prop_assert_eq!(plan.to_string().parse::<Plan>(), Ok(plan));
     }
 
@@ -158,62 +180,62 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_the_parser_panic(text in "(at|for|seed|body|hold|loss|delay|one-way|clock-jump|flip|io-errors|read|>|%|a|\\||[0-9.]{1,24}|ms|s|\\.\\.| |\n){0,40}") {
+    fn parser_never_panics(text in "(at|for|seed|body|hold|loss|delay|one-way|clock-jump|flip|io-errors|read|>|%|a|\\||[0-9.]{1,24}|ms|s|\\.\\.| |\n){0,40}") {
         let _ = text.parse::<Plan>();
     }
 }
 
 #[test]
-fn a_persons_plan_is_read() {
+fn parses_handwritten_plan() {
     let text = "# the leader dies\n\nseed 7\n  at 2.1s for 1.3s crash a\nat 500ms for 2s partition a | b c\nat 1s for 0s power-cut\n";
     let plan: Plan = text.parse().unwrap();
     assert_eq!((plan.seed, plan.clients), (7, Plan::default().clients));
     assert_eq!(
         plan.faults[0],
-        Interval { at: Millis(2100), lasts: Millis(1300), fault: Fault::Host(HostFault::Crash("a".into())) }
+        Interval { at: Millis(2100), duration: Millis(1300), fault: Fault::Host(HostFault::Crash("a".into())) }
     );
     assert_eq!(plan.faults[1].to_string(), "at 500ms for 2s partition a | b c");
     assert!(plan.warnings().is_empty());
 }
 
 #[test]
-fn what_is_no_plan_is_refused_with_its_line() {
-    for (text, problem) in [
-        ("sead 1", "no setting"),
-        ("seed x", "no number"),
+fn invalid_plan_error_names_the_line() {
+    for (text, expected) in [
+        ("sead 1", "unknown setting"),
+        ("seed x", "invalid number"),
         ("seed 1\nseed 2", "twice"),
-        ("body 9..3", "ends before"),
-        ("latency 1..2", "no time"),
-        ("tick 0s", "more than nothing"),
+        ("payload 9..3", "ends before"),
+        ("latency 1..2", "invalid time"),
+        ("tick 0s", "greater than zero"),
         ("at 1s crash a", "at TIME for TIME"),
-        ("at 1s for 1s explode a", "no kind of fault"),
-        ("at 1s for 1s crash", "not a name"),
+        ("at 1s for 1s explode a", "unknown fault"),
+        ("at 1s for 1s crash", "name"),
         ("at 1s for 1s partition a b", "at least two"),
         ("at 1s for 1s partition a | a", "twice"),
-        ("at 1.2345s for 1s crash a", "no time"),
+        ("at 1.2345s for 1s crash a", "invalid time"),
         ("servers a a", "twice"),
-        ("servers a leader", "stands for"),
+        ("servers a leader", "is reserved"),
         ("at 1s for 1s one-way a b", "one-way"),
         ("at 1s for 1s one-way a > a", "twice"),
-        ("at 1s for 1s loss 5 a | b", "no share"),
+        ("at 1s for 1s loss 5 a | b", "invalid percentage"),
         ("at 1s for 1s loss 101% a | b", "at most 100%"),
         ("at 1s for 1s delay 5ms a | b", "a range"),
-        ("at 1s for 1s io-errors a 5%", "WHO read 5%"),
-        ("at 1s for 1s io-errors a append 5%", "none of `read`, `write`"),
-        ("at 1s for 1s flip a", "WHO log|"),
-        ("at 1s for 1s flip a everything", "none of `log`"),
-        ("at 1s for 1s full-disk a 1KiB", "no number"),
+        ("at 1s for 1s io-errors a 5%", "HOST read 5%"),
+        ("at 1s for 1s io-errors a append 5%", "one of `read`, `write`"),
+        ("at 1s for 1s flip a", "HOST log|"),
+        ("at 1s for 1s flip a everything", "one of `log`"),
+        ("at 1s for 1s full-disk a 1KiB", "invalid number"),
         ("at 1s for 1s clock-jump a 5s", "ahead"),
         ("at 1s for 1s clock-drift a +51%", "at most 50%"),
     ] {
         let error = text.parse::<Plan>().unwrap_err();
-        assert!(error.to_string().contains(problem), "{text:?}: {error}");
+        assert!(error.to_string().contains(expected), "{text:?}: {error}");
         assert_eq!(error.line, text.lines().count());
     }
 }
 
 #[test]
-fn the_leader_stands_in_one_group_only() {
+fn resolved_leader_is_in_one_group_only() {
     let plan: Plan = "at 1s for 1s partition leader | a b c\nat 2s for 1s crash leader".parse().unwrap();
     assert!(plan.warnings().is_empty());
     let with_b: Vec<String> = plan.faults.iter().map(|i| i.fault.with_leader("b").to_string()).collect();
@@ -221,7 +243,7 @@ fn the_leader_stands_in_one_group_only() {
 }
 
 #[test]
-fn what_has_no_effect_is_told() {
+fn warns_about_ineffective_faults() {
     let plan: Plan = "duration 5s\nat 1s for 1s crash z\nat 6s for 1s crash a".parse().unwrap();
     assert_eq!(plan.warnings().len(), 2);
 }

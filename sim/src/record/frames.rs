@@ -1,4 +1,4 @@
-//! From bytes to frames, and from what one end wrote to what the other end read.
+//! Reassembles written bytes into frames, and matches each frame to the read that completes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -6,30 +6,30 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use restante_proto::frame;
 
-use super::{Interpreter, Message, Recorded, Said, Sort};
+use super::{FrameDecoder, FrameSummary, Message, RecordedEvent, Traffic};
 use crate::history::SendKey;
 
-/// No frame of ours is larger; one that claims to be is none.
+/// A length above this means that the connection does not carry frames.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// How much of the first line is shown of what is not made of frames.
+/// Maximum length of the first line shown for unframed data.
 const LINE_BYTES_MAX: usize = 120;
 
-/// All connections, by their labels.
+/// The state of every connection, by label.
 #[derive(Debug, Default)]
-pub(super) struct Wires(BTreeMap<Arc<str>, Wire>);
+pub(super) struct Connections(BTreeMap<Arc<str>, Connection>);
 
 #[derive(Debug, Default)]
-struct Wire {
-    /// What whoever opened it writes, and the other direction.
-    out: Direction,
-    back: Direction,
-    form: Form,
+struct Connection {
+    /// Bytes written by the host that opened the connection.
+    outbound: Direction,
+    inbound: Direction,
+    framing: Framing,
 }
 
-/// What a connection's bytes are.
+/// Whether a connection carries frames or raw data such as HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Form {
-    /// Too few bytes have been written.
+enum Framing {
+    /// Too few bytes have been written to tell.
     #[default]
     Unknown,
     Frames,
@@ -39,30 +39,30 @@ enum Form {
 #[derive(Debug, Default)]
 struct Direction {
     buffer: BytesMut,
-    /// How many bytes are out of the buffer already.
+    /// Bytes already consumed from `buffer`.
     taken: u64,
-    /// Messages that have not been read: where each ends, and which.
-    waiting: VecDeque<(u64, usize)>,
+    /// The end offset and index of each message that has not been read yet.
+    unread: VecDeque<(u64, usize)>,
 }
 
-/// `client:port>server:port`: the two hosts.
-fn ends(connection: &str) -> Option<(&str, &str)> {
+/// Extracts the two host names from a `client:port>server:port` label.
+fn hosts_of(connection: &str) -> Option<(&str, &str)> {
     let (one, other) = connection.split_once('>')?;
     Some((one.rsplit_once(':')?.0, other.rsplit_once(':')?.0))
 }
 
-impl Wires {
-    /// Notes what was read, and that a connection begins.
-    pub(super) fn see(&mut self, ordinal: u64, event: &Recorded, messages: &mut [Message]) {
+impl Connections {
+    /// Handles connect and read events, marking messages as read.
+    pub(super) fn on_event(&mut self, ordinal: u64, event: &RecordedEvent, messages: &mut [Message]) {
         match &*event.kind {
-            // Ports are used again only when all have been.
-            "net.connected" => drop(self.0.insert(event.subject.clone(), Wire::default())),
+            // A label repeats only after the ports wrap around, so the old connection can be discarded.
+            "net.connected" => drop(self.0.insert(event.subject.clone(), Connection::default())),
             "net.read" => {
                 let (Some(offset), Some(bytes)) = (event.field("offset"), event.field("bytes")) else { return };
                 let Some(wire) = self.0.get_mut(&event.subject) else { return };
-                let Some((opener, _)) = ends(&event.subject) else { return };
-                let direction = if *opener == *event.host { &mut wire.back } else { &mut wire.out };
-                while let Some((_, message)) = direction.waiting.pop_front_if(|(end, _)| *end <= offset + bytes) {
+                let Some((opener, _)) = hosts_of(&event.subject) else { return };
+                let direction = if *opener == *event.host { &mut wire.inbound } else { &mut wire.outbound };
+                while let Some((_, message)) = direction.unread.pop_front_if(|(end, _)| *end <= offset + bytes) {
                     if let Some(message) = messages.get_mut(message) {
                         message.read = Some((event.at, ordinal));
                     }
@@ -72,72 +72,72 @@ impl Wires {
         }
     }
 
-    /// Takes the messages out of what `from` wrote; `found` keeps one and says which it is.
-    pub(super) fn written(
+    /// Extracts complete messages from the bytes that `from` wrote. `on_message` stores each one and returns its index.
+    pub(super) fn on_write(
         &mut self,
         from: &str,
         connection: &Arc<str>,
         bytes: &[u8],
-        interpreter: &mut dyn Interpreter,
-        mut found: impl FnMut(&str, u64, u64, Said) -> usize,
+        decoder: &mut dyn FrameDecoder,
+        mut on_message: impl FnMut(&str, u64, u64, FrameSummary) -> usize,
     ) {
-        let Some((opener, other)) = ends(connection) else { return };
+        let Some((opener, other)) = hosts_of(connection) else { return };
         let is_opener = from == opener;
         let to = if is_opener { other } else { opener };
-        let Wire { out, back, form } = self.0.entry(connection.clone()).or_default();
+        let Connection { outbound: out, inbound: back, framing } = self.0.entry(connection.clone()).or_default();
         let direction = if is_opener { out } else { back };
         direction.buffer.extend_from_slice(bytes);
-        if *form == Form::Unknown && is_opener {
+        if *framing == Framing::Unknown && is_opener {
             let Some(first) = direction.buffer.first_chunk::<4>() else { return };
-            match interpreter.prelude(first) {
+            match decoder.preamble_len(first) {
                 Some(skip) => {
-                    *form = Form::Frames;
+                    *framing = Framing::Frames;
                     let _ = direction.buffer.split_to(skip.min(4));
                     direction.taken += skip.min(4) as u64;
                 }
-                None => *form = Form::Raw,
+                None => *framing = Framing::Raw,
             }
         }
-        if *form == Form::Frames {
+        if *framing == Framing::Frames {
             loop {
                 let before = direction.buffer.len();
                 match frame::split(&mut direction.buffer, FRAME_BYTES_MAX) {
                     Ok(None) => break,
                     Ok(Some(frame)) => {
                         let taken = (before - direction.buffer.len()) as u64;
-                        let said = interpreter.said(connection, is_opener, &frame);
-                        direction.keep(taken, |offset, bytes| found(to, offset, bytes, said));
+                        let summary = decoder.summarize(connection, is_opener, &frame);
+                        direction.push_message(taken, |offset, bytes| on_message(to, offset, bytes, summary));
                     }
                     Err(_) => {
-                        *form = Form::Raw;
+                        *framing = Framing::Raw;
                         break;
                     }
                 }
             }
         }
-        if *form == Form::Raw && !direction.buffer.is_empty() {
+        if *framing == Framing::Raw && !direction.buffer.is_empty() {
             let bytes = direction.buffer.split();
-            let said = raw(&bytes);
-            direction.keep(bytes.len() as u64, |offset, bytes| found(to, offset, bytes, said));
+            let summary = summarize_raw(&bytes);
+            direction.push_message(bytes.len() as u64, |offset, bytes| on_message(to, offset, bytes, summary));
         }
     }
 }
 
 impl Direction {
-    fn keep(&mut self, bytes: u64, found: impl FnOnce(u64, u64) -> usize) {
-        let message = found(self.taken, bytes);
+    fn push_message(&mut self, bytes: u64, on_message: impl FnOnce(u64, u64) -> usize) {
+        let message = on_message(self.taken, bytes);
         self.taken += bytes;
-        self.waiting.push_back((self.taken, message));
+        self.unread.push_back((self.taken, message));
     }
 }
 
-/// HTTP, mostly: the first line, and the send that the body tells.
-fn raw(bytes: &[u8]) -> Said {
+/// Summarizes unframed data, usually HTTP, by its first line and the send key in its body.
+fn summarize_raw(bytes: &[u8]) -> FrameSummary {
     let line = bytes.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let text = String::from_utf8_lossy(&line[..line.len().min(LINE_BYTES_MAX)]).into_owned();
     let body = bytes.windows(4).position(|four| four == b"\r\n\r\n").map(|at| &bytes[at + 4..]);
-    let sends = body.and_then(|body| SendKey::of_body(body).0).into_iter().collect();
-    Said { sort: Sort::Client, text, sends }
+    let sends = body.and_then(|body| SendKey::from_payload(body).0).into_iter().collect();
+    FrameSummary { traffic: Traffic::Client, text, sends }
 }
 
 #[cfg(test)]
@@ -150,12 +150,12 @@ mod tests {
 
     struct Sizes;
 
-    impl Interpreter for Sizes {
-        fn prelude(&self, first: &[u8; 4]) -> Option<usize> {
+    impl FrameDecoder for Sizes {
+        fn preamble_len(&self, first: &[u8; 4]) -> Option<usize> {
             (first == b"RSTC").then_some(4)
         }
-        fn said(&mut self, _: &str, opener: bool, frame: &frame::Frame) -> Said {
-            Said::new(Sort::Other, format!("{opener} {}", frame.payload.len()))
+        fn summarize(&mut self, _: &str, opener: bool, frame: &frame::Frame) -> FrameSummary {
+            FrameSummary::new(Traffic::Other, format!("{opener} {}", frame.payload.len()))
         }
     }
 
@@ -184,14 +184,14 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_sent_with_its_last_byte_and_read_with_it_or_lost() {
+    fn message_is_timed_by_its_last_byte() {
         let recorder = Recorder::new(Box::new(Sizes));
         recorder.add(at(0), "client1", &Event::new("net.connected", LABEL, &[]));
         let mut bytes = b"RSTC".to_vec();
         frames(&mut bytes, &[10, 20, 30]);
         let ends = [4 + 15, 4 + 15 + 25, 4 + 15 + 25 + 35];
         assert_eq!(bytes.len(), ends[2]);
-        // The second one is written in two pieces, and the third is never read.
+        // The second frame is split over two writes, and the third is never read.
         write(&recorder, 1, "client1", 0, &bytes[..30]);
         write(&recorder, 2, "client1", 30, &bytes[30..]);
         read(&recorder, 5, "a", 0, ends[0] as u64 + 1);
@@ -204,7 +204,7 @@ mod tests {
             .take()
             .messages
             .iter()
-            .map(|m| (m.from.to_string(), m.to.to_string(), m.said.text.clone(), m.sent, m.written, m.read))
+            .map(|m| (m.from.to_string(), m.to.to_string(), m.summary.text.clone(), m.sent, m.written, m.read))
             .collect();
         let row = |from: &str, to: &str, text: &str, sent, written, read: Option<(u64, u64)>| {
             (from.into(), to.into(), text.to_owned(), at(sent), written, read.map(|(ms, ordinal)| (at(ms), ordinal)))
@@ -221,15 +221,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_made_of_frames_is_told_by_its_first_line() {
+    fn unframed_data_is_summarized_by_first_line() {
         let recorder = Recorder::new(Box::new(Sizes));
-        let (body, _) = SendKey { sender: "client1".into(), stream: 2, number: 3 }.body(40);
+        let (body, _) = SendKey { sender: "client1".into(), producer: 2, sequence: 3 }.payload(40);
         let request = [b"PUT /streams/7/3 HTTP/1.1\r\nhost: a\r\n\r\n", &body[..]].concat();
         write(&recorder, 1, "client1", 0, &request);
         write(&recorder, 2, "a", 0, b"HTTP/1.1 200 OK\r\n\r\n");
         let record = recorder.take();
-        assert_eq!(record.messages[0].said.text, "PUT /streams/7/3 HTTP/1.1");
-        assert_eq!(record.messages[0].said.sends[0].to_string(), "client1.2.3");
-        assert_eq!(record.messages[1].said.text, "HTTP/1.1 200 OK");
+        assert_eq!(record.messages[0].summary.text, "PUT /streams/7/3 HTTP/1.1");
+        assert_eq!(record.messages[0].summary.sends[0].to_string(), "client1.2.3");
+        assert_eq!(record.messages[1].summary.text, "HTTP/1.1 200 OK");
     }
 }

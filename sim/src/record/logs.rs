@@ -1,4 +1,4 @@
-//! What the code on the hosts logs, kept beside the events. It is in no hash: logging is for people.
+//! Captures the hosts' log output for a recording. Log lines are not part of the trace hash.
 
 use std::fmt::{self, Write as _};
 
@@ -8,15 +8,15 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::context;
 
-/// Runs `f`, and what its hosts log is recorded.
-pub(super) fn kept<R>(f: impl FnOnce() -> R) -> R {
-    tracing::subscriber::with_default(Logs, f)
+/// Runs `f` with log capture enabled on this thread.
+pub(super) fn capture<R>(f: impl FnOnce() -> R) -> R {
+    tracing::subscriber::with_default(LogCapture, f)
 }
 
-/// Takes what Restante itself logs; openraft and turmoil say more than anybody would read.
-struct Logs;
+/// Captures only Restante's own log lines; openraft and turmoil are too verbose.
+struct LogCapture;
 
-impl Subscriber for Logs {
+impl Subscriber for LogCapture {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::DEBUG && metadata.target().starts_with("restante")
     }

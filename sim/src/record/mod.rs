@@ -1,9 +1,7 @@
-//! A run's events in structure, for showing it: who saw what and when, what the servers logged, and the messages that
-//! the bytes on the wire were.
+//! Detailed recording of a run: its events, log lines and decoded network messages.
 //!
-//! Recording changes nothing: the hash over the events is the same with and without ([`crate::trace`]). It costs, so
-//! only [`record`] does it. Bytes are taken apart as they are written and then forgotten; a message is read when the
-//! other end has read its last byte.
+//! Recording does not change the [`crate::trace`] hash, but it is slow, so only [`record`] enables it. Bytes are
+//! decoded as they are written and then discarded. A message counts as read when the peer has read its last byte.
 
 mod frames;
 mod logs;
@@ -16,26 +14,26 @@ use std::time::Duration;
 
 use restante_proto::frame::Frame;
 
-use self::frames::Wires;
+use self::frames::Connections;
 use crate::history::SendKey;
 use crate::plan::Plan;
 use crate::run::{Outcome, run};
 use crate::scenario::Scenario;
-use crate::trace::{Event, Lines};
+use crate::trace::{Event, TraceOutput};
 
 /// Runs `plan` and records it.
-pub fn record(plan: &Plan, scenario: &dyn Scenario) -> (Outcome, Record) {
-    let recorder = Recorder::new(scenario.interpreter());
-    let outcome = logs::kept(|| run(plan, scenario, Lines::Record(recorder.clone())));
+pub fn record(plan: &Plan, scenario: &dyn Scenario) -> (Outcome, Recording) {
+    let recorder = Recorder::new(scenario.decoder());
+    let outcome = logs::capture(|| run(plan, scenario, TraceOutput::Record(recorder.clone())));
     (outcome, recorder.take())
 }
 
 /// One event of the trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recorded {
+pub struct RecordedEvent {
     /// The simulated time.
     pub at: Duration,
-    /// Who saw it; `-` is the runner.
+    /// The host that emitted the event; `-` is the runner.
     pub host: Arc<str>,
     /// See [`Event`].
     pub kind: Arc<str>,
@@ -47,13 +45,13 @@ pub struct Recorded {
     pub text: Arc<str>,
 }
 
-impl Recorded {
-    /// The field of that name.
+impl RecordedEvent {
+    /// The value of the field called `name`.
     pub fn field(&self, name: &str) -> Option<u64> {
         self.fields.iter().find(|(field, _)| **field == *name).map(|(_, value)| *value)
     }
 
-    /// The event's line, as a trace has it.
+    /// Formats the event as a trace line.
     pub fn line(&self, ordinal: u64) -> String {
         let fields: Vec<(&str, u64)> = self.fields.iter().map(|(name, value)| (&**name, *value)).collect();
         let event = Event { kind: &self.kind, subject: &self.subject, fields: &fields, text: &self.text };
@@ -63,29 +61,29 @@ impl Recorded {
     }
 }
 
-/// What a message is about.
+/// The category of a network message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sort {
-    /// Between a client and its server: requests, sends, deliveries, acknowledgements.
+pub enum Traffic {
+    /// Client traffic: requests, sends, deliveries and acks.
     Client,
-    /// Batches on their way to the leader.
+    /// Batches forwarded to the leader.
     Batch,
-    /// Entries to append, and the answers.
+    /// Raft appends with entries, and their responses.
     Append,
-    /// Appends without entries, and the answers.
+    /// Raft appends without entries, and their responses.
     Heartbeat,
-    /// Votes, and whether they would be given.
+    /// Votes and pre-votes.
     Vote,
-    /// Snapshots.
+    /// Snapshot transfers.
     Snapshot,
-    /// What a connection begins with, founding and joining.
+    /// Handshakes, bootstrap and join.
     Hello,
     /// Anything else.
     Other,
 }
 
-impl Sort {
-    /// All of them.
+impl Traffic {
+    /// All variants.
     pub const ALL: [Self; 8] = [
         Self::Client,
         Self::Batch,
@@ -97,7 +95,7 @@ impl Sort {
         Self::Other,
     ];
 
-    /// Its name for a person.
+    /// The label shown in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Client => "client traffic",
@@ -112,171 +110,171 @@ impl Sort {
     }
 }
 
-/// What a frame says.
+/// A decoded description of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
-    /// What it is about.
-    pub sort: Sort,
-    /// In short.
+pub struct FrameSummary {
+    /// The frame's category.
+    pub traffic: Traffic,
+    /// A one-line description.
     pub text: String,
-    /// The sends that it carries or answers.
+    /// The sends that the frame carries or answers.
     pub sends: Vec<SendKey>,
 }
 
-impl Said {
-    /// Something about no send in particular.
-    pub fn new(sort: Sort, text: impl Into<String>) -> Self {
-        Self { sort, text: text.into(), sends: Vec::new() }
+impl FrameSummary {
+    /// Creates a summary that refers to no sends.
+    pub fn new(traffic: Traffic, text: impl Into<String>) -> Self {
+        Self { traffic, text: text.into(), sends: Vec::new() }
     }
 }
 
-/// Knows what the frames of a scenario say. It is told of every frame in the order in which they were written, and
-/// may remember what it needs of earlier ones.
-pub trait Interpreter {
-    /// The first bytes of a connection of ours, in the direction of whoever opened it: so many are no frame. `None` if
-    /// what follows is not made of frames.
-    fn prelude(&self, first: &[u8; 4]) -> Option<usize>;
+/// Decodes a scenario's frames for display. It sees every frame in write order, so it can keep state.
+pub trait FrameDecoder {
+    /// Given the first bytes from a connection's opener, returns how many are a preamble before the frames, or `None`
+    /// if the connection is unframed.
+    fn preamble_len(&self, first: &[u8; 4]) -> Option<usize>;
 
-    /// What `frame` says, which was written on `connection` by the end that opened it (`opener`) or the other one.
-    fn said(&mut self, connection: &str, opener: bool, frame: &Frame) -> Said;
+    /// Describes `frame`. `opener` is true if the host that opened `connection` wrote it.
+    fn summarize(&mut self, connection: &str, opener: bool, frame: &Frame) -> FrameSummary;
 
-    /// The servers' names by incarnation, as far as frames told them.
-    fn incarnations(&self) -> BTreeMap<u64, String> {
+    /// The server names by replica id, as learned from frames.
+    fn replica_ids(&self) -> BTreeMap<u64, String> {
         BTreeMap::new()
     }
 }
 
-/// Knows nothing but that connections are made of frames without anything in front.
+/// A decoder that reports only each frame's kind and size, and expects no preamble.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Sizes;
+pub struct SizeDecoder;
 
-impl Interpreter for Sizes {
-    fn prelude(&self, _: &[u8; 4]) -> Option<usize> {
+impl FrameDecoder for SizeDecoder {
+    fn preamble_len(&self, _: &[u8; 4]) -> Option<usize> {
         Some(0)
     }
 
-    fn said(&mut self, _: &str, _: bool, frame: &Frame) -> Said {
-        Said::new(Sort::Other, format!("a frame of kind {} ({} B)", frame.kind, frame.payload.len()))
+    fn summarize(&mut self, _: &str, _: bool, frame: &Frame) -> FrameSummary {
+        FrameSummary::new(Traffic::Other, format!("a frame of kind {} ({} B)", frame.kind, frame.payload.len()))
     }
 }
 
-/// A frame, or one write where there are no frames.
+/// One frame, or one write on an unframed connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// Who wrote it.
+    /// The sending host.
     pub from: Arc<str>,
-    /// Whom it was for.
+    /// The receiving host.
     pub to: Arc<str>,
     /// The connection's label.
     pub connection: Arc<str>,
     /// When its last byte was written.
     pub sent: Duration,
-    /// The event that wrote it.
+    /// Ordinal of the write event.
     pub written: u64,
-    /// When its last byte was read, and the event that did.
+    /// The time and ordinal of the event that read its last byte, if any did.
     pub read: Option<(Duration, u64)>,
-    /// Where in its direction it began.
+    /// Byte offset within its direction of the connection.
     pub offset: u64,
-    /// How long it was.
+    /// Length in bytes.
     pub bytes: u64,
-    /// What it says.
-    pub said: Said,
+    /// The decoded description.
+    pub summary: FrameSummary,
 }
 
-/// A line that a host's code logged.
+/// A log line from a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Logged {
+pub struct LogLine {
     /// The simulated time.
     pub at: Duration,
-    /// After how many events.
+    /// Ordinal of the preceding event.
     pub after: u64,
-    /// Whose.
+    /// The host that logged the line.
     pub host: Arc<str>,
-    /// `ERROR`, `WARN`, `INFO`, `DEBUG`.
+    /// `ERROR`, `WARN`, `INFO` or `DEBUG`.
     pub level: &'static str,
-    /// The line.
+    /// The message and its fields.
     pub text: String,
 }
 
-/// A run in structure. The event at index 0 has ordinal 1.
+/// Everything recorded about a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Record {
-    /// Every event.
-    pub events: Vec<Recorded>,
-    /// Every message, in the order in which they were written.
+pub struct Recording {
+    /// All events. The event at index 0 has ordinal 1.
+    pub events: Vec<RecordedEvent>,
+    /// All network messages, in write order.
     pub messages: Vec<Message>,
-    /// What was logged.
-    pub logs: Vec<Logged>,
-    /// The servers' names by incarnation, as far as messages told them.
-    pub incarnations: BTreeMap<u64, String>,
+    /// All log lines.
+    pub logs: Vec<LogLine>,
+    /// The server names by replica id, as learned from messages.
+    pub replica_ids: BTreeMap<u64, String>,
 }
 
-impl Record {
-    /// The event of that ordinal.
-    pub fn event(&self, ordinal: u64) -> Option<&Recorded> {
+impl Recording {
+    /// Looks up an event by its ordinal.
+    pub fn event(&self, ordinal: u64) -> Option<&RecordedEvent> {
         self.events.get(usize::try_from(ordinal.checked_sub(1)?).ok()?)
     }
 }
 
-/// Where a trace records to: cheap to clone.
+/// A shared handle that builds a [`Recording`]. Cloning is cheap.
 #[derive(Clone)]
 pub struct Recorder(Rc<RefCell<State>>);
 
 struct State {
-    record: Record,
+    record: Recording,
     texts: BTreeMap<String, Arc<str>>,
-    wires: Wires,
-    interpreter: Box<dyn Interpreter>,
+    connections: Connections,
+    decoder: Box<dyn FrameDecoder>,
 }
 
 impl Recorder {
-    /// One that has frames explained by `interpreter`.
-    pub fn new(interpreter: Box<dyn Interpreter>) -> Self {
+    /// Creates a recorder that describes frames with `decoder`.
+    pub fn new(decoder: Box<dyn FrameDecoder>) -> Self {
         Self(Rc::new(RefCell::new(State {
-            record: Record::default(),
+            record: Recording::default(),
             texts: BTreeMap::new(),
-            wires: Wires::default(),
-            interpreter,
+            connections: Connections::default(),
+            decoder,
         })))
     }
 
-    /// What was recorded. The recorder is empty after that.
-    pub fn take(&self) -> Record {
+    /// Takes the recording and leaves the recorder empty.
+    pub fn take(&self) -> Recording {
         let mut state = self.0.borrow_mut();
         let mut record = std::mem::take(&mut state.record);
-        record.incarnations = state.interpreter.incarnations();
+        record.replica_ids = state.decoder.replica_ids();
         record
     }
 
     pub(crate) fn add(&self, at: Duration, host: &str, event: &Event<'_>) {
         let state = &mut *self.0.borrow_mut();
-        let recorded = Recorded {
+        let recorded = RecordedEvent {
             at,
             host: text(&mut state.texts, host),
             kind: text(&mut state.texts, event.kind),
             subject: text(&mut state.texts, event.subject),
             fields: event.fields.iter().map(|(name, value)| (text(&mut state.texts, name), *value)).collect(),
-            // Mostly empty or never the same twice.
+            // Non-empty texts rarely repeat, so interning them would not help.
             text: if event.text.is_empty() { text(&mut state.texts, "") } else { event.text.into() },
         };
         state.record.events.push(recorded);
         let (ordinal, messages) = (state.record.events.len() as u64, &mut state.record.messages);
         if let Some(event) = state.record.events.last() {
-            state.wires.see(ordinal, event, messages);
+            state.connections.on_event(ordinal, event, messages);
         }
     }
 
-    /// The bytes of the `net.write` that comes next.
+    /// Records written bytes. Must be called just before the matching `net.write` event is added.
     pub(crate) fn write(&self, at: Duration, host: &str, connection: &str, bytes: &[u8]) {
         let state = &mut *self.0.borrow_mut();
         let from = text(&mut state.texts, host);
         let connection = text(&mut state.texts, connection);
         let ordinal = state.record.events.len() as u64 + 1;
-        let State { record, texts, wires, interpreter } = state;
-        wires.written(&from, &connection, bytes, &mut **interpreter, |to, offset, bytes, said| {
+        let State { record, texts, connections, decoder } = state;
+        connections.on_write(&from, &connection, bytes, &mut **decoder, |to, offset, bytes, summary| {
             let to = text(texts, to);
             let (from, connection) = (from.clone(), connection.clone());
-            let message = Message { from, to, connection, sent: at, written: ordinal, read: None, offset, bytes, said };
+            let message =
+                Message { from, to, connection, sent: at, written: ordinal, read: None, offset, bytes, summary };
             record.messages.push(message);
             record.messages.len() - 1
         });
@@ -285,11 +283,11 @@ impl Recorder {
     pub(crate) fn log(&self, at: Duration, host: &str, level: &'static str, line: String) {
         let state = &mut *self.0.borrow_mut();
         let (host, after) = (text(&mut state.texts, host), state.record.events.len() as u64);
-        state.record.logs.push(Logged { at, after, host, level, text: line });
+        state.record.logs.push(LogLine { at, after, host, level, text: line });
     }
 }
 
-/// The one copy of a text.
+/// Interns a string.
 fn text(texts: &mut BTreeMap<String, Arc<str>>, wanted: &str) -> Arc<str> {
     if let Some(text) = texts.get(wanted) {
         return text.clone();

@@ -1,4 +1,4 @@
-//! What the page is given: columns of numbers, with every text once.
+//! The report page's data, in columns with interned strings.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -11,18 +11,18 @@ use serde::Serialize;
 
 use crate::history::SendKey;
 use crate::plan::Plan;
-use crate::record::{Message, Record, Sort};
+use crate::record::{Message, Recording, Traffic};
 use crate::run::{Outcome, Verdict};
-use crate::story::{Kind, SpanKind, Story};
+use crate::story::{Kind, SpanKind, Timeline};
 
-/// More messages than these are not all shown.
+/// Maximum number of network messages in a report.
 const MESSAGES_MAX: usize = 300_000;
-/// More trace lines than these are not all there.
+/// Maximum number of trace lines in a report.
 const LINES_MAX: usize = 500_000;
-/// Lines that are packed together: what is unpacked for a click.
+/// Trace lines per compressed chunk. The page decompresses chunks on demand.
 const LINES_PER_CHUNK: usize = 1000;
 
-/// Everything that the page shows. Times are microseconds; lists of times and ordinals hold differences.
+/// The JSON embedded in the page. Times are in microseconds, and columns of times and ordinals are delta-encoded.
 #[derive(Debug, Serialize)]
 pub(super) struct Data {
     verdict: &'static str,
@@ -51,7 +51,7 @@ pub(super) struct Data {
 #[derive(Debug, Default, Serialize)]
 struct Messages {
     sent: Vec<u64>,
-    /// How long it took; -1 if it was never read, -2 if the run ended before it could be.
+    /// Time until the message was read; -1 if it was lost, -2 if the run ended first.
     took: Vec<i64>,
     from: Vec<usize>,
     to: Vec<usize>,
@@ -84,7 +84,7 @@ struct FocusData {
     sends: Vec<usize>,
 }
 
-/// Trace lines, packed (deflate, base64), [`LINES_PER_CHUNK`] in each.
+/// Trace lines in chunks of [`LINES_PER_CHUNK`], deflated and base64-encoded.
 #[derive(Debug, Default, Serialize)]
 struct Lines {
     first: u64,
@@ -92,18 +92,18 @@ struct Lines {
     chunks: Vec<String>,
 }
 
-/// Gives every text a number.
+/// Assigns consecutive indexes to distinct values.
 #[derive(Debug)]
-struct Numbers<T>(BTreeMap<T, usize>);
+struct Interner<T>(BTreeMap<T, usize>);
 
-impl<T> Default for Numbers<T> {
+impl<T> Default for Interner<T> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<T: Ord> Numbers<T> {
-    fn of(&mut self, value: T) -> usize {
+impl<T: Ord> Interner<T> {
+    fn intern(&mut self, value: T) -> usize {
         let next = self.0.len();
         *self.0.entry(value).or_insert(next)
     }
@@ -115,12 +115,12 @@ impl<T: Ord> Numbers<T> {
     }
 }
 
-/// Makes differences of what ascends.
+/// Delta-encodes a non-decreasing sequence.
 #[derive(Debug, Default)]
-struct Difference(u64);
+struct DeltaEncoder(u64);
 
-impl Difference {
-    fn to(&mut self, value: u64) -> u64 {
+impl DeltaEncoder {
+    fn encode(&mut self, value: u64) -> u64 {
         let difference = value.saturating_sub(self.0);
         self.0 = self.0.max(value);
         difference
@@ -146,68 +146,70 @@ const KINDS: [Kind; 24] = [
     Kind::Damage,
     Kind::Logged,
     Kind::Warned,
-    Kind::Told,
+    Kind::Observed,
     Kind::Registered,
-    Kind::Moved,
+    Kind::Connected,
     Kind::Attached,
     Kind::Sent,
-    Kind::Receipt,
-    Kind::Refused,
+    Kind::PublishAck,
+    Kind::Rejected,
     Kind::Delivered,
-    Kind::Acknowledged,
+    Kind::Acked,
     Kind::Confirmed,
 ];
 
 impl Data {
-    pub(super) fn new(plan: &Plan, outcome: &Outcome, record: &Record, story: &Story, command: &str) -> Self {
-        let (mut texts, mut sends) = (Numbers::<&str>::default(), Numbers::<&SendKey>::default());
+    pub(super) fn new(plan: &Plan, outcome: &Outcome, record: &Recording, timeline: &Timeline, command: &str) -> Self {
+        let (mut texts, mut sends) = (Interner::<&str>::default(), Interner::<&SendKey>::default());
         let mut left_out = Vec::new();
-        let focus_at = story.focuses.first().map(|focus| focus.at);
-        let shown = shown(record, focus_at, &mut left_out);
-        // What was sent later than this could not be expected to arrive.
+        let focus_at = timeline.focuses.first().map(|focus| focus.at);
+        let shown = select_messages(record, focus_at, &mut left_out);
+        // Messages sent after this time may still have been in flight when the run ended.
         let expected =
             outcome.simulated.saturating_sub(Duration::from(*plan.latency.end()) + Duration::from_millis(20));
         let mut messages = Messages::default();
-        let (mut sent, mut written) = (Difference::default(), Difference::default());
+        let (mut sent, mut written) = (DeltaEncoder::default(), DeltaEncoder::default());
         for message in shown {
-            let (Some(from), Some(to)) = (story.lane(&message.from), story.lane(&message.to)) else { continue };
+            let (Some(from), Some(to)) = (timeline.lane(&message.from), timeline.lane(&message.to)) else { continue };
             let took = message.read.map(|(at, _)| micros(at.saturating_sub(message.sent)));
             let never = if message.sent > expected { -2 } else { -1 };
-            messages.sent.push(sent.to(micros(message.sent)));
+            messages.sent.push(sent.encode(micros(message.sent)));
             messages.took.push(took.map_or(never, |took| i64::try_from(took).unwrap_or(i64::MAX)));
             messages.from.push(from);
             messages.to.push(to);
-            messages.sort.push(Sort::ALL.iter().position(|sort| *sort == message.said.sort).unwrap_or_default());
-            messages.text.push(texts.of(&message.said.text));
-            messages.sends.push(message.said.sends.iter().map(|send| sends.of(send)).collect());
-            messages.wire.push(texts.of(&message.connection));
+            messages
+                .sort
+                .push(Traffic::ALL.iter().position(|sort| *sort == message.summary.traffic).unwrap_or_default());
+            messages.text.push(texts.intern(&message.summary.text));
+            messages.sends.push(message.summary.sends.iter().map(|send| sends.intern(send)).collect());
+            messages.wire.push(texts.intern(&message.connection));
             messages.offset.push(message.offset);
             messages.bytes.push(message.bytes);
-            messages.written.push(written.to(message.written));
+            messages.written.push(written.encode(message.written));
             messages.read.push(message.read.map_or(0, |(_, ordinal)| ordinal.saturating_sub(message.written)));
         }
         let mut moments = Moments::default();
-        let (mut at, mut ordinal) = (Difference::default(), Difference::default());
-        for moment in &story.moments {
-            moments.at.push(at.to(micros(moment.at)));
+        let (mut at, mut ordinal) = (DeltaEncoder::default(), DeltaEncoder::default());
+        for moment in &timeline.moments {
+            moments.at.push(at.encode(micros(moment.at)));
             moments.lane.push(moment.lane.map_or(-1, |lane| lane as i64));
-            // What is not listed is a client's.
+            // `Kind::Client` is not in `KINDS`, and takes the index after the last.
             moments.kind.push(KINDS.iter().position(|kind| *kind == moment.kind).unwrap_or(KINDS.len()));
-            moments.text.push(texts.of(&moment.text));
-            moments.send.push(moment.send.as_ref().map_or(-1, |send| sends.of(send) as i64));
-            moments.ordinal.push(ordinal.to(moment.ordinal));
+            moments.text.push(texts.intern(&moment.text));
+            moments.send.push(moment.send.as_ref().map_or(-1, |send| sends.intern(send) as i64));
+            moments.ordinal.push(ordinal.encode(moment.ordinal));
         }
-        let focuses = story.focuses.iter().map(|focus| FocusData {
-            promise: focus.promise.clone(),
+        let focuses = timeline.focuses.iter().map(|focus| FocusData {
+            promise: focus.guarantee.clone(),
             text: focus.text.clone(),
             at: micros(focus.at),
             moments: focus.moments.clone(),
-            sends: focus.sends.iter().map(|send| sends.of(send)).collect(),
+            sends: focus.sends.iter().map(|send| sends.intern(send)).collect(),
         });
         let focuses = focuses.collect();
         let trace = lines(record, focus_at, &mut left_out);
         Self {
-            verdict: kind_of(&outcome.verdict),
+            verdict: verdict_name(&outcome.verdict),
             sentence: outcome.verdict.to_string(),
             seed: plan.seed,
             hash: format!("{:016x}", outcome.hash),
@@ -215,15 +217,19 @@ impl Data {
             end: micros(outcome.simulated),
             plan: plan.to_string(),
             command: command.to_owned(),
-            lanes: story.lanes.iter().map(|lane| (lane.name.clone(), lane.is_server)).collect(),
-            faults: story
+            lanes: timeline.lanes.iter().map(|lane| (lane.name.clone(), lane.is_server)).collect(),
+            faults: timeline
                 .faults
                 .iter()
                 .map(|f| (micros(f.from), micros(f.to), f.kind.clone(), f.text.clone(), f.lanes.clone(), f.is_link))
                 .collect(),
-            spans: story.spans.iter().map(|s| (s.lane, micros(s.from), micros(s.to), span(s.kind))).collect(),
-            rules: story.rules.iter().map(|r| (r.lane, micros(r.from), micros(r.to), r.term, r.leader)).collect(),
-            sorts: Sort::ALL.iter().map(|sort| sort.name()).collect(),
+            spans: timeline.spans.iter().map(|s| (s.lane, micros(s.from), micros(s.to), span(s.kind))).collect(),
+            rules: timeline
+                .leadership
+                .iter()
+                .map(|r| (r.lane, micros(r.from), micros(r.to), r.term, r.leader))
+                .collect(),
+            sorts: Traffic::ALL.iter().map(|sort| sort.name()).collect(),
             kinds: KINDS.iter().chain([&Kind::Client]).map(|kind| kind.name()).collect(),
             texts: texts.in_order(str::to_owned),
             sends: sends.in_order(ToString::to_string),
@@ -236,7 +242,7 @@ impl Data {
     }
 }
 
-fn kind_of(verdict: &Verdict) -> &'static str {
+fn verdict_name(verdict: &Verdict) -> &'static str {
     match verdict {
         Verdict::Passed => "passed",
         Verdict::Safety(_) | Verdict::Disagreement(_) => "safety",
@@ -253,17 +259,17 @@ fn span(kind: SpanKind) -> &'static str {
     }
 }
 
-/// The messages that the page gets: all, or without heartbeats, or the ones around what it is about.
-fn shown<'a>(record: &'a Record, focus: Option<Duration>, left_out: &mut Vec<String>) -> Vec<&'a Message> {
+/// Selects at most [`MESSAGES_MAX`] messages. Drops heartbeats first, then messages far from `focus`.
+fn select_messages<'a>(record: &'a Recording, focus: Option<Duration>, left_out: &mut Vec<String>) -> Vec<&'a Message> {
     let mut messages: Vec<&Message> = record.messages.iter().collect();
     if messages.len() <= MESSAGES_MAX {
         return messages;
     }
-    messages.retain(|message| message.said.sort != Sort::Heartbeat);
+    messages.retain(|message| message.summary.traffic != Traffic::Heartbeat);
     left_out.push(format!("{} heartbeats", record.messages.len() - messages.len()));
     if messages.len() > MESSAGES_MAX {
         let middle = focus.map_or(messages.len(), |at| messages.partition_point(|message| message.sent <= at));
-        let range = around(middle, messages.len(), MESSAGES_MAX);
+        let range = window_around(middle, messages.len(), MESSAGES_MAX);
         let (from, to) = (messages[range.start].sent.as_secs_f64(), messages[range.end - 1].sent.as_secs_f64());
         left_out.push(format!("{} messages before {from:.3} s or after {to:.3} s", messages.len() - range.len()));
         messages = messages[range].to_vec();
@@ -271,27 +277,27 @@ fn shown<'a>(record: &'a Record, focus: Option<Duration>, left_out: &mut Vec<Str
     messages
 }
 
-/// At most `most` of `all` places, with `middle` near the end: what led there matters more than what followed.
-fn around(middle: usize, all: usize, most: usize) -> std::ops::Range<usize> {
-    let end = (middle + most / 5).clamp(most.min(all), all);
-    end.saturating_sub(most)..end
+/// A range of at most `max` of `all` indexes. `middle` is near its end, since causes matter more than consequences.
+fn window_around(middle: usize, all: usize, max: usize) -> std::ops::Range<usize> {
+    let end = (middle + max / 5).clamp(max.min(all), all);
+    end.saturating_sub(max)..end
 }
 
-fn lines(record: &Record, focus: Option<Duration>, left_out: &mut Vec<String>) -> Lines {
+fn lines(record: &Recording, focus: Option<Duration>, left_out: &mut Vec<String>) -> Lines {
     let all = record.events.len();
     let middle = focus.map_or(all, |at| record.events.partition_point(|event| event.at <= at));
-    let range = around(middle, all, LINES_MAX);
+    let range = window_around(middle, all, LINES_MAX);
     if range.len() < all {
-        left_out.push(format!("{} lines of the trace, before and after those around the verdict", all - range.len()));
+        left_out.push(format!("{} trace lines far from the failure", all - range.len()));
     }
     let first = range.start as u64 + 1;
     let ordinals: Vec<u64> = (first..first + range.len() as u64).collect();
     let packed: io::Result<Vec<String>> = ordinals.chunks(LINES_PER_CHUNK).map(|part| pack(record, part)).collect();
-    // Packing into memory does not fail.
+    // Compressing into memory cannot fail.
     Lines { first, per_chunk: LINES_PER_CHUNK, chunks: packed.unwrap_or_default() }
 }
 
-fn pack(record: &Record, ordinals: &[u64]) -> io::Result<String> {
+fn pack(record: &Recording, ordinals: &[u64]) -> io::Result<String> {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
     for ordinal in ordinals {
         let Some(event) = record.event(*ordinal) else { continue };
@@ -308,15 +314,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_of_too_much_is_around_what_matters() {
-        assert_eq!(around(100, 1000, 2000), 0..1000);
-        assert_eq!(around(500, 1000, 100), 420..520);
-        assert_eq!(around(1000, 1000, 100), 900..1000);
-        assert_eq!(around(0, 1000, 100), 0..100);
+    fn window_surrounds_the_focus() {
+        assert_eq!(window_around(100, 1000, 2000), 0..1000);
+        assert_eq!(window_around(500, 1000, 100), 420..520);
+        assert_eq!(window_around(1000, 1000, 100), 900..1000);
+        assert_eq!(window_around(0, 1000, 100), 0..100);
     }
 
     #[test]
-    fn packed_lines_are_the_trace() {
+    fn packed_lines_match_trace() {
         let plan: Plan = "seed 4\nclients 2\nmessages 5\nduration 1s".parse().unwrap();
         let (outcome, record) = crate::record::record(&plan, &crate::toy::Toy::default());
         let packed = lines(&record, None, &mut Vec::new());
@@ -325,7 +331,7 @@ mod tests {
             let bytes = base64::engine::general_purpose::STANDARD.decode(chunk).unwrap();
             flate2::read::DeflateDecoder::new(&bytes[..]).read_to_string(&mut unpacked).unwrap();
         }
-        let ring = crate::run::run(&plan, &crate::toy::Toy::default(), crate::trace::Lines::ring(usize::MAX));
+        let ring = crate::run::run(&plan, &crate::toy::Toy::default(), crate::trace::TraceOutput::ring(usize::MAX));
         assert_eq!(outcome.hash, ring.hash);
         assert_eq!(unpacked.lines().map(str::to_owned).collect::<Vec<_>>(), ring.lines);
     }

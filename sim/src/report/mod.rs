@@ -1,18 +1,17 @@
-//! A run as one page that needs nothing else: a space-time diagram with a lane for every server and client.
+//! Renders a run as a self-contained HTML page: a space-time diagram with one lane per host.
 //!
-//! This side collects what is shown ([`data`]) and puts it into the page; drawing and everything that moves is in
-//! the scripts beside it (`page.js` is what the reader does), the looks are in `page.css`.
+//! [`data`] builds the embedded JSON. The scripts in this directory draw it, and `page.js` handles user input.
 
 mod data;
 
 use crate::plan::Plan;
-use crate::record::Record;
+use crate::record::Recording;
 use crate::run::Outcome;
-use crate::story::Story;
+use crate::story::Timeline;
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
-/// In this order: they share one scope.
+/// The scripts are concatenated into one scope, so their order matters.
 const SCRIPTS: [&str; 6] = [
     include_str!("model.js"),
     include_str!("view.js"),
@@ -22,35 +21,35 @@ const SCRIPTS: [&str; 6] = [
     include_str!("page.js"),
 ];
 
-/// The page for a run; `command` is what runs it again.
+/// Renders the report for a run. `command` is shown as the way to replay it.
 ///
 /// # Errors
-/// The text says what could not be encoded.
+/// If the data cannot be serialized as JSON.
 pub fn page(
     plan: &Plan,
     outcome: &Outcome,
-    record: &Record,
-    story: &Story,
+    record: &Recording,
+    timeline: &Timeline,
     command: &str,
 ) -> Result<String, serde_json::Error> {
-    let data = serde_json::to_string(&data::Data::new(plan, outcome, record, story, command))?;
+    let data = serde_json::to_string(&data::Data::new(plan, outcome, record, timeline, command))?;
     Ok(fill(&data, plan.seed))
 }
 
 fn fill(data: &str, seed: u64) -> String {
-    // Within a script element only `<` could end it.
+    // Escape `<`, so that the data cannot close its `<script>` element.
     let data = data.replace('<', "\\u003c");
     let script = SCRIPTS.concat();
     let parts = [("/*STYLE*/", STYLE), ("/*DATA*/", &data), ("/*SCRIPT*/", &script), ("/*SEED*/", &seed.to_string())];
     let mut page = String::with_capacity(PAGE.len() + STYLE.len() + script.len() + data.len());
     let mut rest = PAGE;
-    // In one pass, so that nothing within the data is taken for a place.
-    while let Some((at, (place, part))) =
+    // Substitute in one pass, so that text in the data is never mistaken for a placeholder.
+    while let Some((at, (placeholder, part))) =
         parts.iter().filter_map(|part| rest.find(part.0).map(|at| (at, part))).min_by_key(|(at, _)| *at)
     {
         page.push_str(&rest[..at]);
         page.push_str(part);
-        rest = &rest[at + place.len()..];
+        rest = &rest[at + placeholder.len()..];
     }
     page + rest
 }
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_in_the_data_ends_the_script_or_is_taken_for_a_place() {
+    fn data_cannot_end_script_or_match_placeholder() {
         let page = fill("{\"text\":\"</script> /*SCRIPT*/ /*DATA*/\"}", 77);
         assert!(page.contains("{\"text\":\"\\u003c/script> /*SCRIPT*/ /*DATA*/\"}"));
         assert_eq!(page.matches("/*DATA*/").count(), 1);
@@ -69,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_asks_for_nothing_from_elsewhere() {
+    fn page_is_self_contained() {
         for text in [PAGE, STYLE, &SCRIPTS.concat()] {
             for outside in ["http://", "https://", "@import", "src=", "fetch(", "XMLHttpRequest", "url("] {
                 assert!(!text.contains(outside), "{outside}");

@@ -1,57 +1,57 @@
-//! Backups that clients made during the run: a cluster is founded with each beside it.
+//! Checks each backup that a client takes, by restoring it outside the simulation.
 
 use rand::Rng as _;
 
 use super::{Runner, Verdict};
-use crate::history::{Backup, What};
-use crate::oracle::{Promise, Violation};
-use crate::random::stream;
+use crate::history::{Backup, Observation};
+use crate::oracle::{Guarantee, Violation};
+use crate::random::seeded_rng;
 use crate::scenario::Restored;
 use crate::trace::Event;
 
 impl Runner<'_> {
-    /// Notes what had been applied before the backups were asked for that were in the last step. To be called before it is read what
-    /// servers told in that step: some of it may have come later.
-    pub(super) fn note_backups(&mut self) {
+    /// For each backup requested in the last step, records the newest applied index. Must run before that step's server
+    /// events are read, since some may be later than the request.
+    pub(super) fn note_backup_requests(&mut self) {
         if self.plan.mix.backup == 0 {
             return;
         }
-        let Self { journal, heard, backups, fresh, .. } = self;
-        journal.look(*heard, |entries| {
+        let Self { journal, journal_cursor: heard, backups, fresh, .. } = self;
+        journal.read_from(*heard, |entries| {
             for entry in entries {
-                if let What::SavingBackup { question } = entry.what {
-                    backups.asked(question, fresh.newest());
+                if let Observation::SavingBackup { request } = entry.observation {
+                    backups.asked(request, fresh.newest());
                 }
             }
         });
     }
 
-    /// Judges those that were made in the last step. To be called before the journals are read any further.
-    pub(super) fn judge_backups(&mut self) -> Result<(), Verdict> {
+    /// Checks the backups completed in the last step. Must run before the journal cursor advances.
+    pub(super) fn check_backups(&mut self) -> Result<(), Verdict> {
         if self.plan.mix.backup == 0 {
             return Ok(());
         }
-        let made = self.journal.look(self.heard, |entries| -> Vec<(u64, Backup)> {
-            let made = |what: &What| match what {
-                What::SavedBackup { question, backup } => Some((*question, backup.clone())),
+        let saved = self.journal.read_from(self.journal_cursor, |entries| -> Vec<(u64, Backup)> {
+            let saved = |what: &Observation| match what {
+                Observation::SavedBackup { request, backup } => Some((*request, backup.clone())),
                 _ => None,
             };
-            entries.iter().filter_map(|entry| made(&entry.what)).collect()
+            entries.iter().filter_map(|entry| saved(&entry.observation)).collect()
         });
-        for (question, backup) in made {
-            let seed = stream(self.plan.seed, &format!("backup {question}")).next_u64();
-            let Some(found) = self.scenario.begin_with(backup.bytes(), seed, &self.plan) else { continue };
-            let judged = found.and_then(|found| self.judge_backup(question, &found));
-            let text = judged.as_ref().map_or_else(String::as_str, |()| "a cluster can begin with it");
-            self.context.trace(&Event { kind: "backup", subject: "", fields: &[("question", question)], text });
-            judged.map_err(|text| Verdict::Safety(vec![Violation { promise: Promise::Durable, text }]))?;
+        for (request, backup) in saved {
+            let seed = seeded_rng(self.plan.seed, &format!("backup {request}")).next_u64();
+            let Some(restored) = self.scenario.restore_backup(backup.bytes(), seed, &self.plan) else { continue };
+            let result = restored.and_then(|restored| self.check_backup(request, &restored));
+            let text = result.as_ref().map_or_else(String::as_str, |()| "restored successfully");
+            self.context.trace(&Event { kind: "backup", subject: "", fields: &[("question", request)], text });
+            result.map_err(|text| Verdict::Safety(vec![Violation { guarantee: Guarantee::Durable, text }]))?;
         }
         Ok(())
     }
 
-    fn judge_backup(&mut self, question: u64, found: &Restored) -> Result<(), String> {
-        let Self { backups, raft, office, .. } = self;
-        backups.made(question, found, |index| raft.digest_at(index))?;
-        office.holds(&found.contents).map_err(|why| format!("in a backup: {why}"))
+    fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String> {
+        let Self { backups, raft, model: office, .. } = self;
+        backups.made(request, restored, |index| raft.digest_at(index))?;
+        office.check_contents(&restored.contents).map_err(|reason| format!("in a backup: {reason}"))
     }
 }

@@ -1,4 +1,4 @@
-//! The hosts of a run: starting them, and taking them down in the ways that machines and processes go.
+//! Starts, stops, kills and pauses the hosts of a run.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,59 +11,60 @@ use restante_runtime::{BoxFuture, Disk, Host};
 use super::{Runner, Verdict};
 use crate::context::{HostIndex, RUNNER};
 use crate::disk::Drive;
-use crate::history::{Process, What};
+use crate::history::{Observation, Process};
 use crate::network::SimNetwork;
 use crate::plan::Fault;
-use crate::random::stream;
-use crate::scenario::{ClientSeat, Ending, OperatorSeat, ServerSeat, Signal};
+use crate::random::seeded_rng;
+use crate::scenario::{ClientContext, ExitError, OperatorContext, ServerContext, Signal};
 use crate::trace::Event;
 use crate::world::Scoped;
 
 /// All hosts, servers first, in the plan's order.
 #[derive(Debug, Default)]
-pub(super) struct Hosts(Vec<OneHost>);
+pub(super) struct Hosts(Vec<SimHost>);
 
 #[derive(Debug)]
-pub(super) struct OneHost {
+pub(super) struct SimHost {
     pub(super) name: String,
     pub(super) index: HostIndex,
-    /// A client has none.
+    /// `None` for clients.
     pub(super) drive: Option<Drive>,
-    /// How many faults keep it down.
+    /// Number of active faults that keep the host down.
     pub(super) down: u32,
-    /// How many faults hold its tasks.
+    /// Number of active faults that pause the host.
     pub(super) paused: u32,
-    /// Lives so far.
-    life: Rc<Cell<u32>>,
-    /// Its process is to start. Spares wait for it.
-    begin: Signal,
-    /// Whether its present life found that the cluster goes on without its disk.
+    /// Number of times the process has started.
+    generation: Rc<Cell<u32>>,
+    /// Raised when the process should start. Spares wait for an `add` fault.
+    start: Signal,
+    /// Raised when the current process learns that its replica was removed.
     retired: Rc<RefCell<Signal>>,
-    /// An operator wants it to leave, and once wanted so: then it may end by itself.
-    pub(super) leaves: bool,
+    /// Whether the host should be outside the cluster. `may_retire` stays set after any removal request, and permits
+    /// the process to exit.
+    pub(super) should_leave: bool,
     pub(super) may_retire: bool,
-    /// It belonged to the cluster before: it is told of all servers that there may be.
+    /// Whether the host joins an existing cluster, and is therefore configured with every possible server.
     rejoins: Rc<Cell<bool>>,
-    /// How its code ended, if it did.
-    pub(super) ended: Rc<RefCell<Option<Result<(), Ending>>>>,
-    /// Tells its present life to stop in good order.
+    /// The process's exit result, once it has exited.
+    pub(super) ended: Rc<RefCell<Option<Result<(), ExitError>>>>,
+    /// Requests a graceful shutdown of the current process.
     shutdown: Rc<RefCell<Signal>>,
-    /// How many faults want it stopped, and whether it is down for that.
-    stops: u32,
+    /// Number of active `stop` faults. `stopped` is set once the process is down because of them.
+    stop_faults: u32,
     stopped: bool,
-    /// When it starts again after its disk has failed it.
+    /// When to restart the process after it exited on a disk error.
     pub(super) restart_at: Option<Duration>,
 }
 
-/// The operator's host.
+/// The name of the operator's host.
 pub(super) const OPERATOR: &str = "operator";
 
 /// How a host goes down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
-    /// The machine loses its power. If `silent`, nobody hears of it.
+pub(super) enum Termination {
+    /// The machine loses power. If `silent`, peers see no connection close.
     PowerCut { silent: bool },
-    /// The process is killed. Its machine closes its connections and keeps what it wrote.
+    /// The process is killed. The OS closes its connections and keeps its writes.
     Killed,
 }
 
@@ -72,7 +73,7 @@ impl Hosts {
         self.0.iter().position(|host| host.name == name)
     }
 
-    pub(super) fn at(&mut self, at: usize) -> &mut OneHost {
+    pub(super) fn at(&mut self, at: usize) -> &mut SimHost {
         &mut self.0[at]
     }
 
@@ -85,7 +86,7 @@ impl Hosts {
     }
 
     /// Servers whose process runs.
-    pub(super) fn running(&self) -> impl Iterator<Item = &OneHost> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &SimHost> {
         self.0.iter().filter(|host| host.drive.is_some() && host.down == 0 && host.ended.borrow().is_none())
     }
 
@@ -94,64 +95,64 @@ impl Hosts {
         self.0.iter().filter_map(|host| host.drive.as_ref())
     }
 
-    /// A server that ended, or a client that failed.
-    pub(super) fn ended_by_itself(&self) -> Option<String> {
+    /// Describes the first server that exited unexpectedly or client that failed, if any.
+    pub(super) fn unexpected_exit(&self) -> Option<String> {
         self.0.iter().find_map(|host| {
             let ended = host.ended.borrow();
             if host.shutdown.borrow().is_raised() && *ended == Some(Ok(())) {
                 return None;
             }
             if host.has_retired() && !host.may_retire {
-                return Some(format!("{} found that its disk counts no more, and nobody removed it", host.name));
+                return Some(format!("{} retired its replica although it was never removed", host.name));
             }
             match (ended.as_ref()?, &host.drive) {
                 (Err(error), _) => Some(format!("{} ended: {error}", host.name)),
-                (Ok(()), Some(_)) => Some(format!("{} ended without having been told to", host.name)),
+                (Ok(()), Some(_)) => Some(format!("{} exited without a shutdown request", host.name)),
                 (Ok(()), None) => None,
             }
         })
     }
 
-    /// Whether all servers of these run that are to.
-    pub(super) fn servers_missing(&self, healthy: &[String]) -> Result<(), String> {
-        let runs = |host: &OneHost| host.down == 0 && host.ended.borrow().is_none();
-        let is_to_run = |host: &OneHost| healthy.contains(&host.name) && host.begin.is_raised() && !host.has_retired();
-        match self.0.iter().find(|host| is_to_run(host) && !runs(host)) {
+    /// Checks that every server in `healthy` that should be running is running.
+    pub(super) fn check_servers_running(&self, healthy: &[String]) -> Result<(), String> {
+        let runs = |host: &SimHost| host.down == 0 && host.ended.borrow().is_none();
+        let should_run = |host: &SimHost| healthy.contains(&host.name) && host.start.is_raised() && !host.has_retired();
+        match self.0.iter().find(|host| should_run(host) && !runs(host)) {
             Some(down) => Err(format!("{} is down", down.name)),
             None => Ok(()),
         }
     }
 
-    pub(super) fn clients_missing(&self) -> Result<(), String> {
+    pub(super) fn check_clients_exited(&self) -> Result<(), String> {
         let open = self.0.iter().filter(|host| host.drive.is_none() && host.ended.borrow().is_none());
         let names: Vec<&str> = open.map(|host| host.name.as_str()).collect();
-        if names.is_empty() { Ok(()) } else { Err(format!("{} have not closed", names.join(", "))) }
+        if names.is_empty() { Ok(()) } else { Err(format!("{} have not exited", names.join(", "))) }
     }
 }
 
-impl OneHost {
+impl SimHost {
     pub(super) fn has_retired(&self) -> bool {
         self.retired.borrow().is_raised()
     }
 
-    /// Which of its lives this is.
-    pub(super) fn life(&self) -> u32 {
-        self.life.get()
+    /// Number of times the process has started.
+    pub(super) fn generation(&self) -> u32 {
+        self.generation.get()
     }
 
-    /// The next life joins the cluster anew.
+    /// Makes the next process join the cluster as a new member.
     pub(super) fn rejoins(&mut self) {
         self.rejoins.set(true);
     }
 }
 
 impl Runner<'_> {
-    /// The process of a spare starts.
-    pub(super) fn begin_server(&mut self, at: usize) {
+    /// Starts a spare's process.
+    pub(super) fn start_spare(&mut self, at: usize) {
         let host = self.hosts.at(at);
-        let begin = host.begin.clone();
+        let start = host.start.clone();
         let entered = self.context.enter(host.index);
-        begin.raise();
+        start.raise();
         drop(entered);
     }
 
@@ -163,10 +164,12 @@ impl Runner<'_> {
         names.dedup();
         let unique = names.len() == servers.len() + clients.len() && !servers.iter().any(|name| name == OPERATOR);
         if names.len() > 200 || !unique {
-            return Err(Verdict::Harness("a plan has at most 200 hosts, each with a name of its own".to_owned()));
+            return Err(Verdict::Harness(
+                "a plan can have at most 200 hosts, and their names must be unique".to_owned(),
+            ));
         }
         for name in servers {
-            let sync = self.plan.sync.start().0..=self.plan.sync.end().0;
+            let sync = self.plan.sync_time.start().0..=self.plan.sync_time.end().0;
             let drive = Drive::new(&name, self.plan.seed, sync);
             self.start_new(name, Some(drive));
         }
@@ -178,85 +181,88 @@ impl Runner<'_> {
     }
 
     fn start_new(&mut self, name: String, drive: Option<Drive>) {
-        let host = OneHost {
+        let host = SimHost {
             index: self.context.add_host(&name),
             name: name.clone(),
             drive: drive.clone(),
             down: 0,
             paused: 0,
-            life: Rc::default(),
-            begin: Signal::default(),
+            generation: Rc::default(),
+            start: Signal::default(),
             retired: Rc::default(),
-            leaves: self.plan.spares.contains(&name),
+            should_leave: self.plan.spares.contains(&name),
             may_retire: false,
             rejoins: Rc::new(Cell::new(self.plan.spares.contains(&name))),
             ended: Rc::default(),
             shutdown: Rc::default(),
-            stops: 0,
+            stop_faults: 0,
             stopped: false,
             restart_at: None,
         };
-        let (index, life, ended, signal) = (host.index, host.life.clone(), host.ended.clone(), host.shutdown.clone());
-        let (begin, retirement, rejoins) = (host.begin.clone(), host.retired.clone(), host.rejoins.clone());
+        let (index, generation, ended, signal) =
+            (host.index, host.generation.clone(), host.ended.clone(), host.shutdown.clone());
+        let (start, retirement, rejoins) = (host.start.clone(), host.retired.clone(), host.rejoins.clone());
         if !self.plan.spares.contains(&name) {
-            begin.raise();
+            start.raise();
         }
-        let (scenario, context, orders) = (self.scenario, self.context, self.orders.clone());
+        let (scenario, context, admin_tasks) = (self.scenario, self.context, self.admin_tasks.clone());
         let (plan, journal, stages) = (self.plan.clone(), self.journal.clone(), self.stages.clone());
         self.sim.host(name.clone(), move || {
-            life.set(life.get() + 1);
+            generation.set(generation.get() + 1);
             ended.replace(None);
             context.forget_observed(index);
             let shutdown = Signal::default();
             signal.replace(shutdown.clone());
             let retired = Signal::default();
             retirement.replace(retired.clone());
-            context.trace_as(&name, &Event::new("host.start", "", &[("life", u64::from(life.get()))]));
+            context.trace_as(&name, &Event::new("host.start", "", &[("life", u64::from(generation.get()))]));
             let disk = drive.as_ref().map(|drive| Arc::new(drive.attach()) as Arc<dyn Disk>);
             let host = Host { network: Arc::new(SimNetwork), disk };
             let is_server = host.disk.is_some();
-            if is_server && life.get() > 1 {
-                let mut random = stream(plan.seed, &format!("address of {name}, life {}", life.get()));
-                // One that belongs to no cluster yet cannot tell anybody: the others would have to be started anew, too.
-                let belongs = drive.as_ref().is_some_and(|drive| drive.files().iter().any(|path| path == "identity"));
-                if random.random_range(0..100) < plan.mix.moves && belongs {
-                    context.move_host(index, random.random_range(0..3));
+            if is_server && generation.get() > 1 {
+                let mut rng = seeded_rng(plan.seed, &format!("address of {name}, life {}", generation.get()));
+                // Only a member may change its port. Other servers cannot announce a new address, so their peers would
+                // need reconfiguring.
+                let is_member = drive.as_ref().is_some_and(|drive| drive.files().iter().any(|path| path == "identity"));
+                if rng.random_range(0..100) < plan.mix.port_change && is_member {
+                    context.set_port_offset(index, rng.random_range(0..3));
                 }
             }
-            // Whatever the scenario does right away is done as this host, like everything after.
+            // Attribute the scenario's synchronous setup to this host.
             let entered = context.enter(index);
             let software = if is_server {
                 let cluster = if rejoins.get() { plan.server_hosts() } else { plan.servers.clone() };
-                scenario.server(ServerSeat {
+                scenario.server(ServerContext {
                     name: name.clone(),
-                    life: life.get(),
+                    generation: generation.get(),
                     host,
                     shutdown,
                     cluster,
-                    begin: begin.clone(),
+                    start: start.clone(),
                     retired,
                     plan: plan.clone(),
                 })
             } else if name == OPERATOR {
-                let life = scenario.operator(OperatorSeat {
-                    process: Process { client: name.clone(), life: life.get() },
+                let generation = scenario.operator(OperatorContext {
+                    process: Process { client: name.clone(), generation: generation.get() },
                     host,
                     plan: plan.clone(),
-                    orders: orders.clone(),
+                    admin_tasks: admin_tasks.clone(),
                     journal: journal.clone(),
                     stages: stages.clone(),
                 });
-                Box::pin(async { life.await.map_err(Ending::Other) }) as BoxFuture<'static, Result<(), Ending>>
+                Box::pin(async { generation.await.map_err(ExitError::Other) })
+                    as BoxFuture<'static, Result<(), ExitError>>
             } else {
-                let life = scenario.client(ClientSeat {
-                    process: Process { client: name.clone(), life: life.get() },
+                let generation = scenario.client(ClientContext {
+                    process: Process { client: name.clone(), generation: generation.get() },
                     host,
                     plan: plan.clone(),
                     journal: journal.clone(),
-                    random: stream(plan.seed, &format!("workload of {name}, life {}", life.get())),
+                    rng: seeded_rng(plan.seed, &format!("workload of {name}, life {}", generation.get())),
                     stages: stages.clone(),
                 });
-                Box::pin(async { life.await.map_err(Ending::Other) })
+                Box::pin(async { generation.await.map_err(ExitError::Other) })
             };
             drop(entered);
             let ended = ended.clone();
@@ -269,38 +275,39 @@ impl Runner<'_> {
     }
 
     /// Takes a host down, if it is up.
-    pub(super) fn take_down(&mut self, at: usize, end: End) {
+    pub(super) fn take_down(&mut self, at: usize, end: Termination) {
         let host = self.hosts.at(at);
         host.down += 1;
         if host.down > 1 {
-            // It is down already. Without power, it also loses what it had kept when it was only killed.
-            if let (End::PowerCut { .. }, Some(drive)) = (end, &host.drive) {
+            // The host is already down, but a power cut still loses the unsynced data of a killed process.
+            if let (Termination::PowerCut { .. }, Some(drive)) = (end, &host.drive) {
                 drive.power_cut();
             }
             return;
         }
-        let (name, index, drive, life) = (host.name.clone(), host.index, host.drive.clone(), host.life.get());
-        assert_eq!(self.context.current(), RUNNER, "faults happen between steps");
-        let kind = if end == End::Killed { "host.killed" } else { "host.power_cut" };
-        self.context.trace_as(&name, &Event::new(kind, "", &[("life", u64::from(life))]));
+        let (name, index, drive, generation) =
+            (host.name.clone(), host.index, host.drive.clone(), host.generation.get());
+        assert_eq!(self.context.current(), RUNNER, "faults must be injected between steps");
+        let kind = if end == Termination::Killed { "host.killed" } else { "host.power_cut" };
+        self.context.trace_as(&name, &Event::new(kind, "", &[("life", u64::from(generation))]));
         match &drive {
-            // Access ends first: what destructors still write goes nowhere.
-            Some(drive) if end == End::Killed => drive.process_died(),
+            // Revoke disk access before the crash, so that destructors cannot write.
+            Some(drive) if end == Termination::Killed => drive.process_died(),
             Some(drive) => drive.power_cut(),
-            None => self.journal.write(&Process { client: name.clone(), life }, What::Died),
+            None => self.journal.write(&Process { client: name.clone(), generation }, Observation::Died),
         }
-        if end == (End::PowerCut { silent: true }) {
-            // turmoil closes a crashed host's connections, which a machine without power does not.
+        if end == (Termination::PowerCut { silent: true }) {
+            // turmoil closes a crashed host's connections, which a machine without power cannot do. Drop those packets.
             self.isolate(&name);
             self.sim.crash(name);
-            self.restore_links();
+            self.update_links();
         } else {
             self.sim.crash(name);
         }
         self.context.revive(index);
     }
 
-    /// One fault less keeps a host down; the last one lets it start.
+    /// Ends one fault that keeps the host down, and restarts the host if it was the last.
     pub(super) fn bring_up(&mut self, at: usize) {
         let host = self.hosts.at(at);
         assert!(host.down > 0, "{} is not down", host.name);
@@ -311,10 +318,10 @@ impl Runner<'_> {
         }
     }
 
-    /// Tells a server to stop in good order. A client is not told: it stops at the end of the run.
-    pub(super) fn tell_to_stop(&mut self, at: usize) {
+    /// Requests a graceful shutdown of a server. Clients ignore `stop` faults.
+    pub(super) fn request_stop(&mut self, at: usize) {
         let host = self.hosts.at(at);
-        host.stops += 1;
+        host.stop_faults += 1;
         if host.drive.is_some() {
             let signal = host.shutdown.borrow().clone();
             let entered = self.context.enter(host.index);
@@ -323,29 +330,29 @@ impl Runner<'_> {
         }
     }
 
-    /// Its process goes with a server that has stopped as it was told.
-    pub(super) fn clear_up_after_stops(&mut self) {
+    /// Takes down the hosts of servers that have completed a graceful shutdown.
+    pub(super) fn reap_stopped_servers(&mut self) {
         for at in self.hosts.servers() {
             let host = self.hosts.at(at);
             let ended = *host.ended.borrow() == Some(Ok(()));
             if ended && host.down == 0 && host.shutdown.borrow().is_raised() {
-                if host.stops > 0 {
+                if host.stop_faults > 0 {
                     host.stopped = true;
-                    self.take_down(at, End::Killed);
+                    self.take_down(at, Termination::Killed);
                 } else {
-                    // It took longer than it was to stay away.
-                    self.take_down(at, End::Killed);
+                    // The shutdown outlasted the `stop` fault, so restart immediately.
+                    self.take_down(at, Termination::Killed);
                     self.bring_up(at);
                 }
             }
         }
     }
 
-    /// A server that has stopped starts again; one that has not yet starts as soon as it has.
-    pub(super) fn stopped_long_enough(&mut self, at: usize) {
+    /// Ends a `stop` fault. A server that is still shutting down restarts as soon as it has finished.
+    pub(super) fn end_stop_fault(&mut self, at: usize) {
         let host = self.hosts.at(at);
-        host.stops -= 1;
-        if host.stops == 0 && std::mem::take(&mut host.stopped) {
+        host.stop_faults -= 1;
+        if host.stop_faults == 0 && std::mem::take(&mut host.stopped) {
             self.bring_up(at);
         }
     }

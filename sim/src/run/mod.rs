@@ -1,10 +1,11 @@
-//! Runs a plan: builds the world, starts the hosts, makes the faults happen, and judges.
+//! Runs a plan: starts the hosts, injects the faults and checks the result.
 //!
-//! Two phases. *Safety*: everything that the plan says goes wrong, while clients send and read. *Liveness*, in steps
-//! ([`Stage`]): if the plan has a core, the faults of these servers and of the clients end, and those of the other servers
-//! last on; then all faults end. Each time nobody sends at first, so that no traffic hides a cluster that is stuck:
-//! within the plan's bound everything accepted has to arrive and the servers have to agree. Then fresh sends have to be
-//! accepted and to arrive, each within a bound of its own. Then the clients stop and the oracle looks at what they saw.
+//! In the *safety* phase, faults are injected while clients send and consume. The *liveness* phase follows in
+//! [`Stage`]s. If the plan has a core, the core and the clients heal first; then all faults end.
+//!
+//! After each healing, clients first stay silent, so that new traffic cannot hide a stuck cluster. All accepted
+//! messages must be delivered and the servers must converge within the plan's bound. Then new sends must be accepted
+//! and delivered. Finally the clients stop and the oracle checks their history.
 
 mod backups;
 mod faults;
@@ -27,57 +28,57 @@ use self::restarts::Restarts;
 use crate::context::{Context, Panicked};
 use crate::disk::Drive;
 use crate::history::{History, Journal};
-use crate::oracle::available::Lull;
-use crate::oracle::backups::Backups;
-use crate::oracle::clock::Clocks;
-use crate::oracle::fresh::Fresh;
-use crate::oracle::members::Members;
-use crate::oracle::office::Office;
-use crate::oracle::raft::Raft;
-use crate::oracle::{self, Promise, Violation};
+use crate::oracle::available::IdleChecker;
+use crate::oracle::backups::BackupChecker;
+use crate::oracle::clock::ClockChecker;
+use crate::oracle::fresh::LinearizabilityChecker;
+use crate::oracle::members::MembershipChecker;
+use crate::oracle::office::ModelChecker;
+use crate::oracle::raft::RaftChecker;
+use crate::oracle::{self, Guarantee, Violation};
 use crate::plan::{Millis, Plan};
-use crate::random::stream;
-use crate::reach::Reach;
-use crate::scenario::{Orders, Scenario, Stage, Stages, View};
-use crate::trace::{Event, Lines, Trace};
+use crate::random::seeded_rng;
+use crate::reach::Coverage;
+use crate::scenario::{AdminQueue, ClusterView, Scenario, Stage, Stages};
+use crate::trace::{Event, Trace, TraceOutput};
 
-/// The wall clock at the start of every run: the first moment of 2026.
+/// The wall clock at the start of every run: 2026-01-01T00:00:00Z.
 const EPOCH_MS: u64 = 1_767_225_600_000;
-/// What arrives now and then is no standstill: so long may it take from one to the next.
-const ARRIVING: Duration = Duration::from_secs(3);
-/// How much longer than the plan's bound that may go on.
-const LONGER: u32 = 4;
-/// How often the runner looks whether everything has arrived.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// In a lull, nothing changes any more after so long.
-const SETTLED: Duration = Duration::from_secs(20);
-/// How long clients may take to close what they have open.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// How long servers may hold something for clients that have left.
-const CLEARED_WITHIN: Millis = Millis(3000);
-/// And for so many syncs of a checkpoint more: bodies leave memory with the next one, which may have to wait until the
-/// file has been written anew.
-const CLEARED_SYNCS: u64 = 30;
+/// A run counts as making progress if a message was delivered within this time.
+const PROGRESS_WINDOW: Duration = Duration::from_secs(3);
+/// While a run makes progress, its liveness bound is multiplied by this factor.
+const PROGRESS_EXTENSION_FACTOR: u32 = 4;
+/// How often the runner checks whether a stage is complete.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// After this much of an idle period, the cluster must be stable.
+const IDLE_SETTLE_TIME: Duration = Duration::from_secs(20);
+/// Time limit for clients to close and exit.
+const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for servers to release the resources of departed clients.
+const CLEANUP_TIMEOUT: Millis = Millis(3000);
+/// Extends [`CLEANUP_TIMEOUT`] by this many checkpoint syncs. Payloads leave memory at the next checkpoint, which may
+/// have to wait for a compaction.
+const CLEANUP_SYNCS: u64 = 30;
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every promise was kept.
+    /// All guarantees held.
     Passed,
-    /// A promise was broken.
+    /// At least one guarantee was violated.
     Safety(Vec<Violation>),
     /// Servers contradict each other.
     Disagreement(String),
-    /// Something did not come to be in time.
+    /// A required condition was not reached within its time limit.
     Liveness(String),
-    /// A task panicked, or a server or client ended by itself.
+    /// A task panicked, or a process exited unexpectedly.
     Crash(String),
-    /// The simulator itself is at fault.
+    /// The simulator itself failed.
     Harness(String),
 }
 
 impl Verdict {
-    /// The exit code of the command.
+    /// The process exit code for this verdict.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Passed => 0,
@@ -98,42 +99,44 @@ impl std::fmt::Display for Verdict {
                 violations.iter().take(10).try_for_each(|violation| write!(f, "\n  {violation}"))
             }
             Self::Disagreement(what) => write!(f, "safety: {what}"),
-            Self::Liveness(missing) => write!(f, "liveness: {missing}"),
+            Self::Liveness(pending) => write!(f, "liveness: {pending}"),
             Self::Crash(what) => write!(f, "crash: {what}"),
             Self::Harness(what) => write!(f, "harness: {what}"),
         }
     }
 }
 
-/// What a run was.
+/// The verdict and statistics of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// How it ended.
+    /// Whether the run passed, or how it failed.
     pub verdict: Verdict,
-    /// The hash over every event: the same for every run of the plan.
+    /// Hash of all events; identical for every run of the same plan.
     pub hash: u64,
-    /// How many events there were.
+    /// Number of trace events.
     pub events: u64,
-    /// How much time passed in it.
+    /// Simulated duration of the run.
     pub simulated: Duration,
     /// What the clients saw.
     pub history: History,
-    /// The last lines of the trace, if a [`Lines::Ring`] was asked for.
+    /// The last trace lines, if [`TraceOutput::Ring`] was requested.
     pub lines: Vec<String>,
-    /// How many faults of each kind began.
+    /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u32>,
-    /// The places that were reached.
-    pub reach: Reach,
-    /// Disk operations outside of `runtime::blocking`, which hold up a thread in production.
+    /// Coverage probe hits.
+    pub coverage: Coverage,
+    /// Number of disk operations outside `restante_runtime::blocking`, each of which would block an async worker in
+    /// production.
     pub operations_outside_blocking: u64,
 }
 
 /// Runs `plan` with `scenario` on the hosts.
-pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: Lines) -> Outcome {
-    let work = plan.work.start().0..=plan.work.end().0;
-    let socket = usize::try_from(plan.mix.socket).unwrap_or(usize::MAX);
-    let rates = [plan.mix.peer_rate, plan.mix.rate];
-    let installed = Context::install(plan.seed, EPOCH_MS, work, socket, rates, plan.mix.flush, Trace::new(lines));
+pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome {
+    let work = plan.blocking_delay.start().0..=plan.blocking_delay.end().0;
+    let socket = usize::try_from(plan.mix.socket_buffer).unwrap_or(usize::MAX);
+    let bandwidths = [plan.mix.peer_bandwidth, plan.mix.client_bandwidth];
+    let installed =
+        Context::install(plan.seed, EPOCH_MS, work, socket, bandwidths, plan.mix.checkpoint_sync_ms, Trace::new(lines));
     let context = &installed.0;
     let journal = Journal::default();
     let stages = Stages::default();
@@ -147,17 +150,17 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: Lines) -> Outcome {
         restarts: Restarts::new(&plan),
         journal: &journal,
         stages: &stages,
-        orders: Orders::default(),
+        admin_tasks: AdminQueue::default(),
         scenario,
         plan: plan.clone(),
-        raft: Raft::default(),
-        members: Members::default(),
-        fresh: Fresh::default(),
-        clocks: Clocks::default(),
-        backups: Backups::default(),
-        office: Office::default(),
-        heard: 0,
-        lull: None,
+        raft: RaftChecker::default(),
+        members: MembershipChecker::default(),
+        fresh: LinearizabilityChecker::default(),
+        clocks: ClockChecker::default(),
+        backups: BackupChecker::default(),
+        model: ModelChecker::default(),
+        journal_cursor: 0,
+        idle_checker: None,
     };
     let ended = catch_unwind(AssertUnwindSafe(|| runner.run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -166,13 +169,13 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: Lines) -> Outcome {
     let faults = runner.faults.counts();
     let simulated = runner.sim.elapsed();
     let timed_out = matches!(ended, Err(Verdict::Liveness(_)));
-    let lost = timed_out && runner.progress.only_arrivals_are_missing(stages.current());
+    let lost = timed_out && runner.progress.only_deliveries_pending(stages.current());
     let history = journal.history(ended.is_ok() || lost);
-    let verdict = judge(context, ended, &history, &plan, scenario);
-    // The trace ends before destructors run: what the end of the simulation does to them is not part of the run.
+    let verdict = final_verdict(context, ended, &history, &plan, scenario);
+    // End the trace before dropping the hosts, whose destructors are not part of the run.
     let trace = context.take_trace();
     let (events, hash) = trace.as_ref().map_or((0, 0), |trace| (trace.count(), trace.hash()));
-    let reach = trace.as_ref().map(|trace| trace.reach().clone()).unwrap_or_default();
+    let coverage = trace.as_ref().map(|trace| trace.coverage().clone()).unwrap_or_default();
     let (lines, verdict) = match trace.map(Trace::finish) {
         Some(Ok(lines)) => (lines, verdict),
         Some(Err(error)) => (Vec::new(), Verdict::Harness(format!("cannot write the trace: {error}"))),
@@ -180,11 +183,11 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: Lines) -> Outcome {
     };
     let operations_outside_blocking = context.operations_outside_blocking();
     drop(runner);
-    Outcome { verdict, hash, events, simulated, history, lines, faults, reach, operations_outside_blocking }
+    Outcome { verdict, hash, events, simulated, history, lines, faults, coverage, operations_outside_blocking }
 }
 
-/// A panic says most, then a contradiction, then a broken promise, then what did not come to be.
-fn judge(
+/// Picks the most informative failure: a panic, then a disagreement, then a safety violation, then a liveness timeout.
+fn final_verdict(
     context: &Context,
     ended: Result<(), Verdict>,
     history: &History,
@@ -199,35 +202,35 @@ fn judge(
     }
     let mut violations = oracle::check(history, plan);
     if !violations.is_empty() {
-        // What did not come to be in time breaks a promise of its own.
-        if let Err(Verdict::Liveness(missing)) = ended {
-            let text = missing.split_once(": ").map_or(missing.as_str(), |(_, text)| text).to_owned();
-            violations.push(Violation { promise: Promise::Available, text });
+        // Report the liveness timeout as an additional availability violation.
+        if let Err(Verdict::Liveness(pending)) = ended {
+            let text = pending.split_once(": ").map_or(pending.as_str(), |(_, text)| text).to_owned();
+            violations.push(Violation { guarantee: Guarantee::Available, text });
         }
         return Verdict::Safety(violations);
     }
     if let Err(verdict) = ended {
         return verdict;
     }
-    match Promise::Available.check(history, plan).first() {
-        Some(first) if scenario.serves_with_a_majority() => Verdict::Liveness(first.to_string()),
+    match Guarantee::Available.check(history, plan).first() {
+        Some(first) if scenario.is_replicated() => Verdict::Liveness(first.to_string()),
         _ => Verdict::Passed,
     }
 }
 
-/// The scrub has found something, or what there was is being set aside.
-fn takes_its_data_for_damaged(kind: &str, detail: &str) -> bool {
+/// Whether an event shows that a scrub found damage or that the server quarantined its data.
+fn reports_damage(kind: &str, detail: &str) -> bool {
     kind == "damage" || (kind == "standing" && detail.starts_with("incarnation=none"))
 }
 
 fn build<'a>(plan: &Plan) -> turmoil::Sim<'a> {
     turmoil::Builder::new()
-        .rng_seed(stream(plan.seed, "network").next_u64())
+        .rng_seed(seeded_rng(plan.seed, "network").next_u64())
         .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
         .tick_duration(plan.tick.into())
         .min_message_latency((*plan.latency.start()).into())
         .max_message_latency((*plan.latency.end()).into())
-        // At its default of 64 segments a full buffer panics.
+        // turmoil panics when a socket's buffer is full, and the default is only 64 segments.
         .tcp_capacity(65_536)
         .simulation_duration(Duration::MAX)
         .build()
@@ -242,20 +245,20 @@ pub(super) struct Runner<'a> {
     restarts: Restarts,
     journal: &'a Journal,
     stages: &'a Stages,
-    /// What the operator is told.
-    orders: Orders,
+    /// Tasks queued for the operator.
+    admin_tasks: AdminQueue,
     scenario: &'a dyn Scenario,
     plan: Arc<Plan>,
-    raft: Raft,
-    members: Members,
-    fresh: Fresh,
-    clocks: Clocks,
-    backups: Backups,
-    office: Office,
-    /// So many entries of the journals were read.
-    heard: usize,
-    /// While nothing has happened for some time, and nothing should.
-    lull: Option<Lull>,
+    raft: RaftChecker,
+    members: MembershipChecker,
+    fresh: LinearizabilityChecker,
+    clocks: ClockChecker,
+    backups: BackupChecker,
+    model: ModelChecker,
+    /// Number of journal entries already checked.
+    journal_cursor: usize,
+    /// Set during the part of an idle period in which the cluster must be stable.
+    idle_checker: Option<IdleChecker>,
 }
 
 impl Runner<'_> {
@@ -263,144 +266,147 @@ impl Runner<'_> {
         self.start_all()?;
         let duration: Duration = self.plan.duration.into();
         while self.sim.elapsed() < duration {
-            self.faults_until(self.sim.elapsed());
+            self.advance_faults(self.sim.elapsed());
             self.step()?;
         }
-        let is_founded = |core: &Vec<String>| self.scenario.is_founded(&self.view(core));
-        let core = self.plan.standing_core().filter(|core| self.scenario.serves_with_a_majority() && is_founded(core));
+        let is_bootstrapped = |core: &Vec<String>| self.scenario.is_bootstrapped(&self.view(core));
+        let core = self.plan.viable_core().filter(|core| self.scenario.is_replicated() && is_bootstrapped(core));
         if let Some(core) = core {
             self.heal_only(&core);
-            self.come_to_rest(Stage::Core, "the core has healed", self.plan.core_liveness, &core)?;
-            self.come_to_rest(Stage::CoreService, "the core is asked to serve", self.plan.core_liveness, &core)?;
+            self.run_stage(Stage::Core, "the core has healed", self.plan.core_liveness, &core)?;
+            self.run_stage(Stage::CoreService, "the core is asked to serve", self.plan.core_liveness, &core)?;
         }
-        self.faults_until(Duration::MAX);
+        self.advance_faults(Duration::MAX);
         let all = self.plan.server_hosts();
-        self.come_to_rest(Stage::Heal, "the faults have ended", self.plan.liveness, &all)?;
-        self.lull()?;
-        self.come_to_rest(Stage::Calm, "fresh sends are due", self.plan.liveness, &all)?;
+        self.run_stage(Stage::Heal, "the faults have ended", self.plan.liveness, &all)?;
+        self.idle_checker()?;
+        self.run_stage(Stage::Service, "fresh sends are due", self.plan.liveness, &all)?;
         self.enter_stage(Stage::Stop, "stop");
-        let stop_within = Millis(STOP_WITHIN.as_millis() as u64);
-        self.until(stop_within, "the clients are told to stop", |runner| runner.hosts.clients_missing())?;
-        let cleared_within = Millis(CLEARED_WITHIN.0.saturating_add(self.plan.mix.flush.saturating_mul(CLEARED_SYNCS)));
-        self.until(cleared_within, "all clients have left", |runner| {
-            runner.scenario.deserted(&runner.view(&all))?;
-            let members = runner.hosts.running().filter(|host| !host.leaves && !host.has_retired());
-            runner.office.lends_nothing(members.map(|host| host.name.as_str()))
+        let stop_timeout = Millis(CLIENT_STOP_TIMEOUT.as_millis() as u64);
+        self.step_until(stop_timeout, "the clients are told to stop", |runner| runner.hosts.check_clients_exited())?;
+        let cleanup_timeout =
+            Millis(CLEANUP_TIMEOUT.0.saturating_add(self.plan.mix.checkpoint_sync_ms.saturating_mul(CLEANUP_SYNCS)));
+        self.step_until(cleanup_timeout, "all clients have left", |runner| {
+            runner.scenario.check_released(&runner.view(&all))?;
+            let members = runner.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
+            runner.model.check_no_leaked_producers(members.map(|host| host.name.as_str()))
         })?;
-        match self.hosts.drives().find_map(Drive::litter) {
+        match self.hosts.drives().find_map(Drive::leaked_temp_file) {
             None => Ok(()),
             Some(file) => {
-                let text = format!("{file} was begun beside others that were never finished, nor removed");
-                Err(Verdict::Safety(vec![Violation { promise: Promise::Bounded, text }]))
+                let text =
+                    format!("temporary file {file} was created while earlier ones were neither finished nor removed");
+                Err(Verdict::Safety(vec![Violation { guarantee: Guarantee::Bounded, text }]))
             }
         }
     }
 
-    /// For a while nobody sends and nothing goes wrong.
-    fn lull(&mut self) -> Result<(), Verdict> {
-        let lull = Duration::from_millis(self.plan.mix.lull);
-        let (settled, until) = (self.sim.elapsed() + SETTLED.min(lull), self.sim.elapsed() + lull);
+    /// Runs the plan's idle period, with no sends and no faults.
+    fn idle_checker(&mut self) -> Result<(), Verdict> {
+        let idle = Duration::from_millis(self.plan.mix.idle_period_ms);
+        let (settled, until) = (self.sim.elapsed() + IDLE_SETTLE_TIME.min(idle), self.sim.elapsed() + idle);
         while self.sim.elapsed() < until {
             if self.sim.elapsed() >= settled {
-                self.lull.get_or_insert_default();
+                self.idle_checker.get_or_insert_default();
             }
             self.step()?;
         }
-        self.lull = None;
+        self.idle_checker = None;
         Ok(())
     }
 
-    fn view(&self, healthy: &[String]) -> View {
-        View { observed: self.context.observed(), plan: self.plan.clone(), healthy: healthy.to_vec() }
+    fn view(&self, healthy: &[String]) -> ClusterView {
+        ClusterView { observed: self.context.observed(), plan: self.plan.clone(), healthy: healthy.to_vec() }
     }
 
-    /// Until everything that is due in a stage has come to be.
-    fn come_to_rest(&mut self, stage: Stage, since: &str, bound: Millis, healthy: &[String]) -> Result<(), Verdict> {
+    /// Enters `stage` and steps until its conditions hold or `bound` expires.
+    fn run_stage(&mut self, stage: Stage, since: &str, bound: Millis, healthy: &[String]) -> Result<(), Verdict> {
         self.enter_stage(stage, since);
-        self.until(bound, since, |runner| {
-            runner.progress.missing(runner.journal, stage)?;
-            runner.hosts.servers_missing(healthy)?;
+        self.step_until(bound, since, |runner| {
+            runner.progress.check(runner.journal, stage)?;
+            runner.hosts.check_servers_running(healthy)?;
             let view = runner.view(healthy);
             if stage != Stage::Core && stage != Stage::CoreService {
-                runner.heed_the_list(&view);
-                runner.removed_missing(&view)?;
+                runner.reconcile_membership(&view);
+                runner.check_removed_servers_exited(&view)?;
             }
-            runner.scenario.settled(&view)
+            runner.scenario.check_converged(&view)
         })
     }
 
-    fn judge_news(&mut self) -> Result<(), Verdict> {
-        let broken = |promise, text| Verdict::Safety(vec![Violation { promise, text }]);
-        for (host, kind, detail) in self.context.take_news() {
-            if self.scenario.serves_with_a_majority() {
+    fn check_events(&mut self) -> Result<(), Verdict> {
+        let violation = |guarantee, text| Verdict::Safety(vec![Violation { guarantee, text }]);
+        for (host, kind, detail) in self.context.take_unread_events() {
+            if self.scenario.is_replicated() {
                 self.raft.read(&host, kind, &detail).map_err(Verdict::Disagreement)?;
-                self.faults.note(kind);
+                self.faults.on_event(kind);
                 if let Some(at) = self.hosts.find(&host) {
-                    self.restarts.note(at, kind, &detail);
+                    self.restarts.on_event(at, kind, &detail);
                     let drive = self.hosts.at(at).drive.as_ref();
-                    if drive.is_some_and(Drive::is_unharmed) && takes_its_data_for_damaged(kind, &detail) {
-                        let text = format!("{host} takes its data for damaged, and nothing has harmed it: {detail}");
-                        return Err(broken(Promise::Available, text));
+                    if drive.is_some_and(Drive::is_undamaged) && reports_damage(kind, &detail) {
+                        let text = format!("{host} reports damage on an undamaged disk: {detail}");
+                        return Err(violation(Guarantee::Available, text));
                     }
                 }
                 self.members.read(&host, kind, &detail).map_err(Verdict::Disagreement)?;
-                self.office.read(&host, kind, &detail).map_err(|broken| Verdict::Safety(vec![broken]))?;
-                self.fresh.read(&host, kind, &detail).map_err(|text| broken(Promise::Honest, text))?;
-                let own = || self.context.own_time(&host);
-                self.clocks.read(&host, kind, &detail, own).map_err(|text| broken(Promise::Available, text))?;
+                self.model.read(&host, kind, &detail).map_err(|violation| Verdict::Safety(vec![violation]))?;
+                self.fresh.read(&host, kind, &detail).map_err(|text| violation(Guarantee::Honest, text))?;
+                let own = || self.context.local_time_ms(&host);
+                self.clocks.read(&host, kind, &detail, own).map_err(|text| violation(Guarantee::Available, text))?;
             }
-            if let Some(lull) = &mut self.lull {
-                let looks = self.plan.mix.http > 0;
-                lull.read(&host, kind, &detail, looks).map_err(|text| broken(Promise::Available, text))?;
+            if let Some(idle) = &mut self.idle_checker {
+                let has_http = self.plan.mix.http > 0;
+                idle.read(&host, kind, &detail, has_http).map_err(|text| violation(Guarantee::Available, text))?;
             }
-            oracle::read(kind, &detail).map_err(|broken| Verdict::Safety(vec![broken]))?;
-            oracle::available::read(&host, kind, &detail).map_err(|text| broken(Promise::Available, text))?;
-            oracle::bounded::read(&host, kind, &detail).map_err(|text| broken(Promise::Bounded, text))?;
+            oracle::read(kind, &detail).map_err(|violation| Verdict::Safety(vec![violation]))?;
+            oracle::available::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Available, text))?;
+            oracle::bounded::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Bounded, text))?;
         }
         Ok(())
     }
 
-    /// What clients were told has to be so by the time that they write it down.
-    fn judge_journals(&mut self) -> Result<(), Verdict> {
-        let Self { journal, office, heard, .. } = self;
-        let judged = journal.look(*heard, |entries| {
-            *heard += entries.len();
-            entries.iter().try_for_each(|entry| office.hear(entry))
+    /// Checks new journal entries against the model: a result must be true by the time a client records it.
+    fn check_journals(&mut self) -> Result<(), Verdict> {
+        let Self { journal, model, journal_cursor: cursor, .. } = self;
+        let result = journal.read_from(*cursor, |entries| {
+            *cursor += entries.len();
+            entries.iter().try_for_each(|entry| model.read_journal(entry))
         });
-        judged.and_then(|()| office.judge_readers()).map_err(|broken| Verdict::Safety(vec![broken]))
+        result.and_then(|()| model.check_consumer_claims()).map_err(|violation| Verdict::Safety(vec![violation]))
     }
 
     fn enter_stage(&mut self, stage: Stage, text: &str) {
         self.context.trace(&Event { kind: "phase", subject: "", fields: &[], text });
-        self.journal.stage(self.sim.elapsed(), stage);
+        self.journal.record_stage(self.sim.elapsed(), stage);
         self.stages.advance(stage);
     }
 
-    /// Steps until nothing is missing. A reader that takes one message after the other may need longer than the plan allows: as long as
-    /// they come it has [`LONGER`] times as long.
-    fn until(
+    /// Steps until `pending` returns `Ok`, or fails after `bound`. A slow sequential consumer may need longer, so the
+    /// bound is multiplied by [`PROGRESS_EXTENSION_FACTOR`] while deliveries continue.
+    fn step_until(
         &mut self,
         bound: Millis,
         since: &str,
-        missing: impl Fn(&mut Self) -> Result<(), String>,
+        pending: impl Fn(&mut Self) -> Result<(), String>,
     ) -> Result<(), Verdict> {
         let start = self.sim.elapsed();
-        let mut look = start;
+        let mut next_poll = start;
         let (mut arrivals, mut arrived) = (self.progress.arrivals(), start);
         loop {
             let now = self.sim.elapsed();
-            if now >= look {
-                look += LOOK_EVERY;
-                let found = missing(self);
+            if now >= next_poll {
+                next_poll += POLL_INTERVAL;
+                let status = pending(self);
                 if self.progress.arrivals() != arrivals {
                     (arrivals, arrived) = (self.progress.arrivals(), now);
                 }
-                let bound_now = Duration::from(bound) * if now < arrived + ARRIVING { LONGER } else { 1 };
-                match found {
+                let bound_now =
+                    Duration::from(bound) * if now < arrived + PROGRESS_WINDOW { PROGRESS_EXTENSION_FACTOR } else { 1 };
+                match status {
                     Ok(()) => return Ok(()),
-                    Err(missing) if now >= start + bound_now => {
-                        let promise = Promise::Available;
-                        return Err(Verdict::Liveness(format!("{promise}: {bound} after {since}, {missing}")));
+                    Err(pending) if now >= start + bound_now => {
+                        let guarantee = Guarantee::Available;
+                        return Err(Verdict::Liveness(format!("{guarantee}: {bound} after {since}, {pending}")));
                     }
                     Err(_) => {}
                 }
@@ -417,17 +423,17 @@ impl Runner<'_> {
             return Err(Verdict::Crash(format!("a task of {host} panicked: {message}")));
         }
         stepped.map_err(|error| Verdict::Harness(error.to_string()))?;
-        self.clear_up_after_power_cuts();
-        self.clear_up_after_stops();
+        self.reap_powered_off_hosts();
+        self.reap_stopped_servers();
         self.replace_retired_disks();
-        self.look_after_servers();
+        self.supervise_servers();
         let copy = self.take_copy();
-        self.note_backups();
-        self.judge_news()?;
-        self.judge_backups()?;
-        self.judge_journals()?;
-        copy.map_or(Ok(()), |copy| self.try_restart(copy))?;
-        self.want_copy();
-        self.hosts.ended_by_itself().map_or(Ok(()), |what| Err(Verdict::Crash(what)))
+        self.note_backup_requests();
+        self.check_events()?;
+        self.check_backups()?;
+        self.check_journals()?;
+        copy.map_or(Ok(()), |copy| self.check_restart(copy))?;
+        self.request_copy();
+        self.hosts.unexpected_exit().map_or(Ok(()), |what| Err(Verdict::Crash(what)))
     }
 }

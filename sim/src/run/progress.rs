@@ -1,108 +1,117 @@
-//! What is still missing, read off the clients' journals as they grow.
+//! Follows the journal to determine which sends and deliveries are still outstanding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Change, Entry, Exchange, Journal, Process, SendKey, To, What};
+use crate::history::{ClientChange, Entry, Exchange, Journal, Observation, Process, Recipients, SendKey};
 use crate::plan::Plan;
 use crate::scenario::Stage;
 
 #[derive(Debug)]
 pub(super) struct Progress {
-    read: usize,
-    /// Up to which stage each client has nothing more to send.
-    rested: BTreeMap<String, Stage>,
-    /// Sends whose outcome their client does not know yet.
+    cursor: usize,
+    /// The latest stage in which each client has finished sending.
+    done_sending: BTreeMap<String, Stage>,
+    /// Sends whose outcome the client does not know yet.
     open: BTreeSet<(Process, SendKey)>,
-    /// Sends that are in no inbox that is known of.
+    /// Sends that were invoked and not yet delivered.
     undelivered: BTreeMap<SendKey, Sent>,
-    /// Accepted and not delivered, and nobody asked for the end of their recipients.
+    /// Accepted, undelivered sends whose delivery is still required.
     accepted: BTreeSet<SendKey>,
-    /// Sends to many that were accepted for so many inboxes, and the names of those that they have come to. While nobody
-    /// has asked for the end of a registration.
-    shared: BTreeMap<SendKey, (usize, BTreeSet<String>)>,
-    renewed: bool,
-    /// How often something came that was waited for.
+    /// For each fan-out send, the number of inboxes that accepted it and the names that received it. Ignored once
+    /// `may_drop` is set.
+    fanouts: BTreeMap<SendKey, (usize, BTreeSet<String>)>,
+    may_drop: bool,
+    /// Number of awaited deliveries so far.
     arrivals: u64,
-    /// Sends to several that are to be delivered later, and how many they are for.
-    named: BTreeMap<SendKey, usize>,
-    /// Questions for the end of a name that may still be on their way, with the registration that each is about, if it is about one.
-    endings: BTreeMap<String, Vec<Option<u64>>>,
+    /// The recipient count of each delayed send to a list of clients.
+    delayed_recipients: BTreeMap<SendKey, usize>,
+    /// Deregistrations that may still be in flight, by name, each with the registration it targets, if any.
+    pending_deregistrations: BTreeMap<String, Vec<Option<u64>>>,
 }
 
 #[derive(Debug)]
 struct Sent {
     to: String,
-    /// Its recipient may be gone.
+    /// Whether the recipient may have deregistered, so that delivery is not required.
     excused: bool,
 }
 
 impl Progress {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
-            read: 0,
-            rested: plan.client_names().into_iter().map(|name| (name, Stage::Faults)).collect(),
+            cursor: 0,
+            done_sending: plan.client_names().into_iter().map(|name| (name, Stage::Faults)).collect(),
             open: BTreeSet::new(),
             undelivered: BTreeMap::new(),
             accepted: BTreeSet::new(),
-            shared: BTreeMap::new(),
-            renewed: false,
+            fanouts: BTreeMap::new(),
+            may_drop: false,
             arrivals: 0,
-            named: BTreeMap::new(),
-            endings: BTreeMap::new(),
+            delayed_recipients: BTreeMap::new(),
+            pending_deregistrations: BTreeMap::new(),
         }
     }
 
-    /// Whether all that is missing in `stage`, as far as was read, is the arrival of what was accepted. When the service
-    /// has been calm and live for as long as the plan allows, that is a loss.
-    pub(super) fn only_arrivals_are_missing(&self, stage: Stage) -> bool {
-        self.restless(stage).next().is_none() && self.open.is_empty() && self.has_to_arrive()
+    /// Whether `stage` is waiting only for the delivery of accepted messages. After a liveness timeout, those messages
+    /// count as lost.
+    pub(super) fn only_deliveries_pending(&self, stage: Stage) -> bool {
+        self.still_sending(stage).next().is_none() && self.open.is_empty() && self.has_undelivered()
     }
 
-    /// Grows as long as something comes that was waited for.
+    /// A counter that increases with each awaited delivery.
     pub(super) fn arrivals(&self) -> u64 {
         self.arrivals
     }
 
-    fn has_to_arrive(&self) -> bool {
-        !self.accepted.is_empty() || self.late().next().is_some()
+    fn has_undelivered(&self) -> bool {
+        !self.accepted.is_empty() || self.incomplete_fanouts().next().is_some()
     }
 
-    fn late(&self) -> impl Iterator<Item = &SendKey> {
-        self.shared.iter().filter(|(_, (inboxes, came))| came.len() < *inboxes && !self.renewed).map(|(send, _)| send)
+    fn incomplete_fanouts(&self) -> impl Iterator<Item = &SendKey> {
+        self.fanouts
+            .iter()
+            .filter(|(_, (inboxes, received))| received.len() < *inboxes && !self.may_drop)
+            .map(|(send, _)| send)
     }
 
-    fn restless(&self, stage: Stage) -> impl Iterator<Item = &str> {
-        self.rested.iter().filter(move |(_, rested)| **rested < stage).map(|(client, _)| client.as_str())
+    fn still_sending(&self, stage: Stage) -> impl Iterator<Item = &str> {
+        self.done_sending.iter().filter(move |(_, done)| **done < stage).map(|(client, _)| client.as_str())
     }
 
-    /// Reads on.
+    /// Reads new journal entries and checks whether `stage` is complete.
     ///
     /// # Errors
-    /// What is missing in `stage`.
-    pub(super) fn missing(&mut self, journal: &Journal, stage: Stage) -> Result<(), String> {
-        journal.look(self.read, |entries| {
+    /// A description of what is still outstanding.
+    pub(super) fn check(&mut self, journal: &Journal, stage: Stage) -> Result<(), String> {
+        journal.read_from(self.cursor, |entries| {
             entries.iter().for_each(|entry| self.read_entry(entry));
-            self.read += entries.len();
+            self.cursor += entries.len();
         });
-        if let Some(client) = self.restless(stage).next() {
-            return Err(format!("{} clients have more to send, {client} among them", self.restless(stage).count()));
+        if let Some(client) = self.still_sending(stage).next() {
+            return Err(format!(
+                "{} clients have more to send, {client} among them",
+                self.still_sending(stage).count()
+            ));
         }
         if let Some((process, send)) = self.open.first() {
             return Err(format!("{} sends have no outcome, {send} of {process} among them", self.open.len()));
         }
         match self.accepted.first() {
             Some(send) => Err(format!("{} accepted sends have not arrived, {send} among them", self.accepted.len())),
-            None => match self.late().next() {
-                Some(send) => Err(format!("{} sends to many have not arrived, {send} among them", self.late().count())),
+            None => match self.incomplete_fanouts().next() {
+                Some(send) => Err(format!(
+                    "{} fan-out sends have not arrived, {send} among them",
+                    self.incomplete_fanouts().count()
+                )),
                 None => Ok(()),
             },
         }
     }
 
-    /// What waits for that name may go with that registration, or make room.
-    fn may_go(&mut self, name: &str, registration: Option<u64>) {
-        self.renewed = true;
-        self.endings.entry(name.to_owned()).or_default().push(registration);
+    /// Stops requiring deliveries to `name`, whose messages may be dropped by a deregistration or by overflow.
+    fn excuse_inbox(&mut self, name: &str, registration: Option<u64>) {
+        self.may_drop = true;
+        self.pending_deregistrations.entry(name.to_owned()).or_default().push(registration);
         for (send, sent) in self.undelivered.iter_mut().filter(|(_, sent)| sent.to == *name) {
             sent.excused = true;
             self.accepted.remove(send);
@@ -110,86 +119,87 @@ impl Progress {
     }
 
     fn read_entry(&mut self, entry: &Entry) {
-        match &entry.what {
-            What::Rested { stage } => {
-                let rested = self.rested.entry(entry.process.client.clone()).or_default();
-                *rested = (*rested).max(*stage);
+        match &entry.observation {
+            Observation::DoneSending { stage } => {
+                let done = self.done_sending.entry(entry.process.client.clone()).or_default();
+                *done = (*done).max(*stage);
             }
-            What::Invoked { send, to, .. } | What::Exchange(Exchange::Asked { send, to, .. }) => {
+            Observation::Invoked { send, to, .. } | Observation::Exchange(Exchange::Requested { send, to, .. }) => {
                 self.open.insert((entry.process.clone(), send.clone()));
-                let excused = self.endings.get(to).is_some_and(|asked| !asked.is_empty());
+                let excused = self.pending_deregistrations.get(to).is_some_and(|pending| !pending.is_empty());
                 self.undelivered.insert(send.clone(), Sent { to: to.clone(), excused });
             }
-            What::Accepted { send, .. } | What::Exchange(Exchange::NotReplied { send }) => {
+            Observation::Accepted { send, .. } | Observation::Exchange(Exchange::TimedOut { send }) => {
                 self.open.remove(&(entry.process.clone(), send.clone()));
                 if self.undelivered.get(send).is_some_and(|sent| !sent.excused) {
                     self.accepted.insert(send.clone());
                 }
             }
-            What::Posted { send, to, expires, delayed, .. } => {
+            Observation::FanoutInvoked { send, to, ttl_ms: expires, delayed, .. } => {
                 self.open.insert((entry.process.clone(), send.clone()));
                 if *expires == 0 {
-                    self.shared.insert(send.clone(), (0, BTreeSet::new()));
+                    self.fanouts.insert(send.clone(), (0, BTreeSet::new()));
                 }
-                if let (true, To::Clients(names)) = (delayed, to) {
-                    self.named.insert(send.clone(), names.iter().collect::<BTreeSet<_>>().len());
+                if let (true, Recipients::Clients(names)) = (delayed, to) {
+                    self.delayed_recipients.insert(send.clone(), names.iter().collect::<BTreeSet<_>>().len());
                 }
             }
-            What::Scheduled { send, .. } => {
+            Observation::Scheduled { send, .. } => {
                 self.open.remove(&(entry.process.clone(), send.clone()));
-                // Who else gets it shows when its time has come.
-                if let (Some(named), Some(shared)) = (self.named.remove(send), self.shared.get_mut(send)) {
-                    shared.0 = named;
+                // Only named recipients are known in advance; others are resolved when the delay expires.
+                if let (Some(named), Some(fanout)) = (self.delayed_recipients.remove(send), self.fanouts.get_mut(send))
+                {
+                    fanout.0 = named;
                 }
             }
-            // Such an inbox may lose anything.
-            What::Enlisting { name, change: Change::SetInbox { drops: true, .. }, .. } => {
-                self.may_go(name, None);
+            // A drop-oldest inbox may lose any message.
+            Observation::Updating { name, change: ClientChange::SetInbox { drop_oldest: true, .. }, .. } => {
+                self.excuse_inbox(name, None);
             }
-            What::Reached { send, inboxes, .. } => {
+            Observation::FanoutAccepted { send, inboxes, .. } => {
                 self.open.remove(&(entry.process.clone(), send.clone()));
-                if let Some(shared) = self.shared.get_mut(send) {
-                    shared.0 = *inboxes as usize;
+                if let Some(fanout) = self.fanouts.get_mut(send) {
+                    fanout.0 = *inboxes as usize;
                 }
             }
-            What::NotReached { send, .. } | What::PostUnknown { send } => {
+            Observation::FanoutRejected { send, .. } | Observation::FanoutUnknown { send } => {
                 self.open.remove(&(entry.process.clone(), send.clone()));
             }
-            What::Delivered { inbox, send: Some(send), .. } if send.is_shared() => {
-                if let Some(shared) = self.shared.get_mut(send) {
-                    self.arrivals += u64::from(shared.1.insert(inbox.clone()));
+            Observation::Delivered { inbox, send: Some(send), .. } if send.is_fanout() => {
+                if let Some(fanout) = self.fanouts.get_mut(send) {
+                    self.arrivals += u64::from(fanout.1.insert(inbox.clone()));
                 }
             }
-            What::Exchange(Exchange::Replying { reply, .. }) => {
+            Observation::Exchange(Exchange::Replying { reply, .. }) => {
                 self.open.insert((entry.process.clone(), reply.clone()));
             }
-            What::Refused { send, .. }
-            | What::Unknown { send }
-            | What::Exchange(
+            Observation::Rejected { send, .. }
+            | Observation::Unknown { send }
+            | Observation::Exchange(
                 Exchange::Replied { send, .. }
                 | Exchange::ReplyAccepted { reply: send }
-                | Exchange::ReplyRefused { reply: send, .. }
+                | Exchange::ReplyRejected { reply: send, .. }
                 | Exchange::ReplyUnknown { reply: send },
             ) => {
                 self.open.remove(&(entry.process.clone(), send.clone()));
             }
-            What::Delivered { send: Some(send), .. } => {
+            Observation::Delivered { send: Some(send), .. } => {
                 self.arrivals += u64::from(self.accepted.remove(send));
                 self.undelivered.remove(send);
             }
-            What::Deregistering { name, registration } => self.may_go(name, *registration),
-            What::Deregistered { name, registration } => {
-                let asked = self.endings.entry(name.clone()).or_default();
-                if let Some(at) = asked.iter().position(|ending| ending == registration) {
-                    asked.remove(at);
+            Observation::Deregistering { name, registration } => self.excuse_inbox(name, *registration),
+            Observation::Deregistered { name, registration } => {
+                let pending = self.pending_deregistrations.entry(name.clone()).or_default();
+                if let Some(at) = pending.iter().position(|target| target == registration) {
+                    pending.remove(at);
                 }
             }
-            // Whatever becomes of a question about an earlier one, it does not end this one.
-            What::Registered { name, registration, .. } => {
-                let asked = self.endings.entry(name.clone()).or_default();
-                asked.retain(|ending| ending.is_none_or(|ending| ending >= *registration));
+            // Deregistrations that target an earlier registration cannot affect this one.
+            Observation::Registered { name, registration, .. } => {
+                let pending = self.pending_deregistrations.entry(name.clone()).or_default();
+                pending.retain(|target| target.is_none_or(|target| target >= *registration));
             }
-            What::Died => self.open.retain(|(process, _)| *process != entry.process),
+            Observation::Died => self.open.retain(|(process, _)| *process != entry.process),
             _ => {}
         }
     }

@@ -1,14 +1,15 @@
-//! Restarts that are tried out on copies of disks, beside the run.
+//! Tests crash recovery on copies of the servers' disks, without affecting the run.
 //!
-//! A fault strikes a server once in a while, and what it might have destroyed a moment earlier or later never shows. So a
-//! server's disk is copied in the middle of whatever it does, now and then, and the server's own code starts on the copy, after
-//! its process has died or its power went: it must find what it had told to be durable, and no damage. In some the power goes
-//! again while it starts, perhaps a few times in a row: anywhere, or soon after it met with something that starts seldom find.
-//! Then it goes once more, since what a start has found is as good as told. In others a bit of the copy changes first, and then
-//! the start has to notice, or find the same. Nothing of it does anything to the run.
+//! Injected crashes cover only a few points in time. To cover more, the runner periodically copies a disk in the middle
+//! of an operation, simulates a kill or power cut on the copy, and runs the server's recovery code on it. Recovery must
+//! find everything that the server reported as durable, and no damage.
 //!
-//! Who is about to found a cluster, to join one or to start has told nothing yet. From a copy of its disk it only has to start,
-//! and to find no damage.
+//! Some recoveries are interrupted by further power cuts, at random points or just after a coverage probe. A last power
+//! cut follows a successful recovery, because recovered data must be durable too. In other checks one bit is flipped
+//! first; recovery must then detect it or produce the same state.
+//!
+//! A server that is still starting, bootstrapping or joining has reported nothing yet. Its copy only has to recover
+//! without finding damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,260 +20,263 @@ use rand::{Rng as _, RngExt};
 
 use super::{Runner, Verdict};
 use crate::disk::Drive;
-use crate::oracle::raft::Known;
+use crate::oracle::raft::ExpectedDisk;
 use crate::plan::Plan;
-use crate::random::{Stream, stream};
-use crate::scenario::Restart;
+use crate::random::{SeededRng, seeded_rng};
+use crate::scenario::Recovery;
 use crate::trace::Event;
 
 /// The mean time between two copies.
-const EVERY: Duration = Duration::from_millis(1500);
-/// How likely one is made soon after something that happens seldom to a disk.
-const AFTER_RARE: f64 = 0.1;
-/// And after the log was cleaned, which removes files one after the other.
-const AFTER_CLEANING: f64 = 0.3;
-/// And when entries are cut off it.
-const AFTER_CUT: f64 = 0.5;
-/// What was cut off may have been in files that are still there. So many times it is certain that a copy is made after the log was
-/// cleaned.
-const CLEANINGS_AFTER_CUT: u32 = 2;
-/// How likely one is made while a server begins.
-const AT_FIRST: f64 = 0.3;
-/// So many times in a row the power may go while a server starts.
-const INTERRUPTIONS: u32 = 3;
-/// In an ambush it goes within so many changes of the disk.
-const SOON: u32 = 4;
+const MEAN_COPY_INTERVAL: Duration = Duration::from_millis(1500);
+/// Probability of a copy after a log open, a snapshot install or a checkpoint.
+const COPY_CHANCE_AFTER_RARE_EVENT: f64 = 0.1;
+/// Probability of a copy after a log purge, which deletes files one by one.
+const COPY_CHANCE_AFTER_PURGE: f64 = 0.3;
+/// Probability of a copy after a log truncation.
+const COPY_CHANCE_AFTER_TRUNCATION: f64 = 0.5;
+/// This many purges after a truncation always trigger a copy, since truncated entries may remain in old segments.
+const PURGES_COPIED_AFTER_TRUNCATION: u32 = 2;
+/// Probability of a copy while a server starts.
+const COPY_CHANCE_AT_STARTUP: f64 = 0.3;
+/// Maximum number of consecutive power cuts during recovery.
+const INTERRUPTIONS_MAX: u32 = 3;
+/// A probe-triggered power cut happens within this many mutating operations.
+const AMBUSH_OPERATIONS_MAX: u32 = 4;
 
-/// Which copies are made, and when.
+/// Schedules disk copies.
 #[derive(Debug)]
 pub(super) struct Restarts {
-    random: Stream,
+    rng: SeededRng,
     due: Duration,
-    wanted: Option<Wanted>,
-    /// Something rare has happened to the disk of that server.
-    rare: Option<usize>,
-    /// Servers that have cut entries off their logs, and how many cleanings of those are still to be looked at for that.
-    cut: BTreeMap<usize, u32>,
-    /// The lives of servers that were seen to begin.
-    begun: BTreeSet<(usize, u32)>,
+    requested: Option<CopyRequest>,
+    /// The server whose disk to copy next, because of a recent event.
+    triggered: Option<usize>,
+    /// For each server that truncated its log, the number of purges that still force a copy.
+    purges_to_copy: BTreeMap<usize, u32>,
+    /// The (host index, generation) of each process whose startup was already considered.
+    started: BTreeSet<(usize, u32)>,
 }
 
-/// The server whose disk is to be copied, and in which of its lives.
+/// A requested copy of a server's disk, valid for one process generation.
 #[derive(Debug, Clone, Copy)]
-struct Wanted {
+struct CopyRequest {
     at: usize,
-    life: u32,
-    /// Whether it was about to begin.
-    begins: bool,
+    generation: u32,
+    /// Whether the server was still starting.
+    at_startup: bool,
 }
 
 impl Restarts {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
-            random: stream(plan.seed, "restarts"),
+            rng: seeded_rng(plan.seed, "restarts"),
             due: Duration::ZERO,
-            wanted: None,
-            rare: None,
-            cut: BTreeMap::new(),
-            begun: BTreeSet::new(),
+            requested: None,
+            triggered: None,
+            purges_to_copy: BTreeMap::new(),
+            started: BTreeSet::new(),
         }
     }
 
-    /// A server has told of something.
-    pub(super) fn note(&mut self, at: usize, kind: &str, detail: &str) {
-        let likely = match kind {
+    /// Possibly triggers a copy in response to a server event.
+    pub(super) fn on_event(&mut self, at: usize, kind: &str, detail: &str) {
+        let chance = match kind {
             "log.truncating" => {
-                self.cut.insert(at, CLEANINGS_AFTER_CUT);
-                AFTER_CUT
+                self.purges_to_copy.insert(at, PURGES_COPIED_AFTER_TRUNCATION);
+                COPY_CHANCE_AFTER_TRUNCATION
             }
-            "log.purged" => match self.cut.get_mut(&at).filter(|left| **left > 0) {
+            "log.purged" => match self.purges_to_copy.get_mut(&at).filter(|left| **left > 0) {
                 Some(left) => {
                     *left -= 1;
                     1.0
                 }
-                None => AFTER_CLEANING,
+                None => COPY_CHANCE_AFTER_PURGE,
             },
-            "log.opened" | "install" => AFTER_RARE,
-            "place" if detail == "a checkpoint taken" => AFTER_RARE,
+            "log.opened" | "install" => COPY_CHANCE_AFTER_RARE_EVENT,
+            "place" if detail == "a checkpoint taken" => COPY_CHANCE_AFTER_RARE_EVENT,
             _ => return,
         };
-        if self.random.random_bool(likely) {
-            self.rare = Some(at);
+        if self.rng.random_bool(chance) {
+            self.triggered = Some(at);
         }
     }
 }
 
-/// A copied disk, and what was known of it before.
-pub(super) struct Copy {
+/// A copied disk and what its server had reported as durable.
+pub(super) struct DiskCopy {
     name: String,
     drive: Drive,
-    /// Nothing of one that was about to begin.
-    known: Option<Known>,
+    /// `None` if the server was still starting.
+    known: Option<ExpectedDisk>,
 }
 
 impl Runner<'_> {
-    /// Has a disk copied soon, if that is due.
-    pub(super) fn want_copy(&mut self) {
-        if self.restarts.wanted.is_none() && self.want_first_copy() {
+    /// Requests a disk copy if one is due.
+    pub(super) fn request_copy(&mut self) {
+        if self.restarts.requested.is_none() && self.request_startup_copy() {
             return;
         }
         let now = self.sim.elapsed();
-        if self.restarts.wanted.is_some() || (self.restarts.rare.is_none() && now < self.restarts.due) {
+        if self.restarts.requested.is_some() || (self.restarts.triggered.is_none() && now < self.restarts.due) {
             return;
         }
         let servers = self.hosts.servers();
-        let random = &mut self.restarts.random;
-        let (at, changes) = match self.restarts.rare.take() {
-            Some(at) => (at, random.random_range(0..8)),
-            None => (servers[random.random_range(0..servers.len())], random.random_range(0..40)),
+        let rng = &mut self.restarts.rng;
+        let (at, changes) = match self.restarts.triggered.take() {
+            Some(at) => (at, rng.random_range(0..8)),
+            None => (servers[rng.random_range(0..servers.len())], rng.random_range(0..40)),
         };
-        let seed = random.next_u64();
-        self.restarts.due = now + EVERY.mul_f64(random.random_range(0.0..2.0));
-        if !self.is_at_work(at) {
+        let seed = rng.next_u64();
+        self.restarts.due = now + MEAN_COPY_INTERVAL.mul_f64(rng.random_range(0.0..2.0));
+        if !self.is_operational(at) {
             return;
         }
         let host = self.hosts.at(at);
         if let Some(drive) = &host.drive {
             drive.copy_before(changes, seed);
-            self.restarts.wanted = Some(Wanted { at, life: host.life(), begins: false });
+            self.restarts.requested = Some(CopyRequest { at, generation: host.generation(), at_startup: false });
         }
     }
 
-    /// Has the disk of a server copied that begins, and says whether there is one.
-    fn want_first_copy(&mut self) -> bool {
+    /// Possibly requests a copy from a server that has just started. Returns whether it did.
+    fn request_startup_copy(&mut self) -> bool {
         for at in self.hosts.servers() {
-            let life = (at, self.hosts.at(at).life());
-            if !self.is_up(at) || !self.restarts.begun.insert(life) || !self.restarts.random.random_bool(AT_FIRST) {
+            let generation = (at, self.hosts.at(at).generation());
+            if !self.is_up(at)
+                || !self.restarts.started.insert(generation)
+                || !self.restarts.rng.random_bool(COPY_CHANCE_AT_STARTUP)
+            {
                 continue;
             }
-            let (changes, seed) = (self.restarts.random.random_range(0..40), self.restarts.random.next_u64());
-            // What was damaged before is set aside while it begins.
-            if let Some(drive) = self.hosts.at(at).drive.as_ref().filter(|drive| drive.is_unharmed()) {
+            let (changes, seed) = (self.restarts.rng.random_range(0..40), self.restarts.rng.next_u64());
+            // Skip disks with earlier damage, which startup would quarantine.
+            if let Some(drive) = self.hosts.at(at).drive.as_ref().filter(|drive| drive.is_undamaged()) {
                 drive.copy_before(changes, seed);
-                self.restarts.wanted = Some(Wanted { at, life: life.1, begins: true });
+                self.restarts.requested = Some(CopyRequest { at, generation: generation.1, at_startup: true });
                 return true;
             }
         }
         false
     }
 
-    /// Whether a server works with a disk that nothing has damaged: from when it has opened everything until it sets that aside
-    /// or ends.
-    fn is_at_work(&mut self, at: usize) -> bool {
-        let standing = self.context.last_observed(self.hosts.at(at).index, "standing");
-        self.is_up(at) && standing.is_some_and(|told| !told.starts_with("incarnation=none"))
+    /// Whether a server has finished starting on an intact disk, and has neither quarantined its data nor exited.
+    fn is_operational(&mut self, at: usize) -> bool {
+        let status = self.context.last_observed(self.hosts.at(at).index, "standing");
+        self.is_up(at) && status.is_some_and(|detail| !detail.starts_with("incarnation=none"))
     }
 
-    /// Whether a server runs, on a disk that nothing has damaged.
+    /// Whether a server is running on an intact disk.
     fn is_up(&mut self, at: usize) -> bool {
         let host = self.hosts.at(at);
-        let is_sound = host.drive.as_ref().is_some_and(Drive::is_sound);
-        host.down == 0 && host.ended.borrow().is_none() && !host.has_retired() && is_sound
+        let is_intact = host.drive.as_ref().is_some_and(Drive::is_intact);
+        host.down == 0 && host.ended.borrow().is_none() && !host.has_retired() && is_intact
     }
 
-    /// The copy that was made in the last step. To be called before it is read what servers told in that step: some of it may
-    /// have come later.
-    pub(super) fn take_copy(&mut self) -> Option<Copy> {
-        let Wanted { at, life, begins } = self.restarts.wanted?;
-        let is_sound = if begins { self.is_up(at) } else { self.is_at_work(at) };
+    /// Takes the copy made in the last step. Must run before that step's server events are read, since some may be
+    /// later than the copy.
+    pub(super) fn take_copy(&mut self) -> Option<DiskCopy> {
+        let CopyRequest { at, generation, at_startup } = self.restarts.requested?;
+        let is_intact = if at_startup { self.is_up(at) } else { self.is_operational(at) };
         let host = self.hosts.at(at);
-        let copied = host.drive.as_ref().and_then(Drive::copied);
-        if host.life() != life || !is_sound {
-            self.restarts.wanted = None;
+        let copied = host.drive.as_ref().and_then(Drive::take_copy);
+        if host.generation() != generation || !is_intact {
+            self.restarts.requested = None;
             return None;
         }
         let drive = copied?;
-        self.restarts.wanted = None;
-        let known = if begins { None } else { Some(self.raft.known(&host.name)?) };
-        Some(Copy { name: host.name.clone(), drive, known })
+        self.restarts.requested = None;
+        let known = if at_startup { None } else { Some(self.raft.known(&host.name)?) };
+        Some(DiskCopy { name: host.name.clone(), drive, known })
     }
 
-    /// Tries what the copy is good for.
-    pub(super) fn try_restart(&mut self, copy: Copy) -> Result<(), Verdict> {
+    /// Runs the recovery checks on `copy` and traces the result.
+    pub(super) fn check_restart(&mut self, copy: DiskCopy) -> Result<(), Verdict> {
         let name = copy.name.clone();
-        let mut random = stream(self.restarts.random.next_u64(), "a restart");
-        let judged = self.restart(copy, &mut random);
-        let text = judged.as_ref().map_or_else(String::as_str, |told| *told);
+        let mut rng = seeded_rng(self.restarts.rng.next_u64(), "a restart");
+        let result = self.restart(copy, &mut rng);
+        let text = result.as_ref().map_or_else(String::as_str, |detail| *detail);
         self.context.trace_as(&name, &Event { kind: "restart", subject: "", fields: &[], text });
-        judged.map(drop).map_err(Verdict::Disagreement)
+        result.map(drop).map_err(Verdict::Disagreement)
     }
 
-    /// Starts a server on the copy a few times, and says what came of it in a few words.
-    fn restart(&self, copy: Copy, random: &mut Stream) -> Result<&'static str, String> {
-        let Copy { name, drive, mut known } = copy;
-        let mut story = format!("if {name} had ");
-        if random.random_bool(0.5) {
-            lose_power(&drive, random);
-            story.push_str("lost its power");
+    /// Recovers from the copy several times. Returns a short result for the trace, or a description of the violation.
+    fn restart(&self, copy: DiskCopy, rng: &mut SeededRng) -> Result<&'static str, String> {
+        let DiskCopy { name, drive, mut known } = copy;
+        let mut steps = format!("if {name} had ");
+        if rng.random_bool(0.5) {
+            lose_power(&drive, rng);
+            steps.push_str("lost power");
         } else {
-            story.push_str("been killed");
+            steps.push_str("been killed");
         }
         let start = || {
             let is_committed = |index, term| self.raft.is_committed(index, term);
             let disk = Arc::new(drive.attach());
             catch_unwind(AssertUnwindSafe(|| self.scenario.restart(disk, &name, &self.plan, &is_committed)))
-                .unwrap_or_else(|_| Some(Err("it panics".to_owned())))
+                .unwrap_or_else(|_| Some(Err("recovery panicked".to_owned())))
                 .transpose()
         };
-        let judge = |known: &mut Option<Known>, found: &Restart| {
-            match (known, found) {
-                (Some(known), found) => known.started(&self.raft, found)?,
-                (None, Restart::SetAside(why)) => {
-                    return Err(format!("{name} sets aside what nothing has damaged: {why}"));
+        let check = |known: &mut Option<ExpectedDisk>, recovered: &Recovery| {
+            match (known, recovered) {
+                (Some(known), recovered) => known.check_restart(&self.raft, recovered)?,
+                (None, Recovery::Quarantined(reason)) => {
+                    return Err(format!("{name} quarantines undamaged data: {reason}"));
                 }
                 (None, _) => {}
             }
-            match found {
-                Restart::Member { contents, .. } => self.office.holds(contents),
-                Restart::Stranger | Restart::SetAside(_) => Ok(()),
+            match recovered {
+                Recovery::Member { contents, .. } => self.model.check_contents(contents),
+                Recovery::Unjoined | Recovery::Quarantined(_) => Ok(()),
             }
         };
-        // The files differ in number and weight: the checkpoint is one of many.
-        let place = ["log/", "checkpoint/", ""][random.random_range(0..3)];
+        // Pick the directory first, or the single checkpoint file would rarely be hit among the many WAL segments.
+        let prefix = ["log/", "checkpoint/", ""][rng.random_range(0..3)];
         if known.is_some()
-            && random.random_bool(0.5)
-            && let Some(bit) = drive.flip(|path| path.starts_with(place) && !path.starts_with("quarantine/"), random)
+            && rng.random_bool(0.5)
+            && let Some(bit) = drive.flip(|path| path.starts_with(prefix) && !path.starts_with("quarantine/"), rng)
         {
-            let broken = |why: String| format!("{story}, and {bit} had changed: {why}");
-            return match start().map_err(broken)? {
-                None => Ok("nothing is known of how it starts"),
-                Some(Restart::SetAside(_)) => Ok("a flipped bit noticed"),
-                Some(found) => judge(&mut known, &found).map_err(broken).map(|()| "a flipped bit that does not matter"),
+            let describe = |reason: String| format!("{steps}, and {bit} had flipped: {reason}");
+            return match start().map_err(describe)? {
+                None => Ok("the scenario has no recovery check"),
+                Some(Recovery::Quarantined(_)) => Ok("a flipped bit noticed"),
+                Some(recovered) => {
+                    check(&mut known, &recovered).map_err(describe).map(|()| "a flipped bit had no effect")
+                }
             };
         }
         let mut interruptions = 0;
-        while interruptions < INTERRUPTIONS {
-            if random.random_bool(0.3) {
-                drive.light_fuse(random.random_range(0..30));
+        while interruptions < INTERRUPTIONS_MAX {
+            if rng.random_bool(0.3) {
+                drive.schedule_power_cut(rng.random_range(0..30));
             }
-            let found = drive.ambushed(random.random_range(0..SOON), start);
-            // It may have come to its end before.
-            if !drive.is_dark() {
-                let broken = |why: String| format!("{story}: {why}");
-                match found.map_err(broken)? {
-                    None => return Ok("nothing is known of how it starts"),
-                    Some(found) => judge(&mut known, &found).map_err(broken)?,
+            let recovered = drive.with_power_cut_at_probe(rng.random_range(0..AMBUSH_OPERATIONS_MAX), start);
+            // Recovery may have finished before the power cut fired.
+            if !drive.is_powered_off() {
+                let describe = |reason: String| format!("{steps}: {reason}");
+                match recovered.map_err(describe)? {
+                    None => return Ok("the scenario has no recovery check"),
+                    Some(recovered) => check(&mut known, &recovered).map_err(describe)?,
                 }
-                story.push_str(", started and lost its power");
+                steps.push_str(", recovered and lost power");
                 break;
             }
             interruptions += 1;
-            story.push_str(", and its power had gone while it started");
-            lose_power(&drive, random);
+            steps.push_str(", and lost power during recovery");
+            lose_power(&drive, rng);
         }
         drive.power_cut();
-        let broken = |why: String| format!("{story}: {why}");
-        if let Some(found) = start().map_err(broken)? {
-            judge(&mut known, &found).map_err(broken)?;
+        let describe = |reason: String| format!("{steps}: {reason}");
+        if let Some(recovered) = start().map_err(describe)? {
+            check(&mut known, &recovered).map_err(describe)?;
         }
         Ok(if interruptions > 0 { "all there after an interrupted start" } else { "all there after two ends" })
     }
 }
 
-/// The power of a machine goes. In half of the cases its disk had written what was not synced in order, and had hardly begun.
-fn lose_power(drive: &Drive, random: &mut Stream) {
-    match random.random_bool(0.5) {
+/// Cuts the power. Half of the time only the first few unsynced sectors survive, in order.
+fn lose_power(drive: &Drive, rng: &mut SeededRng) {
+    match rng.random_bool(0.5) {
         true => drive.power_cut(),
-        false => drive.power_cut_after(1 << random.random_range(0..5)),
+        false => drive.power_cut_after(1 << rng.random_range(0..5)),
     }
 }

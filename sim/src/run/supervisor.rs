@@ -1,20 +1,21 @@
-//! What starts a server again whose disk failed it, as whatever looks after processes on a real machine does.
+//! Restarts servers that exit on a disk error, as a process supervisor would.
 
 use std::time::Duration;
 
 use super::Runner;
-use super::hosts::End;
-use crate::scenario::Ending;
+use super::hosts::Termination;
+use crate::scenario::ExitError;
 use crate::trace::Event;
 
-/// How long after its end a server starts again.
-const PAUSE: Duration = Duration::from_millis(300);
+/// Time between a server's exit and its restart.
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 impl Runner<'_> {
-    /// Clears up after servers that ended because their disk gave them an error, and starts them again after a while,
-    /// however often. So it is with one that has no room to begin with its work, or to catch up with the others; one that has
-    /// a vote has to bear that its disk is full. Any other end is left alone: it fails the run.
-    pub(super) fn look_after_servers(&mut self) {
+    /// Restarts servers that exited on an injected disk error, any number of times.
+    ///
+    /// A full disk justifies an exit only while a server is starting or catching up; a voter must survive it. Any other
+    /// exit fails the run.
+    pub(super) fn supervise_servers(&mut self) {
         let now = self.sim.elapsed();
         for at in self.hosts.servers() {
             let host = self.hosts.at(at);
@@ -23,20 +24,20 @@ impl Runner<'_> {
                 self.bring_up(at);
                 continue;
             }
-            let blames_disk = matches!(*host.ended.borrow(), Some(Err(Ending::Disk(_))));
-            // It tells where it stands once it has begun, and again when it has set aside what it had and begins anew.
-            let standing = self.context.last_observed(host.index, "standing");
-            let at_work = standing.is_some_and(|told| told.ends_with(" votes=true"));
-            let to_blame =
-                host.drive.as_ref().is_some_and(|drive| drive.has_failed() || (drive.has_been_full() && !at_work));
-            if blames_disk && to_blame && host.down == 0 {
+            let blames_disk = matches!(*host.ended.borrow(), Some(Err(ExitError::Disk(_))));
+            // A server reports its member status after startup, and again after a quarantine.
+            let status = self.context.last_observed(host.index, "standing");
+            let is_voter = status.is_some_and(|detail| detail.ends_with(" votes=true"));
+            let disk_at_fault =
+                host.drive.as_ref().is_some_and(|drive| drive.has_failed() || (drive.has_been_full() && !is_voter));
+            if blames_disk && disk_at_fault && host.down == 0 {
                 let ended = host.ended.take();
-                host.restart_at = Some(now + PAUSE);
-                let (name, text) = (host.name.clone(), ended.and_then(Result::err).map(|why| why.to_string()));
+                host.restart_at = Some(now + RESTART_DELAY);
+                let (name, text) = (host.name.clone(), ended.and_then(Result::err).map(|reason| reason.to_string()));
                 let text = text.unwrap_or_default();
                 self.context
                     .trace_as(&name, &Event { kind: "host.disk_failed", subject: "", fields: &[], text: &text });
-                self.take_down(at, End::Killed);
+                self.take_down(at, Termination::Killed);
             }
         }
     }

@@ -1,13 +1,11 @@
-//! Makes a plan that fails as small as it can be while it still fails.
+//! Minimizes a failing plan.
 //!
-//! What "fails" means is up to whoever asks: for a simulation, that the same promise is broken ([`crate::symptom`]).
-//! [`Shrinker`] proposes one smaller plan after another and is told which of them still failed; [`shrink`] drives it
-//! on several threads, and proptest drives it through [`crate::plan::strategy`]. Both go the same way, whatever the
-//! number of threads.
+//! The caller defines "fails", normally as having the same failure kind. [`Shrinker`] proposes smaller candidates and
+//! is told which of them still fail. [`shrink`] drives it on several threads, and proptest drives it through
+//! [`crate::plan::strategy`]. The result does not depend on the number of threads.
 //!
-//! What is tried, over and over until nothing helps any more ([`passes`]): dropping faults (all, then halves, then
-//! quarters, down to one by one), fewer servers, fewer clients, fewer and smaller messages, defaults for the settings,
-//! shorter and rounder intervals, a shorter run.
+//! It first drops faults (all, then halves, quarters and so on), then runs the [`passes`]: fewer servers, clients and
+//! messages, smaller payloads, default settings, shorter and rounder intervals. This repeats until nothing helps.
 
 mod passes;
 #[cfg(test)]
@@ -18,50 +16,51 @@ use std::ops::ControlFlow;
 
 use self::passes::PASSES;
 use crate::plan::Plan;
-use crate::search::{Watch, in_order};
+use crate::search::{Observer, run_ordered};
 
-/// Proposes smaller plans, and goes on from those that still fail.
+/// Proposes smaller plans, and continues from each one that still fails.
 #[derive(Debug, Clone)]
 pub struct Shrinker {
     best: Plan,
-    /// What was proposed last.
+    /// The latest candidate.
     proposed: Option<Plan>,
-    at: Place,
-    /// Texts of all plans that were proposed: none is proposed twice.
+    cursor: Cursor,
+    /// The text of every candidate so far, to avoid repeats.
     seen: BTreeSet<String>,
-    /// Whether anything helped since the first pass began.
-    helped: bool,
+    /// Whether any candidate failed in the current round.
+    improved: bool,
 }
 
-/// Where a shrinker stands.
+/// The shrinker's position within a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// Dropping so many faults at once, from this one on.
+enum Cursor {
+    /// Dropping `chunk` faults at a time, starting at index `from`.
     Drop { chunk: usize, from: usize },
-    /// In one of [`PASSES`], at one of the things that it looks at, with so many of its proposals made.
-    Pass { pass: usize, thing: usize, made: usize },
+    /// In `PASSES[pass]`, at `item`, with `made` candidates already proposed.
+    Pass { pass: usize, item: usize, made: usize },
     /// Nothing is left to try.
     Done,
 }
 
 impl Shrinker {
-    /// Begins with a plan that fails.
+    /// Starts from a failing plan.
     pub fn new(plan: Plan) -> Self {
         let seen = BTreeSet::from([plan.to_string()]);
-        let at = Place::Drop { chunk: plan.faults.len(), from: 0 };
-        Self { best: plan, proposed: None, at, seen, helped: false }
+        let at = Cursor::Drop { chunk: plan.faults.len(), from: 0 };
+        Self { best: plan, proposed: None, cursor: at, seen, improved: false }
     }
 
-    /// The smallest plan so far that failed.
+    /// The smallest failing plan so far.
     pub fn best(&self) -> &Plan {
         &self.best
     }
 
-    /// The next plan to try; none if nothing smaller is left. Asking on says that the one before did not fail.
+    /// Returns the next candidate, or `None` when done. The previous candidate counts as passing unless
+    /// [`Shrinker::still_fails`] was called.
     pub fn propose(&mut self) -> Option<&Plan> {
         self.proposed = None;
-        while self.at != Place::Done {
-            if let Some(plan) = self.at_place()
+        while self.cursor != Cursor::Done {
+            if let Some(plan) = self.next_candidate()
                 && plan != self.best
                 && self.seen.insert(plan.to_string())
             {
@@ -72,91 +71,90 @@ impl Shrinker {
         self.proposed.as_ref()
     }
 
-    /// Says that what was proposed last failed, too.
+    /// Reports that the latest candidate failed, which makes it the new best plan.
     pub fn still_fails(&mut self) {
         let Some(plan) = self.proposed.take() else { return };
         self.best = plan;
-        self.helped = true;
-        match &mut self.at {
-            // What comes after what was dropped stands in its place now.
-            Place::Drop { chunk, from } => *from = from.saturating_sub(*chunk),
-            Place::Pass { made, .. } => *made = 0,
-            Place::Done => {}
+        self.improved = true;
+        match &mut self.cursor {
+            // Later faults have shifted into the dropped range, so try the same index again.
+            Cursor::Drop { chunk, from } => *from = from.saturating_sub(*chunk),
+            Cursor::Pass { made, .. } => *made = 0,
+            Cursor::Done => {}
         }
     }
 
-    /// What there is to propose at this place, which is left for the next one.
-    fn at_place(&mut self) -> Option<Plan> {
-        match self.at {
-            Place::Drop { chunk: 0, .. } => {
-                self.at = Place::Pass { pass: 0, thing: 0, made: 0 };
+    /// Returns the candidate at the cursor, if there is one, and advances the cursor.
+    fn next_candidate(&mut self) -> Option<Plan> {
+        match self.cursor {
+            Cursor::Drop { chunk: 0, .. } => {
+                self.cursor = Cursor::Pass { pass: 0, item: 0, made: 0 };
                 None
             }
-            Place::Drop { chunk, from } if from >= self.best.faults.len() => {
-                // Never more at once than there are, or the halves would be of what is gone.
-                self.at = Place::Drop { chunk: (chunk / 2).min(self.best.faults.len()), from: 0 };
+            Cursor::Drop { chunk, from } if from >= self.best.faults.len() => {
+                // Cap the chunk at the number of remaining faults.
+                self.cursor = Cursor::Drop { chunk: (chunk / 2).min(self.best.faults.len()), from: 0 };
                 None
             }
-            Place::Drop { chunk, from } => {
-                self.at = Place::Drop { chunk, from: from + chunk };
+            Cursor::Drop { chunk, from } => {
+                self.cursor = Cursor::Drop { chunk, from: from + chunk };
                 let mut plan = self.best.clone();
                 plan.faults.drain(from..(from + chunk).min(plan.faults.len()));
                 Some(plan)
             }
-            Place::Pass { pass, thing, made } => {
+            Cursor::Pass { pass, item, made } => {
                 let Some(proposals) = PASSES.get(pass) else {
-                    let again = Place::Drop { chunk: self.best.faults.len(), from: 0 };
-                    self.at = if std::mem::take(&mut self.helped) { again } else { Place::Done };
+                    let again = Cursor::Drop { chunk: self.best.faults.len(), from: 0 };
+                    self.cursor = if std::mem::take(&mut self.improved) { again } else { Cursor::Done };
                     return None;
                 };
-                match proposals(&self.best, thing) {
-                    None => self.at = Place::Pass { pass: pass + 1, thing: 0, made: 0 },
+                match proposals(&self.best, item) {
+                    None => self.cursor = Cursor::Pass { pass: pass + 1, item: 0, made: 0 },
                     Some(plans) if made >= plans.len() => {
-                        self.at = Place::Pass { pass, thing: thing + 1, made: 0 };
+                        self.cursor = Cursor::Pass { pass, item: item + 1, made: 0 };
                     }
                     Some(mut plans) => {
-                        self.at = Place::Pass { pass, thing, made: made + 1 };
+                        self.cursor = Cursor::Pass { pass, item, made: made + 1 };
                         return Some(plans.swap_remove(made));
                     }
                 }
                 None
             }
-            Place::Done => None,
+            Cursor::Done => None,
         }
     }
 }
 
-/// How large a plan is, for a person.
+/// Describes the size of a plan in one line.
 pub fn size(plan: &Plan) -> String {
     let (faults, servers) = (plan.faults.len(), plan.servers.len());
     format!("{faults} faults, {servers} servers, {} clients with {} messages each", plan.clients, plan.messages)
 }
 
-/// How far a shrinking has come.
+/// The progress or result of shrinking.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shrunk {
-    /// The smallest plan that was found to fail.
+pub struct ShrinkProgress {
+    /// The smallest failing plan so far.
     pub plan: Plan,
-    /// How many plans were tried.
+    /// Number of candidates tried.
     pub tried: u64,
-    /// Whether nothing smaller is left to try; if not, it was told to end.
+    /// Whether all candidates were tried; false if shrinking was stopped early.
     pub finished: bool,
 }
 
-/// Makes a plan that fails smaller, on `jobs` threads. `watch` sees every step and may end it.
+/// Shrinks `plan` on `jobs` threads. `on_progress` is called before each step and can stop early.
 ///
-/// Plans are tried ahead on the other threads, as if none of those before them failed; if one does, they were tried in
-/// vain and do not count.
+/// Candidates run speculatively in parallel. Results after the first failing one are discarded and not counted.
 pub fn shrink(
     plan: &Plan,
     jobs: usize,
     fails: impl Fn(&Plan) -> bool + Sync,
-    mut watch: impl FnMut(&Shrunk) -> ControlFlow<()>,
-) -> Shrunk {
+    mut on_progress: impl FnMut(&ShrinkProgress) -> ControlFlow<()>,
+) -> ShrinkProgress {
     let mut shrinker = Shrinker::new(plan.clone());
-    let mut shrunk = Shrunk { plan: plan.clone(), tried: 0, finished: false };
-    while watch(&shrunk).is_continue() {
-        // Each with the shrinker as it is when this one has been proposed.
+    let mut progress = ShrinkProgress { plan: plan.clone(), tried: 0, finished: false };
+    while on_progress(&progress).is_continue() {
+        // Pair each candidate with the shrinker's state just after proposing it.
         let mut ahead = Vec::new();
         let mut next = shrinker.clone();
         while ahead.len() < jobs.max(1)
@@ -165,30 +163,30 @@ pub fn shrink(
             ahead.push((plan, next.clone()));
         }
         if ahead.is_empty() {
-            shrunk.finished = true;
+            progress.finished = true;
             break;
         }
-        let mut first = First { tried: 0, failed: None };
-        in_order(ahead.iter().map(|(plan, _)| plan), jobs, |plan| fails(plan), &mut first);
-        shrunk.tried += first.tried as u64;
-        // The last one that was looked at tells where to go on.
+        let mut first = FirstFailure { tried: 0, failed: None };
+        run_ordered(ahead.iter().map(|(plan, _)| plan), jobs, |plan| fails(plan), &mut first);
+        progress.tried += first.tried as u64;
+        // Continue from the last candidate whose result was used.
         shrinker = ahead.swap_remove(first.tried - 1).1;
         if first.failed.is_some() {
             shrinker.still_fails();
-            shrunk.plan = shrinker.best().clone();
+            progress.plan = shrinker.best().clone();
         }
     }
-    shrunk
+    progress
 }
 
-/// Ends with the first that fails.
-struct First {
+/// Stops at the first failing candidate.
+struct FirstFailure {
     tried: usize,
     failed: Option<usize>,
 }
 
-impl Watch<&Plan, bool> for First {
-    fn ended(&mut self, _: &Plan, fails: bool) -> ControlFlow<()> {
+impl Observer<&Plan, bool> for FirstFailure {
+    fn on_result(&mut self, _: &Plan, fails: bool) -> ControlFlow<()> {
         self.tried += 1;
         if fails {
             self.failed = Some(self.tried);

@@ -1,4 +1,4 @@
-//! Shrinking, with failures that need no simulation.
+//! Shrinker tests, with predicates in place of simulations.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,25 +13,25 @@ fn has(plan: &Plan, kind: &str) -> bool {
     plan.faults.iter().any(|interval| interval.fault.kind() == kind)
 }
 
-fn all_of_it(plan: &Plan, fails: impl Fn(&Plan) -> bool + Sync) -> Shrunk {
+fn shrink_fully(plan: &Plan, fails: impl Fn(&Plan) -> bool + Sync) -> ShrinkProgress {
     let shrunk = shrink(plan, 2, fails, |_| ControlFlow::Continue(()));
     assert!(shrunk.finished);
     shrunk
 }
 
-const LONG: &str = "
+const LARGE_PLAN: &str = "
 seed 42
 servers a b c d e
 clients 6
 messages 120
-body 30..20000
-pace 0s..77ms
-memory 0
-cache 8192
-election 343ms..666ms
+payload 30..20000
+send-interval 0s..77ms
+payload-cache 0
+cache-bytes 8192
+election-timeout 343ms..666ms
 latency 2ms..7ms
-work 0s..2ms
-sync 0s..8ms
+blocking-delay 0s..2ms
+sync-time 0s..8ms
 at 600ms for 3.94s crash b
 at 1.751s for 2.977s pause c
 at 2.255s for 591ms stop c
@@ -44,27 +44,27 @@ at 8.1s for 1.2s pause client4
 ";
 
 #[test]
-fn nothing_is_left_that_the_failure_does_not_need() {
-    let whole = plan(LONG);
-    let shrunk = all_of_it(&whole, |plan| {
+fn removes_everything_irrelevant() {
+    let original = plan(LARGE_PLAN);
+    let shrunk = shrink_fully(&original, |plan| {
         let long_cut =
-            |interval: &crate::plan::Interval| interval.fault.kind() == "power-cut" && interval.lasts >= Millis(300);
+            |interval: &crate::plan::Interval| interval.fault.kind() == "power-cut" && interval.duration >= Millis(300);
         plan.faults.iter().any(long_cut) && has(plan, "partition") && plan.messages >= 37 && plan.clients >= 2
     });
     let small = &shrunk.plan;
     assert_eq!((small.seed, small.messages, small.clients), (42, 37, 2));
     assert_eq!(small.servers.len(), 1);
-    assert_eq!(*small.body.end(), 16);
+    assert_eq!(*small.payload.end(), 16);
     assert_eq!(small.latency, Plan::default().latency);
     assert_eq!(small.faults.len(), 2, "{small}");
-    assert!(small.faults.iter().any(|interval| interval.lasts == Millis(300)), "{small}");
+    assert!(small.faults.iter().any(|interval| interval.duration == Millis(300)), "{small}");
     assert!(small.duration < Millis(8000), "{small}");
     assert!(shrunk.tried < 400, "{} plans were tried", shrunk.tried);
 }
 
 #[test]
-fn one_group_of_a_partition_needs_no_more_than_it_does() {
-    let shrunk = all_of_it(&plan(LONG), |plan| {
+fn shrinks_partition_groups() {
+    let shrunk = shrink_fully(&plan(LARGE_PLAN), |plan| {
         plan.faults.iter().any(|interval| {
             let hosts = interval.fault.hosts();
             interval.fault.kind() == "partition"
@@ -76,20 +76,20 @@ fn one_group_of_a_partition_needs_no_more_than_it_does() {
 }
 
 #[test]
-fn whatever_fails_at_once_ends_up_with_nothing() {
-    let small = all_of_it(&plan(LONG), |_| true).plan;
+fn unconditional_failure_shrinks_to_empty_plan() {
+    let small = shrink_fully(&plan(LARGE_PLAN), |_| true).plan;
     assert_eq!((small.servers.len(), small.clients, small.messages, small.faults.len()), (1, 1, 1, 0));
 }
 
 #[test]
-fn what_cannot_be_made_smaller_stays_as_it_is() {
-    let whole = plan(LONG);
-    assert_eq!(all_of_it(&whole, |_| false).plan, whole);
+fn minimal_plan_is_unchanged() {
+    let original = plan(LARGE_PLAN);
+    assert_eq!(shrink_fully(&original, |_| false).plan, original);
 }
 
 #[test]
-fn no_plan_is_tried_twice_and_none_that_is_no_plan() {
-    let mut shrinker = Shrinker::new(plan(LONG));
+fn candidates_are_unique_and_valid() {
+    let mut shrinker = Shrinker::new(plan(LARGE_PLAN));
     let mut seen = BTreeSet::new();
     while let Some(plan) = shrinker.propose().cloned() {
         assert!(seen.insert(plan.to_string()), "{plan}");
@@ -103,19 +103,20 @@ fn no_plan_is_tried_twice_and_none_that_is_no_plan() {
 }
 
 #[test]
-fn the_way_does_not_depend_on_the_number_of_threads() {
+fn result_is_independent_of_thread_count() {
     let fails = |plan: &Plan| has(plan, "stop") && has(plan, "pause") && plan.messages > 20;
-    let with = |jobs| shrink(&plan(LONG), jobs, fails, |_| ControlFlow::Continue(()));
+    let with = |jobs| shrink(&plan(LARGE_PLAN), jobs, fails, |_| ControlFlow::Continue(()));
     assert_eq!(with(1), with(3));
     assert_eq!(with(1), with(8));
 }
 
 #[test]
-fn it_ends_when_it_is_told_to_with_what_it_has() {
+fn early_stop_returns_best_plan() {
     let tried = AtomicU64::new(0);
     let fails = |plan: &Plan| tried.fetch_add(1, Ordering::Relaxed) < 1000 && has(plan, "stop");
-    let enough = |shrunk: &Shrunk| if shrunk.tried < 5 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
-    let shrunk = shrink(&plan(LONG), 1, fails, enough);
+    let enough =
+        |shrunk: &ShrinkProgress| if shrunk.tried < 5 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+    let shrunk = shrink(&plan(LARGE_PLAN), 1, fails, enough);
     assert_eq!((shrunk.tried, shrunk.finished), (5, false));
-    assert!(has(&shrunk.plan, "stop") && shrunk.plan.faults.len() < plan(LONG).faults.len());
+    assert!(has(&shrunk.plan, "stop") && shrunk.plan.faults.len() < plan(LARGE_PLAN).faults.len());
 }

@@ -1,133 +1,139 @@
-//! What the clients saw, out of their journals.
+//! Turns the clients' journal into timeline moments.
 
 use super::{Kind, Lane, Moment, find};
-use crate::history::{Exchange, SendKey, What, Why};
-use crate::record::Record;
+use crate::history::{Exchange, Observation, RejectReason, SendKey};
+use crate::record::Recording;
 use crate::run::Outcome;
 
-/// Every entry of the journals, under the ordinal of the event that it left in the trace.
-pub(super) fn moments(lanes: &[Lane], outcome: &Outcome, record: &Record) -> Vec<Moment> {
+/// Returns one moment per journal entry, with the ordinal of its trace event.
+pub(super) fn moments(lanes: &[Lane], outcome: &Outcome, record: &Recording) -> Vec<Moment> {
     let events = (1..).zip(&record.events).filter(|(_, event)| event.kind.starts_with("client."));
     let entries = outcome.history.entries.iter().zip(events);
     let moments = entries.map(|(entry, (ordinal, _))| {
-        let (kind, text, send) = told(&entry.what);
+        let (kind, text, send) = describe(&entry.observation);
         Moment { at: entry.at, ordinal, lane: find(lanes, &entry.process.client), kind, text, send: send.cloned() }
     });
     moments.collect()
 }
 
-fn told(what: &What) -> (Kind, String, Option<&SendKey>) {
+fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
     match what {
-        What::Registering { name, .. } => (Kind::Registered, format!("asks to register {name}"), None),
-        What::Registered { name, registration, .. } => {
+        Observation::Registering { name, .. } => (Kind::Registered, format!("asks to register {name}"), None),
+        Observation::Registered { name, registration, .. } => {
             (Kind::Registered, format!("{name} is registered (registration {registration})"), None)
         }
-        What::Deregistering { name, .. } => (Kind::Registered, format!("asks to deregister {name}"), None),
-        What::Deregistered { name, .. } => (Kind::Registered, format!("{name} is registered no more"), None),
-        What::Invoked { send, to, .. } => (Kind::Sent, format!("sends {send} to {to}"), Some(send)),
-        What::Resent { send } => (Kind::Sent, format!("sends {send} again"), Some(send)),
-        What::Accepted { send, position } => {
-            (Kind::Receipt, format!("has the receipt of {send}: position {position}"), Some(send))
+        Observation::Deregistering { name, .. } => (Kind::Registered, format!("asks to deregister {name}"), None),
+        Observation::Deregistered { name, .. } => (Kind::Registered, format!("{name} is deregistered"), None),
+        Observation::Invoked { send, to, .. } => (Kind::Sent, format!("sends {send} to {to}"), Some(send)),
+        Observation::Resent { send } => (Kind::Sent, format!("sends {send} again"), Some(send)),
+        Observation::Accepted { send, offset } => {
+            (Kind::PublishAck, format!("gets the publish ack for {send}: offset {offset}"), Some(send))
         }
-        What::Refused { send, why } => (Kind::Refused, format!("{send} is refused: {}", reason(why)), Some(send)),
-        What::Unknown { send } => (Kind::Refused, format!("does not know what became of {send}"), Some(send)),
-        What::Attaching { session, inbox, .. } => {
-            (Kind::Attached, format!("wants to read the inbox of {inbox} (session {session})"), None)
+        Observation::Rejected { send, reason: cause } => {
+            (Kind::Rejected, format!("{send} is rejected: {}", describe_rejection(cause)), Some(send))
         }
-        What::Attached { session, inbox, .. } => {
-            (Kind::Attached, format!("reads the inbox of {inbox} (session {session})"), None)
+        Observation::Unknown { send } => (Kind::Rejected, format!("the outcome of {send} is unknown"), Some(send)),
+        Observation::Attaching { session, inbox, .. } => {
+            (Kind::Attached, format!("asks to attach to {inbox} (session {session})"), None)
         }
-        What::Delivered { session, inbox, position, redelivered, from, send, .. } => {
-            let again = if *redelivered { ", marked as a repeat" } else { "" };
-            let what = send.as_ref().map_or_else(|| format!("something of {from}"), ToString::to_string);
-            let text = format!("receives {what} from position {position} of {inbox} (session {session}){again}");
+        Observation::Attached { session, inbox, .. } => {
+            (Kind::Attached, format!("is attached to {inbox} (session {session})"), None)
+        }
+        Observation::Delivered { session, inbox, offset, redelivered, from, send, .. } => {
+            let redelivery = if *redelivered { ", marked as redelivered" } else { "" };
+            let what = send.as_ref().map_or_else(|| format!("a message from {from}"), ToString::to_string);
+            let text = format!("receives {what} at offset {offset} of {inbox} (session {session}){redelivery}");
             (Kind::Delivered, text, send.as_ref())
         }
-        What::Created { channel } => (Kind::Client, format!("knows of channel {channel}"), None),
-        What::Enlisting { change, .. } => (Kind::Client, format!("asks for {change:?}"), None),
-        What::Enlisted { .. } => (Kind::Client, "has what it asked for of channels".to_owned(), None),
-        What::Posted { send, to, .. } => (Kind::Sent, format!("sends {send} to {to:?}"), Some(send)),
-        What::Reached { send, inboxes, full } => {
-            let text = format!("has the receipt of {send}: in {inboxes} inboxes, {full} were full");
-            (Kind::Receipt, text, Some(send))
+        Observation::TopicCreated { topic } => (Kind::Client, format!("sees that topic {topic} exists"), None),
+        Observation::Updating { change, .. } => (Kind::Client, format!("requests {change:?}"), None),
+        Observation::Updated { .. } => (Kind::Client, "its update is applied".to_owned(), None),
+        Observation::FanoutInvoked { send, to, .. } => (Kind::Sent, format!("sends {send} to {to:?}"), Some(send)),
+        Observation::FanoutAccepted { send, inboxes, full } => {
+            let text = format!("gets the publish ack for {send}: stored in {inboxes} inboxes, {full} were full");
+            (Kind::PublishAck, text, Some(send))
         }
-        What::Scheduled { send, due, .. } => {
-            (Kind::Receipt, format!("has the receipt of {send}, which comes at {due} ms"), Some(send))
+        Observation::Scheduled { send, due, .. } => {
+            (Kind::PublishAck, format!("gets the publish ack for {send}, due at {due} ms"), Some(send))
         }
-        What::Kept { inbox, messages, .. } => {
-            (Kind::Client, format!("is shown {} messages that {inbox} has kept", messages.len()), None)
+        Observation::RetainedListed { inbox, messages, .. } => {
+            (Kind::Client, format!("lists {} retained messages of {inbox}", messages.len()), None)
         }
-        What::NotReached { send, why } => (Kind::Refused, format!("{send} reached nobody: {why:?}"), Some(send)),
-        What::PostUnknown { send } => (Kind::Refused, format!("does not know what became of {send}"), Some(send)),
-        What::Receipted { send, acknowledged, ended } => {
-            let text = format!("is told of {send}: {acknowledged} acknowledged it, {ended} were gone");
-            (Kind::Receipt, text, Some(send))
+        Observation::FanoutRejected { send, reason: cause } => {
+            (Kind::Rejected, format!("{send} is rejected: {cause:?}"), Some(send))
         }
-        What::Acknowledged { session, inbox, from, to } => {
+        Observation::FanoutUnknown { send } => {
+            (Kind::Rejected, format!("the outcome of {send} is unknown"), Some(send))
+        }
+        Observation::ReceiptReceived { send, acked, ended } => {
+            let text = format!("gets the delivery receipt for {send}: {acked} acked, {ended} dropped");
+            (Kind::PublishAck, text, Some(send))
+        }
+        Observation::Acked { session, inbox, from, to } => {
             let range = if *from <= 1 { format!("up to {to}") } else { format!("{from}..{to}") };
-            (Kind::Acknowledged, format!("acknowledges {range} of {inbox} (session {session})"), None)
+            (Kind::Acked, format!("acks {range} of {inbox} (session {session})"), None)
         }
-        What::Confirmed { session, inbox, to } => {
-            (Kind::Confirmed, format!("knows that {inbox} is acknowledged up to {to} (session {session})"), None)
+        Observation::Confirmed { session, inbox, to } => {
+            (Kind::Confirmed, format!("acks of {inbox} are confirmed up to {to} (session {session})"), None)
         }
-        What::Passed { session, inbox, to } => (
-            Kind::Attached,
-            format!("asks for what comes behind {to} in the inbox of {inbox} (session {session})"),
-            None,
-        ),
-        What::Detached { session, inbox } => {
-            (Kind::Attached, format!("has said how far it got in the inbox of {inbox} (session {session})"), None)
+        Observation::Skipped { session, inbox, to } => {
+            (Kind::Attached, format!("skips to after offset {to} of {inbox} (session {session})"), None)
         }
-        What::Ended { session, inbox } => {
-            (Kind::Attached, format!("no longer reads the inbox of {inbox} (session {session})"), None)
+        Observation::Detached { session, inbox } => {
+            (Kind::Attached, format!("detaches cleanly from {inbox} (session {session})"), None)
         }
-        What::Exchange(seen) => told_of_request(seen),
-        What::Waiting { what, .. } => (Kind::Client, format!("waits while {what}"), None),
-        What::Waited { .. } => (Kind::Client, "waits no more for that".to_owned(), None),
-        What::Asking { .. } => (Kind::Client, "asks who is there".to_owned(), None),
-        What::Came { name, how, .. } => (Kind::Client, format!("is told of {name}: {how:?}"), None),
-        What::Listed { clients, .. } => {
+        Observation::Ended { session, inbox } => {
+            (Kind::Attached, format!("stops consuming {inbox} (session {session})"), None)
+        }
+        Observation::Exchange(exchange) => describe_exchange(exchange),
+        Observation::CallStarted { what, .. } => (Kind::Client, format!("starts a call: {what}"), None),
+        Observation::CallFinished { .. } => (Kind::Client, "the call returns".to_owned(), None),
+        Observation::Listing { .. } => (Kind::Client, "requests the client list".to_owned(), None),
+        Observation::Presence { name, how, .. } => {
+            (Kind::Client, format!("gets a presence event for {name}: {how:?}"), None)
+        }
+        Observation::Listed { clients, .. } => {
             let names: Vec<&str> = clients.iter().map(|row| row.name.as_str()).collect();
-            (Kind::Client, format!("is told that these are there: {}", names.join(", ")), None)
+            (Kind::Client, format!("gets the client list: {}", names.join(", ")), None)
         }
-        What::Told { server, term, leads, applied, .. } => {
-            let role = if *leads { "leads" } else { "does not lead" };
-            (Kind::Client, format!("hears of {server} that it {role} in term {term} and has applied {applied}"), None)
+        Observation::ServerStatus { server, term, is_leader: leads, applied, .. } => {
+            let role = if *leads { "leads" } else { "is not the leader" };
+            (Kind::Client, format!("status of {server}: {role} in term {term}, applied {applied}"), None)
         }
-        What::SavingBackup { .. } => (Kind::Client, "asks for a backup".to_owned(), None),
-        What::SavedBackup { backup, .. } => (Kind::Client, format!("has {backup:?}"), None),
-        What::Rested { stage } => (Kind::Client, format!("sends no more in the stage {stage:?}"), None),
-        What::Ordered { what } => (Kind::Client, format!("is told: {what}"), None),
-        What::CarriedOut { what, how } => (Kind::Client, format!("{what}: {how}"), None),
-        What::Died => (Kind::Down, "dies".to_owned(), None),
+        Observation::SavingBackup { .. } => (Kind::Client, "requests a backup".to_owned(), None),
+        Observation::SavedBackup { backup, .. } => (Kind::Client, format!("receives {backup:?}"), None),
+        Observation::DoneSending { stage } => (Kind::Client, format!("finishes sending for stage {stage:?}"), None),
+        Observation::AdminRequested { what } => (Kind::Client, format!("starts the admin task {what}"), None),
+        Observation::AdminFinished { what, how } => (Kind::Client, format!("{what}: {how}"), None),
+        Observation::Died => (Kind::Down, "dies".to_owned(), None),
     }
 }
 
-fn told_of_request(seen: &Exchange) -> (Kind, String, Option<&SendKey>) {
-    match seen {
-        Exchange::Asked { send, to, .. } => (Kind::Sent, format!("asks {to} by {send}"), Some(send)),
+fn describe_exchange(exchange: &Exchange) -> (Kind, String, Option<&SendKey>) {
+    match exchange {
+        Exchange::Requested { send, to, .. } => (Kind::Sent, format!("sends request {send} to {to}"), Some(send)),
         Exchange::Replied { send, from, reply, .. } => {
             let reply = reply.as_ref().map_or_else(|| "something".to_owned(), ToString::to_string);
-            (Kind::Delivered, format!("has the reply to {send}: {reply} from {from}"), Some(send))
+            (Kind::Delivered, format!("receives the reply to {send}: {reply} from {from}"), Some(send))
         }
-        Exchange::NotReplied { send } => (Kind::Refused, format!("has no reply to {send} in time"), Some(send)),
-        Exchange::Replying { send, reply, .. } => (Kind::Sent, format!("replies to {send} by {reply}"), Some(reply)),
-        Exchange::ReplyAccepted { reply } => (Kind::Receipt, format!("has the receipt of {reply}"), Some(reply)),
-        Exchange::ReplyRefused { reply, why } => {
-            (Kind::Refused, format!("{reply} is refused: {}", reason(why)), Some(reply))
+        Exchange::TimedOut { send } => (Kind::Rejected, format!("request {send} times out"), Some(send)),
+        Exchange::Replying { send, reply, .. } => (Kind::Sent, format!("replies to {send} with {reply}"), Some(reply)),
+        Exchange::ReplyAccepted { reply } => {
+            (Kind::PublishAck, format!("gets the publish ack for {reply}"), Some(reply))
         }
-        Exchange::ReplyUnknown { reply } => {
-            (Kind::Refused, format!("does not know what became of {reply}"), Some(reply))
+        Exchange::ReplyRejected { reply, reason: cause } => {
+            (Kind::Rejected, format!("{reply} is rejected: {}", describe_rejection(cause)), Some(reply))
         }
+        Exchange::ReplyUnknown { reply } => (Kind::Rejected, format!("the outcome of {reply} is unknown"), Some(reply)),
     }
 }
 
-fn reason(why: &Why) -> String {
-    match why {
-        Why::NoSuchClient => "no such client".to_owned(),
-        Why::InboxFull => "the inbox is full".to_owned(),
-        Why::StreamClosed => "the stream is closed".to_owned(),
-        Why::NotSent => "it was never sent".to_owned(),
-        Why::Other(text) => text.clone(),
+fn describe_rejection(cause: &RejectReason) -> String {
+    match cause {
+        RejectReason::NoSuchClient => "no such client".to_owned(),
+        RejectReason::InboxFull => "the inbox is full".to_owned(),
+        RejectReason::ProducerClosed => "the producer is closed".to_owned(),
+        RejectReason::NotSent => "it was never sent".to_owned(),
+        RejectReason::Other(text) => text.clone(),
     }
 }

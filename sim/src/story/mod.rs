@@ -1,6 +1,6 @@
-//! A recorded run as a story: who was there, what each saw in order, who led when, and what the verdict points at.
+//! Builds a timeline from a recording: hosts, their events, faults, leadership and violations.
 //!
-//! [`crate::explain`] tells it as text, [`crate::report`] draws it.
+//! [`crate::explain`] prints the timeline and [`crate::report`] draws it.
 
 mod clients;
 mod focus;
@@ -12,73 +12,73 @@ use std::time::Duration;
 
 use crate::history::SendKey;
 use crate::plan::{Fault, Plan};
-use crate::record::Record;
+use crate::record::Recording;
 use crate::run::Outcome;
 
 pub use self::focus::Focus;
-pub use self::servers::{Rule, Span, SpanKind};
+pub use self::servers::{Leadership, Span, SpanKind};
 
-/// Everything about one run that is worth showing.
+/// The displayable content of one run.
 #[derive(Debug, Clone)]
-pub struct Story {
+pub struct Timeline {
     /// The hosts, servers first, in the plan's order.
     pub lanes: Vec<Lane>,
-    /// What happened, in order.
+    /// The events to display, in order.
     pub moments: Vec<Moment>,
-    /// The plan's faults as they came.
+    /// The faults that were injected.
     pub faults: Vec<FaultSpan>,
-    /// When which server was down or stood still.
+    /// The periods in which hosts were down or paused.
     pub spans: Vec<Span>,
-    /// Whom each server followed when.
-    pub rules: Vec<Rule>,
-    /// What the verdict points at, one for each violation.
+    /// Each server's view of the leader over time.
+    pub leadership: Vec<Leadership>,
+    /// One entry per violation.
     pub focuses: Vec<Focus>,
 }
 
-/// A host.
+/// One host's row in the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane {
-    /// Its name.
+    /// The host name.
     pub name: String,
-    /// Or it is a client.
+    /// False for clients and the operator.
     pub is_server: bool,
 }
 
-/// A fault of the plan as it came.
+/// An injected fault with its actual start and end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultSpan {
-    /// When it began.
+    /// Start time.
     pub from: Duration,
-    /// When it ended.
+    /// End time.
     pub to: Duration,
-    /// The plan's word for it.
+    /// The fault's keyword in plan text.
     pub kind: String,
     /// The plan's line, without its times.
     pub text: String,
-    /// The lanes that it names; of all servers if it names none.
+    /// The lanes of the hosts that it names, or of all servers if it names none.
     pub lanes: Vec<usize>,
-    /// Whether it is about the links between them and not about the hosts.
+    /// Whether it affects the links between the hosts, not the hosts themselves.
     pub is_link: bool,
 }
 
-/// Something that somebody saw.
+/// One displayed event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moment {
     /// The simulated time.
     pub at: Duration,
-    /// The event's ordinal; of what was logged, that of the event before.
+    /// The trace event's ordinal. For a log line, that of the preceding event.
     pub ordinal: u64,
-    /// Whose; `None` is the run's.
+    /// The host's lane; `None` for events of the whole run.
     pub lane: Option<usize>,
-    /// What sort of thing.
+    /// The category.
     pub kind: Kind,
-    /// In words.
+    /// The description.
     pub text: String,
-    /// The send it is about.
+    /// The send involved, if any.
     pub send: Option<SendKey>,
 }
 
-/// What sort of thing happened.
+/// The category of a moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// The run enters a phase.
@@ -93,48 +93,48 @@ pub enum Kind {
     Down,
     /// A task panicked.
     Panic,
-    /// A server stands for election.
+    /// A server starts an election.
     Candidate,
-    /// A server leads.
+    /// A server becomes the leader.
     Leader,
-    /// A server follows another one.
+    /// A server follows or votes for another.
     Follows,
-    /// Who votes and who learns.
+    /// The voters or learners change.
     Members,
     /// A snapshot is sent or installed.
     Snapshot,
-    /// Files are set aside.
+    /// Files are quarantined.
     Damage,
-    /// A server's log says it.
+    /// An `INFO` log line.
     Logged,
-    /// A server's log says it, and means it.
+    /// A `WARN` or `ERROR` log line.
     Warned,
-    /// A server's code told of it.
-    Told,
-    /// A client's registration.
+    /// Any other event that a server reports.
+    Observed,
+    /// A client registers or deregisters.
     Registered,
-    /// A client has another home.
-    Moved,
-    /// A reader asks for, gets or loses its place.
+    /// A client connects to a server or loses its connection.
+    Connected,
+    /// A consumer attaches or detaches.
     Attached,
     /// A send was handed to the library.
     Sent,
-    /// It got its receipt.
-    Receipt,
-    /// It was refused, or nobody knows.
-    Refused,
-    /// A message is in the client's hands.
+    /// A send received its publish ack.
+    PublishAck,
+    /// A send was rejected, or its outcome is unknown.
+    Rejected,
+    /// A message was delivered.
     Delivered,
-    /// It is acknowledged.
-    Acknowledged,
-    /// That is durable.
+    /// A consumer acked.
+    Acked,
+    /// An ack became durable.
     Confirmed,
-    /// Anything else that a client saw.
+    /// Any other client observation.
     Client,
 }
 
 impl Kind {
-    /// Its name for a person.
+    /// The label shown in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Phase => "phase",
@@ -151,29 +151,29 @@ impl Kind {
             Self::Damage => "damage",
             Self::Logged => "log",
             Self::Warned => "warning",
-            Self::Told => "told",
+            Self::Observed => "event",
             Self::Registered => "registration",
-            Self::Moved => "home",
-            Self::Attached => "reader",
+            Self::Connected => "connection",
+            Self::Attached => "consumer",
             Self::Sent => "send",
-            Self::Receipt => "receipt",
-            Self::Refused => "refusal",
+            Self::PublishAck => "publish-ack",
+            Self::Rejected => "rejection",
             Self::Delivered => "delivery",
-            Self::Acknowledged => "acknowledgement",
+            Self::Acked => "ack",
             Self::Confirmed => "confirmation",
             Self::Client => "client",
         }
     }
 
-    /// Whether there are so many of it that they are counted rather than told one by one.
+    /// Whether moments of this kind are frequent enough to be summarized as counts.
     pub fn is_traffic(self) -> bool {
-        matches!(self, Self::Sent | Self::Receipt | Self::Delivered | Self::Acknowledged | Self::Confirmed)
+        matches!(self, Self::Sent | Self::PublishAck | Self::Delivered | Self::Acked | Self::Confirmed)
     }
 }
 
-impl Story {
-    /// The story of a run.
-    pub fn new(plan: &Plan, outcome: &Outcome, record: &Record) -> Self {
+impl Timeline {
+    /// Builds the timeline of a recorded run.
+    pub fn new(plan: &Plan, outcome: &Outcome, record: &Recording) -> Self {
         let lanes = lanes(plan, record);
         let end = outcome.simulated;
         let mut moments = servers::moments(&lanes, record);
@@ -181,12 +181,12 @@ impl Story {
         let faults = faults(&lanes, record, end, &mut moments);
         moments.sort_by_key(|moment| moment.ordinal);
         let spans = servers::spans(&lanes, record, &faults, end);
-        let rules = servers::rules(&lanes, record, end);
+        let leadership = servers::leadership(&lanes, record, end);
         let focuses = focus::focuses(&lanes, &moments, outcome, record);
-        Self { lanes, moments, faults, spans, rules, focuses }
+        Self { lanes, moments, faults, spans, leadership, focuses }
     }
 
-    /// The lane of that name.
+    /// The lane index of the host called `name`.
     pub fn lane(&self, name: &str) -> Option<usize> {
         find(&self.lanes, name)
     }
@@ -196,8 +196,8 @@ fn find(lanes: &[Lane], name: &str) -> Option<usize> {
     lanes.iter().position(|lane| lane.name == name)
 }
 
-/// The plan's hosts, and whoever else was seen.
-fn lanes(plan: &Plan, record: &Record) -> Vec<Lane> {
+/// Creates lanes for the plan's servers and clients, and for any other host that started.
+fn lanes(plan: &Plan, record: &Recording) -> Vec<Lane> {
     let lane = |is_server| move |name: &String| Lane { name: name.clone(), is_server };
     let clients = plan.client_names();
     let mut lanes: Vec<Lane> = plan.servers.iter().map(lane(true)).chain(clients.iter().map(lane(false))).collect();
@@ -206,7 +206,7 @@ fn lanes(plan: &Plan, record: &Record) -> Vec<Lane> {
     late.retain(|name| find(&lanes, name).is_none());
     late.sort();
     late.dedup();
-    // A server that joins later is one of those that open the log's directory.
+    // Spares are recognized as servers because they lock a data directory.
     let is_server = |name: &str| record.events.iter().any(|event| *event.host == *name && *event.kind == *"disk.lock");
     let (servers, others): (Vec<String>, Vec<String>) = late.into_iter().partition(|name| is_server(name));
     let at = plan.servers.len();
@@ -215,21 +215,21 @@ fn lanes(plan: &Plan, record: &Record) -> Vec<Lane> {
     lanes
 }
 
-/// The faults as the trace tells them: by a line of the plan each, the same when it ends as when it began.
-fn faults(lanes: &[Lane], record: &Record, end: Duration, moments: &mut Vec<Moment>) -> Vec<FaultSpan> {
+/// Pairs `fault.begin` and `fault.end` events by their plan line, and adds a moment for each.
+fn faults(lanes: &[Lane], record: &Recording, end: Duration, moments: &mut Vec<Moment>) -> Vec<FaultSpan> {
     let mut faults: Vec<(FaultSpan, String, bool)> = Vec::new();
     for (ordinal, event) in (1..).zip(&record.events) {
         let kind = match &*event.kind {
             "fault.begin" => Kind::FaultBegins,
             "fault.end" => Kind::FaultEnds,
-            "fault.none" => Kind::Told,
+            "fault.none" => Kind::Observed,
             _ => continue,
         };
         let interval = event.text.parse::<Plan>().ok().and_then(|mut plan| plan.faults.pop());
         let text = interval.as_ref().map_or_else(|| event.text.to_string(), |interval| interval.fault.to_string());
-        let lasts = interval.as_ref().map_or_else(String::new, |interval| format!(", for {}", interval.lasts));
-        let told = if kind == Kind::FaultBegins { text.clone() + &lasts } else { text.clone() };
-        moments.push(Moment { at: event.at, ordinal, lane: None, kind, text: told, send: None });
+        let lasts = interval.as_ref().map_or_else(String::new, |interval| format!(", for {}", interval.duration));
+        let label = if kind == Kind::FaultBegins { text.clone() + &lasts } else { text.clone() };
+        moments.push(Moment { at: event.at, ordinal, lane: None, kind, text: label, send: None });
         match (kind, interval) {
             (Kind::FaultBegins, Some(interval)) => {
                 let named: Vec<usize> = interval.fault.hosts().iter().filter_map(|name| find(lanes, name)).collect();

@@ -1,56 +1,56 @@
-//! What the servers saw: lives, elections, membership, snapshots, damage, and what they logged.
+//! Extracts server moments: restarts, elections, membership changes, snapshots, quarantine and log lines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{FaultSpan, Kind, Lane, Moment, find};
-use crate::record::{Record, Recorded, Sort};
+use crate::record::{RecordedEvent, Recording, Traffic};
 
-/// A server or client that was not there, or stood still.
+/// A period in which a host was down or paused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
-    /// Whose.
+    /// The host's lane.
     pub lane: usize,
-    /// From when.
+    /// Start time.
     pub from: Duration,
-    /// Until when.
+    /// End time.
     pub to: Duration,
-    /// What.
+    /// Why the host was inactive.
     pub kind: SpanKind,
 }
 
-/// Why nothing happens on a lane.
+/// Why a host was inactive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpanKind {
-    /// There is no process.
+    /// The process was not running.
     Down,
-    /// The process stands still.
+    /// The process was suspended.
     Paused,
 }
 
-/// Whom a server followed for a while.
+/// A period in which a server recognized one term and leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rule {
-    /// The server.
+pub struct Leadership {
+    /// The server's lane.
     pub lane: usize,
-    /// From when.
+    /// Start time.
     pub from: Duration,
-    /// Until when.
+    /// End time.
     pub to: Duration,
-    /// In which term.
+    /// The Raft term.
     pub term: u64,
-    /// The leader's lane; `None` while the server knows of none.
+    /// The leader's lane; `None` if the server knew no leader.
     pub leader: Option<usize>,
 }
 
-/// What a server's vote says: `term=… for=… committed=…`.
+/// A parsed vote event: `term=… for=… committed=…`.
 struct Vote {
     term: u64,
     leader: u64,
     committed: bool,
 }
 
-fn vote_of(event: &Recorded) -> Option<Vote> {
+fn vote_of(event: &RecordedEvent) -> Option<Vote> {
     if *event.kind != *"vote" {
         return None;
     }
@@ -63,19 +63,19 @@ fn vote_of(event: &Recorded) -> Option<Vote> {
     })
 }
 
-fn server_of(lanes: &[Lane], record: &Record, incarnation: u64) -> Option<usize> {
-    record.incarnations.get(&incarnation).and_then(|name| find(lanes, name))
+fn server_of(lanes: &[Lane], record: &Recording, replica_id: u64) -> Option<usize> {
+    record.replica_ids.get(&replica_id).and_then(|name| find(lanes, name))
 }
 
-pub(super) fn moments(lanes: &[Lane], record: &Record) -> Vec<Moment> {
+pub(super) fn moments(lanes: &[Lane], record: &Recording) -> Vec<Moment> {
     let mut moments = Vec::new();
     for (ordinal, event) in (1..).zip(&record.events) {
         let lane = find(lanes, &event.host);
-        if let Some((kind, text)) = told(lanes, record, event) {
+        if let Some((kind, text)) = describe(lanes, record, event) {
             moments.push(Moment { at: event.at, ordinal, lane, kind, text, send: None });
         }
     }
-    of_messages(lanes, record, &mut moments);
+    add_message_moments(lanes, record, &mut moments);
     for logged in &record.logs {
         let kind = match logged.level {
             "ERROR" | "WARN" => Kind::Warned,
@@ -88,18 +88,18 @@ pub(super) fn moments(lanes: &[Lane], record: &Record) -> Vec<Moment> {
     moments
 }
 
-fn told(lanes: &[Lane], record: &Record, event: &Recorded) -> Option<(Kind, String)> {
+fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option<(Kind, String)> {
     Some(match &*event.kind {
         "phase" => (Kind::Phase, phase(&event.text)),
         "host.start" => match event.field("life") {
             Some(1) | None => (Kind::Start, "starts".to_owned()),
-            Some(life) => (Kind::Start, format!("starts again (life {life})")),
+            Some(generation) => (Kind::Start, format!("restarts (generation {generation})")),
         },
         "host.killed" => (Kind::Down, "is killed, or has stopped".to_owned()),
-        "host.power_cut" => (Kind::Down, "loses its power".to_owned()),
+        "host.power_cut" => (Kind::Down, "loses power".to_owned()),
         "panic" => (Kind::Panic, format!("panics: {}", event.text)),
         "disk.rename" if event.text.starts_with("quarantine/") || event.subject.contains(" quarantine/") => {
-            (Kind::Damage, format!("sets aside {} {}", event.subject, event.text))
+            (Kind::Damage, format!("quarantines {} {}", event.subject, event.text))
         }
         "vote" => {
             let Vote { term, leader, committed } = vote_of(event)?;
@@ -109,38 +109,38 @@ fn told(lanes: &[Lane], record: &Record, event: &Recorded) -> Option<(Kind, Stri
             match (committed, is_self) {
                 (true, true) => (Kind::Leader, format!("leads term {term}")),
                 (true, false) => (Kind::Follows, format!("follows {leader} in term {term}")),
-                (false, true) => (Kind::Candidate, format!("stands for election in term {term}")),
+                (false, true) => (Kind::Candidate, format!("starts an election in term {term}")),
                 (false, false) => (Kind::Follows, format!("votes for {leader} in term {term}")),
             }
         }
-        "client_attached" if *event.text == *"nowhere" => (Kind::Moved, "has lost its server".to_owned()),
-        "client_attached" => (Kind::Moved, format!("is connected to {}", event.text)),
+        "client_attached" if *event.text == *"nowhere" => (Kind::Connected, "has lost its server".to_owned()),
+        "client_attached" => (Kind::Connected, format!("is connected to {}", event.text)),
         kind if kind.contains('.') || kind.starts_with("client_") || ["apply", "draw", "role"].contains(&kind) => {
             return None;
         }
-        kind => (Kind::Told, [kind, &event.subject, &event.text].join(" ").trim_end().replace("  ", " ")),
+        kind => (Kind::Observed, [kind, &event.subject, &event.text].join(" ").trim_end().replace("  ", " ")),
     })
 }
 
 fn phase(name: &str) -> String {
     match name {
-        "liveness" => "the faults are over: what was accepted must arrive, and fresh sends are made",
-        "stop" => "everything has arrived: the clients close",
+        "liveness" => "the faults have ended: accepted messages must be delivered, then new sends are made",
+        "stop" => "all messages were delivered: the clients close",
         other => other,
     }
     .to_owned()
 }
 
-/// What only messages tell: memberships and snapshots.
-fn of_messages(lanes: &[Lane], record: &Record, moments: &mut Vec<Moment>) {
+/// Adds moments for membership changes and snapshots, which appear only in network messages.
+fn add_message_moments(lanes: &[Lane], record: &Recording, moments: &mut Vec<Moment>) {
     let mut members = String::new();
     for message in &record.messages {
         let mut add = |at, ordinal, host: &str, kind, text: String| {
             moments.push(Moment { at, ordinal, lane: find(lanes, host), kind, text, send: None });
         };
-        let text = &message.said.text;
-        match message.said.sort {
-            Sort::Append => {
+        let text = &message.summary.text;
+        match message.summary.traffic {
+            Traffic::Append => {
                 if let Some(now) = text.split("; ").find_map(|part| Some(part.split_once("Members: ")?.1))
                     && now != members
                 {
@@ -148,11 +148,11 @@ fn of_messages(lanes: &[Lane], record: &Record, moments: &mut Vec<Moment>) {
                     add(message.sent, message.written, &message.from, Kind::Members, format!("members: {now}"));
                 }
             }
-            Sort::Snapshot if text.starts_with("A snapshot") => {
+            Traffic::Snapshot if text.starts_with("A snapshot") => {
                 let text = format!("sends {} {text}", message.to).replace("A snapshot", "a snapshot");
                 add(message.sent, message.written, &message.from, Kind::Snapshot, text);
             }
-            Sort::Snapshot if text.starts_with("Snapshot installed") => {
+            Traffic::Snapshot if text.starts_with("Snapshot installed") => {
                 let text = format!("has installed the snapshot of {}", message.to);
                 add(message.sent, message.written, &message.from, Kind::Snapshot, text);
             }
@@ -161,8 +161,8 @@ fn of_messages(lanes: &[Lane], record: &Record, moments: &mut Vec<Moment>) {
     }
 }
 
-/// When a host was down (between its lives) or paused (by a fault of that kind).
-pub(super) fn spans(lanes: &[Lane], record: &Record, faults: &[FaultSpan], end: Duration) -> Vec<Span> {
+/// The periods in which each host was down or paused.
+pub(super) fn spans(lanes: &[Lane], record: &Recording, faults: &[FaultSpan], end: Duration) -> Vec<Span> {
     let mut spans = Vec::new();
     let mut down: BTreeMap<usize, Duration> = BTreeMap::new();
     for event in &record.events {
@@ -184,29 +184,29 @@ pub(super) fn spans(lanes: &[Lane], record: &Record, faults: &[FaultSpan], end: 
     spans
 }
 
-/// Whom each server followed when, by the votes that it saved.
-pub(super) fn rules(lanes: &[Lane], record: &Record, end: Duration) -> Vec<Rule> {
-    let mut rules: Vec<Rule> = Vec::new();
+/// Derives each server's view of the leader from the votes that it persisted.
+pub(super) fn leadership(lanes: &[Lane], record: &Recording, end: Duration) -> Vec<Leadership> {
+    let mut periods: Vec<Leadership> = Vec::new();
     let mut open: BTreeMap<usize, usize> = BTreeMap::new();
     for event in &record.events {
         let Some(lane) = find(lanes, &event.host) else { continue };
         if ["host.killed", "host.power_cut"].contains(&&*event.kind) {
-            if let Some(rule) = open.remove(&lane) {
-                rules[rule].to = event.at;
+            if let Some(period) = open.remove(&lane) {
+                periods[period].to = event.at;
             }
             continue;
         }
         let Some(vote) = vote_of(event) else { continue };
         let leader = vote.committed.then(|| server_of(lanes, record, vote.leader)).flatten();
-        let rule = Rule { lane, from: event.at, to: end, term: vote.term, leader };
-        if let Some(before) = open.insert(lane, rules.len()) {
-            if (rules[before].term, rules[before].leader) == (rule.term, rule.leader) {
+        let period = Leadership { lane, from: event.at, to: end, term: vote.term, leader };
+        if let Some(before) = open.insert(lane, periods.len()) {
+            if (periods[before].term, periods[before].leader) == (period.term, period.leader) {
                 open.insert(lane, before);
                 continue;
             }
-            rules[before].to = event.at;
+            periods[before].to = event.at;
         }
-        rules.push(rule);
+        periods.push(period);
     }
-    rules
+    periods
 }

@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::measure::{self, Found, Row, Simulator, on_threads, table};
 use super::scratch::{self, Scratch};
-use super::{PATCHES, Patches, Sabotage};
+use super::{InjectedBug, PATCHES, Patches};
 use crate::scenario::Scenario;
 
 /// Puts faults into a scratch copy of the code and counts the seeds until each is caught by a promise that it breaks.
@@ -82,7 +82,7 @@ impl Teeth {
         }
         let patches = Patches::of(&self.tree)?;
         if self.list {
-            let listed = patches.sabotages.iter().map(list).collect::<String>();
+            let listed = patches.injected_bugs.iter().map(list).collect::<String>();
             return say(&listed).map(|()| 0);
         }
         if self.refresh {
@@ -90,10 +90,10 @@ impl Teeth {
         }
         if self.check {
             self.scratch(&patches)?.run("check")?;
-            return say(&format!("{} sabotages apply and compile\n", patches.sabotages.len())).map(|()| 0);
+            return say(&format!("{} sabotages apply and compile\n", patches.injected_bugs.len())).map(|()| 0);
         }
         let chosen = self.chosen(&patches)?;
-        eprintln!("{} sabotages; building the scratch copy", patches.sabotages.len());
+        eprintln!("{} sabotages; building the scratch copy", patches.injected_bugs.len());
         let scratch = self.scratch(&patches)?;
         scratch.run("build")?;
         if self.build {
@@ -111,36 +111,36 @@ impl Teeth {
         Ok(scratch)
     }
 
-    fn chosen<'a>(&self, patches: &'a Patches) -> Result<Vec<&'a Sabotage>, String> {
-        let known = |name: &&String| !patches.sabotages.iter().any(|sabotage| sabotage.name == **name);
+    fn chosen<'a>(&self, patches: &'a Patches) -> Result<Vec<&'a InjectedBug>, String> {
+        let known = |name: &&String| !patches.injected_bugs.iter().any(|injected_bug| injected_bug.name == **name);
         if let Some(unknown) = self.only.iter().find(known) {
             return Err(format!("there is no sabotage {unknown}: see --list"));
         }
-        let all = patches.sabotages.iter();
-        Ok(all.filter(|sabotage| self.only.is_empty() || self.only.contains(&sabotage.name)).collect())
+        let all = patches.injected_bugs.iter();
+        Ok(all.filter(|injected_bug| self.only.is_empty() || self.only.contains(&injected_bug.name)).collect())
     }
 
-    fn measure(&self, simulator: &Simulator, chosen: &[&Sabotage]) -> Result<u8, String> {
+    fn measure(&self, simulator: &Simulator, chosen: &[&InjectedBug]) -> Result<u8, String> {
         let ranges: Vec<Range<u64>> =
             (0..self.ranges.max(1)).map(|n| self.seeds + n * self.limit..self.seeds + (n + 1) * self.limit).collect();
         // Without any sabotage first: what fails there says nothing about the others.
         let mut searches = vec![(None, self.seeds..self.seeds + self.clean)];
-        for sabotage in chosen {
-            searches.extend(ranges.iter().map(|range| (Some(*sabotage), range.clone())));
+        for injected_bug in chosen {
+            searches.extend(ranges.iter().map(|range| (Some(*injected_bug), range.clone())));
         }
-        let found = on_threads(&searches, self.jobs, |(sabotage, seeds)| {
-            let found = match sabotage {
-                Some(sabotage) => simulator.first_own_failure(&sabotage.name, seeds.clone()),
+        let found = on_threads(&searches, self.jobs, |(injected_bug, seeds)| {
+            let found = match injected_bug {
+                Some(injected_bug) => simulator.first_own_failure(&injected_bug.name, seeds.clone()),
                 None => simulator.first_failure_without(seeds.clone()),
             };
-            eprintln!("{}", tell(*sabotage, seeds, found.as_ref()));
+            eprintln!("{}", tell(*injected_bug, seeds, found.as_ref()));
             found
         });
         let mut found = found.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter();
         let clean = found.next() == Some(Found::Nothing);
         let rows: Vec<Row<'_>> = chosen
             .iter()
-            .map(|sabotage| Row { sabotage, ranges: found.by_ref().take(ranges.len()).collect() })
+            .map(|injected_bug| Row { injected_bug, ranges: found.by_ref().take(ranges.len()).collect() })
             .collect();
         say(&table(&rows, self.limit))?;
         let missed = rows.iter().filter(|row| !row.is_caught()).count();
@@ -159,18 +159,18 @@ pub(super) fn say(text: &str) -> Result<(), String> {
     io::stdout().write_all(text.as_bytes()).map_err(|error| error.to_string())
 }
 
-fn list(sabotage: &Sabotage) -> String {
-    format!("{}  ({})\n    {}\n", sabotage.name, sabotage.caught_by.join(", "), sabotage.what)
+fn list(injected_bug: &InjectedBug) -> String {
+    format!("{}  ({})\n    {}\n", injected_bug.name, injected_bug.caught_by.join(", "), injected_bug.what)
 }
 
-fn tell(sabotage: Option<&Sabotage>, seeds: &Range<u64>, found: Result<&Found, &String>) -> String {
-    let name = sabotage.map_or("no sabotage", |sabotage| sabotage.name.as_str());
+fn tell(injected_bug: Option<&InjectedBug>, seeds: &Range<u64>, found: Result<&Found, &String>) -> String {
+    let name = injected_bug.map_or("no sabotage", |injected_bug| injected_bug.name.as_str());
     let seeds = format!("{}..{}", seeds.start, seeds.end);
     match found {
         Err(problem) => format!("{name} {seeds}: {problem}"),
         Ok(Found::Nothing) => format!("{name} {seeds}: nothing found"),
         Ok(Found::Failure { after, seed, text, broken }) => {
-            let expected = sabotage.is_some_and(|sabotage| sabotage.is_named_by(broken));
+            let expected = injected_bug.is_some_and(|injected_bug| injected_bug.is_named_by(broken));
             let verdict = if expected { "caught" } else { "UNEXPECTED" };
             format!("{name} {seeds}: {verdict} after {after} seeds by {}, seed {seed}: {text}", broken.join(", "))
         }
@@ -181,14 +181,14 @@ fn tell(sabotage: Option<&Sabotage>, seeds: &Range<u64>, found: Result<&Found, &
 fn refresh(tree: &Path, patches: &Patches) -> Result<(), String> {
     let files = scratch::files_of(tree)?;
     let mut lost = String::new();
-    for sabotage in &patches.sabotages {
-        match sabotage.patch.refreshed(&files) {
-            Err(problem) => lost.push_str(&format!("{PATCHES}/{}:\n{problem}\n", sabotage.file)),
-            Ok(fresh) if fresh == sabotage.patch => {}
+    for injected_bug in &patches.injected_bugs {
+        match injected_bug.patch.refreshed(&files) {
+            Err(problem) => lost.push_str(&format!("{PATCHES}/{}:\n{problem}\n", injected_bug.file)),
+            Ok(fresh) if fresh == injected_bug.patch => {}
             Ok(fresh) => {
-                let path = tree.join(PATCHES).join(&sabotage.file);
+                let path = tree.join(PATCHES).join(&injected_bug.file);
                 std::fs::write(&path, fresh.to_string()).map_err(|error| format!("{}: {error}", path.display()))?;
-                eprintln!("refreshed {}", sabotage.file);
+                eprintln!("refreshed {}", injected_bug.file);
             }
         }
     }

@@ -12,14 +12,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use super::{SWITCH, Sabotage};
+use super::{InjectedBug, SWITCH};
 use crate::plan::Plan;
 use crate::run::{Verdict, run};
 use crate::scenario::Scenario;
-use crate::trace::Lines;
+use crate::trace::TraceOutput;
 
 /// A seed that takes longer on the real clock is hanging: simulated time stands still in it.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes of address space that a process of the scratch copy may have.
 const MEMORY_MAX: u64 = 8 << 30;
 /// A verdict's text in a line.
@@ -49,7 +49,7 @@ pub(super) fn probe(seeds: Range<u64>, scenario: &dyn Scenario) {
     let _ = setrlimit(Resource::As, Rlimit { current: Some(MEMORY_MAX), maximum: Some(MEMORY_MAX) });
     let mut out = std::io::stdout().lock();
     for seed in seeds {
-        let verdict = run(&Plan::from_seed(seed), scenario, Lines::Discard).verdict;
+        let verdict = run(&Plan::from_seed(seed), scenario, TraceOutput::Discard).verdict;
         let text: String = verdict.to_string().replace('\n', " ").chars().take(TEXT_MAX).collect();
         let broken = broken(&verdict);
         if writeln!(out, "{seed}\t{}\t{text}", broken.join(",")).is_err() || !broken.is_empty() {
@@ -64,7 +64,7 @@ fn broken(verdict: &Verdict) -> Vec<String> {
     match verdict {
         Verdict::Passed => Vec::new(),
         Verdict::Safety(violations) => {
-            let mut promises: Vec<_> = violations.iter().map(|violation| violation.promise).collect();
+            let mut promises: Vec<_> = violations.iter().map(|violation| violation.guarantee).collect();
             promises.sort_unstable();
             promises.dedup();
             promises.iter().map(ToString::to_string).collect()
@@ -80,26 +80,26 @@ fn broken(verdict: &Verdict) -> Vec<String> {
 pub(super) struct Simulator {
     path: PathBuf,
     /// How long a seed may take on the real clock.
-    patience: Duration,
+    timeout: Duration,
     /// Seeds that were run without any sabotage: whether they passed.
     clean: Mutex<BTreeMap<u64, bool>>,
 }
 
 impl Simulator {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, patience: PATIENCE, clean: Mutex::default() }
+        Self { path, timeout: TIMEOUT, clean: Mutex::default() }
     }
 
     /// The same, with another time that a seed may take.
-    pub(super) fn with_patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub(super) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// The first failure that is the sabotage's own: a seed that fails without it, too, says nothing about it.
-    pub(super) fn first_own_failure(&self, sabotage: &str, seeds: Range<u64>) -> Result<Found, String> {
+    pub(super) fn first_own_failure(&self, injected_bug: &str, seeds: Range<u64>) -> Result<Found, String> {
         let mut from = seeds.start;
         loop {
-            match self.first_failure(Some(sabotage), from..seeds.end)? {
+            match self.first_failure(Some(injected_bug), from..seeds.end)? {
                 Found::Failure { seed, .. } if !self.passes_without(seed)? => from = seed + 1,
                 Found::Failure { seed, broken, text, .. } => {
                     return Ok(Found::Failure { after: seed + 1 - seeds.start, seed, broken, text });
@@ -127,10 +127,10 @@ impl Simulator {
     }
 
     /// Has the seeds run by the scratch copy's simulator, until one fails.
-    fn first_failure(&self, sabotage: Option<&str>, seeds: Range<u64>) -> Result<Found, String> {
+    fn first_failure(&self, injected_bug: Option<&str>, seeds: Range<u64>) -> Result<Found, String> {
         let mut command = Command::new(&self.path);
         command.args(["teeth", "--probe", &format!("{}..{}", seeds.start, seeds.end)]).env_remove(SWITCH);
-        if let Some(name) = sabotage {
+        if let Some(name) = injected_bug {
             command.env(SWITCH, name);
         }
         let failed = |error: std::io::Error| format!("{}: {error}", self.path.display());
@@ -154,7 +154,7 @@ impl Simulator {
                 broken,
                 text,
             };
-            match lines.recv_timeout(self.patience) {
+            match lines.recv_timeout(self.timeout) {
                 Ok(line) => {
                     let mut parts = line.splitn(3, '\t');
                     let seed = parts.next().and_then(|seed| seed.parse().ok());
@@ -208,7 +208,7 @@ pub(super) fn on_threads<I: Sync, T: Send>(items: &[I], jobs: usize, work: impl 
 
 /// What was found of one sabotage over all ranges.
 pub(super) struct Row<'a> {
-    pub(super) sabotage: &'a Sabotage,
+    pub(super) injected_bug: &'a InjectedBug,
     pub(super) ranges: Vec<Found>,
 }
 
@@ -216,7 +216,7 @@ impl Row<'_> {
     /// After how many seeds it was caught by a promise that it says, in ascending order.
     fn caught(&self) -> Vec<u64> {
         let named = |found: &Found| match found {
-            Found::Failure { after, broken, .. } if self.sabotage.is_named_by(broken) => Some(*after),
+            Found::Failure { after, broken, .. } if self.injected_bug.is_named_by(broken) => Some(*after),
             _ => None,
         };
         let mut caught: Vec<u64> = self.ranges.iter().filter_map(named).collect();
@@ -263,8 +263,8 @@ pub(super) fn table(rows: &[Row<'_>], limit: u64) -> String {
         let _ = writeln!(
             text,
             "| `{}` | {} | {} | {} of {} | {median} | {most} |",
-            row.sabotage.name,
-            row.sabotage.what,
+            row.injected_bug.name,
+            row.injected_bug.what,
             promises.join(", "),
             caught.len(),
             row.ranges.len(),
@@ -285,8 +285,8 @@ mod tests {
     #[test]
     fn the_table_counts_what_the_named_promise_caught() {
         let text = "Sabotage: x\nCaught-by: durable\nWhat: y\n--- a/f\n+++ b/f\n@@ -1,1 +1,2 @@\n a\n+b\n";
-        let sabotage = Sabotage::of("07-x.patch".to_owned(), Patch::parse(text).unwrap()).unwrap();
-        let row = |ranges| Row { sabotage: &sabotage, ranges };
+        let injected_bug = InjectedBug::of("07-x.patch".to_owned(), Patch::parse(text).unwrap()).unwrap();
+        let row = |ranges| Row { injected_bug: &injected_bug, ranges };
         let good = row(vec![failure(9, "durable"), failure(1, "durable"), failure(4, "durable")]);
         assert!(good.is_caught());
         assert!(table(&[good], 50).ends_with("| `x` | y | durable 3 | 3 of 3 | 4 | 9 |\n"));

@@ -33,7 +33,7 @@ const SWITCH: &str = "RESTANTE_SABOTAGE";
 
 /// A fault that is put into the code on purpose.
 #[derive(Debug, Clone)]
-struct Sabotage {
+struct InjectedBug {
     /// Its patch's file.
     file: String,
     name: String,
@@ -46,7 +46,7 @@ struct Sabotage {
 /// The patches of a tree: the one that adds the switch, and the sabotages, in the order of their files.
 struct Patches {
     switch: (String, Patch),
-    sabotages: Vec<Sabotage>,
+    injected_bugs: Vec<InjectedBug>,
 }
 
 impl Patches {
@@ -60,7 +60,7 @@ impl Patches {
         names.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "patch"));
         names.sort();
         let mut switch = None;
-        let mut sabotages: Vec<Sabotage> = Vec::new();
+        let mut injected_bugs: Vec<InjectedBug> = Vec::new();
         for file in names {
             let text = std::fs::read_to_string(directory.join(&file)).map_err(failed)?;
             let in_file = |problem: String| format!("{PATCHES}/{file}: {problem}");
@@ -69,15 +69,15 @@ impl Patches {
                 switch = Some((file, patch));
                 continue;
             }
-            sabotages.push(Sabotage::of(file.clone(), patch).map_err(in_file)?);
+            injected_bugs.push(InjectedBug::of(file.clone(), patch).map_err(in_file)?);
         }
-        Ok(Self { switch: switch.ok_or_else(|| format!("{} has no patches", directory.display()))?, sabotages })
+        Ok(Self { switch: switch.ok_or_else(|| format!("{} has no patches", directory.display()))?, injected_bugs })
     }
 
     /// Puts all of them into a tree.
     fn apply(&self, files: &mut Files) -> Result<(), String> {
         let (file, patch) = &self.switch;
-        let all = self.sabotages.iter().map(|sabotage| (&sabotage.file, &sabotage.patch));
+        let all = self.injected_bugs.iter().map(|injected_bug| (&injected_bug.file, &injected_bug.patch));
         let mut lost = String::new();
         for (file, patch) in std::iter::once((file, patch)).chain(all) {
             if let Err(problem) = patch.apply(files) {
@@ -96,7 +96,7 @@ impl Patches {
     }
 }
 
-impl Sabotage {
+impl InjectedBug {
     fn of(file: String, patch: Patch) -> Result<Self, String> {
         let header = |key: &str| patch.header(key).ok_or_else(|| format!("it has no `{key}:`")).map(str::to_owned);
         let (name, what) = (header("Sabotage")?, header("What")?);
@@ -123,31 +123,31 @@ mod tests {
 
     /// The drift that this finds is repaired in minutes while the change that made it is fresh.
     #[test]
-    fn every_sabotage_applies_to_the_tree_as_it_is() {
+    fn every_injected_bug_applies_to_the_tree_as_it_is() {
         let patches = Patches::of(tree()).unwrap_or_else(|problem| panic!("{problem}"));
-        assert!(patches.sabotages.len() >= 20, "{}", patches.sabotages.len());
+        assert!(patches.injected_bugs.len() >= 20, "{}", patches.injected_bugs.len());
         let mut files = scratch::files_of(tree()).unwrap();
         patches.apply(&mut files).unwrap_or_else(|problem| panic!("{problem}"));
-        for sabotage in &patches.sabotages {
-            let guard = format!("sabotage::on(\"{}\")", sabotage.name);
-            let guards = sabotage.patch.paths().filter(|path| files[*path].contains(&guard)).count();
-            assert!(guards > 0, "{} changes what is not guarded by its name", sabotage.file);
+        for injected_bug in &patches.injected_bugs {
+            let guard = format!("sabotage::on(\"{}\")", injected_bug.name);
+            let guards = injected_bug.patch.paths().filter(|path| files[*path].contains(&guard)).count();
+            assert!(guards > 0, "{} changes what is not guarded by its name", injected_bug.file);
             let promises = ["durable", "once", "in order", "one reader", "honest", "bounded", "available", "agreement"];
             // What the code asserts itself ends in a panic.
             let known = [&promises[..], &["crash"]].concat();
-            let unknown = sabotage.caught_by.iter().find(|promise| !known.contains(&promise.as_str()));
-            assert_eq!(unknown, None, "{} names a promise that nobody checks", sabotage.file);
+            let unknown = injected_bug.caught_by.iter().find(|promise| !known.contains(&promise.as_str()));
+            assert_eq!(unknown, None, "{} names a promise that nobody checks", injected_bug.file);
         }
     }
 
     #[test]
     fn only_the_promises_that_were_named_count() {
         let text = "Sabotage: x\nCaught-by: durable, in order\nWhat: y\n--- a/f\n+++ b/f\n@@ -1,1 +1,2 @@\n a\n+b\n";
-        let sabotage = Sabotage::of("07-x.patch".to_owned(), Patch::parse(text).unwrap()).unwrap();
+        let injected_bug = InjectedBug::of("07-x.patch".to_owned(), Patch::parse(text).unwrap()).unwrap();
         let named =
-            |promises: &[&str]| sabotage.is_named_by(&promises.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>());
+            |promises: &[&str]| injected_bug.is_named_by(&promises.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>());
         assert!(named(&["honest", "in order"]) && named(&["durable"]));
         assert!(!named(&["honest"]) && !named(&[]));
-        assert!(Sabotage::of("07-z.patch".to_owned(), Patch::parse(text).unwrap()).is_err());
+        assert!(InjectedBug::of("07-z.patch".to_owned(), Patch::parse(text).unwrap()).is_err());
     }
 }

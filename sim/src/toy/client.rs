@@ -1,5 +1,4 @@
-//! The toy's client: it sends what the plan says, one after another, and reads with two readers, the second of which
-//! replaces the first.
+//! The toy client. It sends sequentially, and runs two consumers, the second of which fences the first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,79 +7,81 @@ use rand::{Rng, RngExt};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, Network};
 
-use super::{Letter, Pipe, Reply, Request, address_of};
-use crate::history::{Journal, Process, SendKey, What};
+use super::{Message, Pipe, Reply, Request, address_of};
+use crate::history::{Journal, Observation, Process, SendKey};
 use crate::plan::Plan;
-use crate::random::Stream;
-use crate::scenario::{ClientSeat, Stage, Stages};
+use crate::random::SeededRng;
+use crate::scenario::{ClientContext, Stage, Stages};
 
-const PATIENCE: Duration = Duration::from_millis(400);
-const PAUSE: Duration = Duration::from_millis(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 
-pub(super) fn start(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run(seat))
+pub(super) fn start(context: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(context))
 }
 
-/// Every name is registered, once and for all.
+/// The toy has no deregistration, so every client has this registration id.
 const REGISTRATION: u64 = 1;
 
-async fn run(mut seat: ClientSeat) -> Result<(), String> {
-    for name in seat.plan.client_names() {
-        seat.journal.write(&seat.process, What::Registered { name, question: 0, registration: REGISTRATION });
+async fn run(mut context: ClientContext) -> Result<(), String> {
+    for name in context.plan.client_names() {
+        context
+            .journal
+            .write(&context.process, Observation::Registered { name, request: 0, registration: REGISTRATION });
     }
-    let until = seat.plan.duration.0 / 2;
-    let second_at = Duration::from_millis(seat.random.random_range(0..=until));
-    let mut readers = Vec::new();
+    let until = context.plan.duration.0 / 2;
+    let second_at = Duration::from_millis(context.rng.random_range(0..=until));
+    let mut tasks = Vec::new();
     for wait in [Duration::ZERO, second_at] {
         runtime::sleep(wait).await;
-        let reader = Reader {
-            session: seat.journal.next_session(),
-            inbox: seat.process.client.clone(),
-            process: seat.process.clone(),
-            journal: seat.journal.clone(),
-            stages: seat.stages.clone(),
-            desk: Desk::new(&seat.host, &seat.plan, &seat.process.client),
+        let consumer = Consumer {
+            session: context.journal.next_session(),
+            inbox: context.process.client.clone(),
+            process: context.process.clone(),
+            journal: context.journal.clone(),
+            stages: context.stages.clone(),
+            connection: InboxConnection::new(&context.host, &context.plan, &context.process.client),
         };
-        readers.push(runtime::spawn(reader.run()));
-        if readers.len() == 1 {
+        tasks.push(runtime::spawn(consumer.run()));
+        if tasks.len() == 1 {
             let sender = Sender {
-                process: seat.process.clone(),
-                journal: seat.journal.clone(),
-                stages: seat.stages.clone(),
-                random: seat.random.clone(),
-                host: seat.host.clone(),
-                plan: seat.plan.clone(),
+                process: context.process.clone(),
+                journal: context.journal.clone(),
+                stages: context.stages.clone(),
+                rng: context.rng.clone(),
+                host: context.host.clone(),
+                plan: context.plan.clone(),
             };
-            readers.push(runtime::spawn(sender.run()));
+            tasks.push(runtime::spawn(sender.run()));
         }
     }
-    for task in readers {
+    for task in tasks {
         task.await.map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
-/// A connection to the server that keeps one inbox, made anew whenever it fails.
-struct Desk {
+/// A connection to the server that stores one inbox. It reconnects after any failure.
+struct InboxConnection {
     network: Arc<dyn Network>,
     address: String,
     pipe: Option<Pipe>,
 }
 
-impl Desk {
+impl InboxConnection {
     fn new(host: &Host, plan: &Plan, inbox: &str) -> Self {
         Self { network: host.network.clone(), address: address_of(plan, inbox), pipe: None }
     }
 
-    /// Asks until there is an answer.
+    /// Retries `request` until it gets a reply.
     async fn call(&mut self, request: &Request) -> Reply {
         loop {
-            match runtime::timeout(PATIENCE, self.try_call(request)).await {
+            match runtime::timeout(REQUEST_TIMEOUT, self.try_call(request)).await {
                 Ok(Ok(reply)) => return reply,
-                // Nothing is known of the request by now, so it is made again, on a new connection.
+                // The outcome is unknown, so retry on a new connection.
                 Ok(Err(_)) | Err(_) => self.pipe = None,
             }
-            runtime::sleep(PAUSE + Duration::from_millis(runtime::rng().random_range(0..50))).await;
+            runtime::sleep(RETRY_DELAY + Duration::from_millis(runtime::rng().random_range(0..50))).await;
         }
     }
 
@@ -98,126 +99,126 @@ struct Sender {
     process: Process,
     journal: Journal,
     stages: Stages,
-    random: Stream,
+    rng: SeededRng,
     host: Host,
     plan: Arc<Plan>,
 }
 
 impl Sender {
     async fn run(mut self) {
-        let stream = self.journal.next_stream();
-        for number in 1..=u64::from(self.plan.messages) {
-            let pace = self.random.random_range(self.plan.pace.start().0..=self.plan.pace.end().0);
-            runtime::sleep(Duration::from_millis(pace)).await;
-            self.send(stream, number).await;
+        let producer = self.journal.next_producer();
+        for sequence in 1..=u64::from(self.plan.messages) {
+            let interval = self.rng.random_range(self.plan.send_interval.start().0..=self.plan.send_interval.end().0);
+            runtime::sleep(Duration::from_millis(interval)).await;
+            self.send(producer, sequence).await;
         }
-        self.journal.write(&self.process, What::Rested { stage: Stage::Heal });
-        // Fresh service after the faults.
-        self.stages.reached(Stage::Calm).await;
-        self.send(stream, u64::from(self.plan.messages) + 1).await;
-        self.journal.write(&self.process, What::Rested { stage: Stage::Calm });
+        self.journal.write(&self.process, Observation::DoneSending { stage: Stage::Heal });
+        // One more send shows that the service works after the faults.
+        self.stages.reached(Stage::Service).await;
+        self.send(producer, u64::from(self.plan.messages) + 1).await;
+        self.journal.write(&self.process, Observation::DoneSending { stage: Stage::Service });
     }
 
-    async fn send(&mut self, stream: u64, number: u64) {
+    async fn send(&mut self, producer: u64, sequence: u64) {
         let clients = self.plan.client_names();
-        let to = clients[self.random.random_range(0..clients.len())].clone();
-        let bytes = self.random.random_range(self.plan.body.clone()) as usize;
-        let key = SendKey { sender: self.process.client.clone(), stream, number };
-        let (body, digest) = key.body(bytes);
-        self.journal.write(&self.process, What::Invoked { send: key.clone(), to: to.clone(), digest });
-        let letter = Letter { to: to.clone(), from: key.sender.clone(), stream, number, body };
-        let reply = Desk::new(&self.host, &self.plan, &to).call(&Request::Put(letter)).await;
-        let Reply::Accepted { position } = reply else { panic!("an answer to something else: {reply:?}") };
-        self.journal.write(&self.process, What::Accepted { send: key, position });
+        let to = clients[self.rng.random_range(0..clients.len())].clone();
+        let bytes = self.rng.random_range(self.plan.payload.clone()) as usize;
+        let key = SendKey { sender: self.process.client.clone(), producer, sequence };
+        let (payload, digest) = key.payload(bytes);
+        self.journal.write(&self.process, Observation::Invoked { send: key.clone(), to: to.clone(), digest });
+        let message = Message { to: to.clone(), from: key.sender.clone(), producer, sequence, payload };
+        let reply = InboxConnection::new(&self.host, &self.plan, &to).call(&Request::Put(message)).await;
+        let Reply::Accepted { offset } = reply else { panic!("unexpected reply: {reply:?}") };
+        self.journal.write(&self.process, Observation::Accepted { send: key, offset });
     }
 }
 
-struct Reader {
+struct Consumer {
     session: u64,
     inbox: String,
     process: Process,
     journal: Journal,
     stages: Stages,
-    desk: Desk,
+    connection: InboxConnection,
 }
 
-impl Reader {
+impl Consumer {
     async fn run(mut self) {
         let (session, inbox) = (self.session, self.inbox.clone());
-        self.write(What::Attaching { session, inbox: inbox.clone(), window: u32::MAX });
+        self.write(Observation::Attaching { session, inbox: inbox.clone(), prefetch: u32::MAX });
         let (epoch, mut after) = self.attach().await;
-        self.write(What::Attached { session, inbox: inbox.clone(), registration: REGISTRATION });
+        self.write(Observation::Attached { session, inbox: inbox.clone(), registration: REGISTRATION });
         let stages = self.stages.clone();
         let mut stop = std::pin::pin!(stages.reached(Stage::Stop));
         loop {
             let request = Request::Get { inbox: inbox.clone(), epoch, after };
-            let letters = tokio::select! {
+            let messages = tokio::select! {
                 biased;
                 () = &mut stop => break,
-                reply = self.desk.call(&request) => match reply {
-                    Reply::Letters(letters) => letters,
+                reply = self.connection.call(&request) => match reply {
+                    Reply::Messages(messages) => messages,
                     _ => break,
                 },
             };
-            if letters.is_empty() {
-                runtime::sleep(PAUSE).await;
+            if messages.is_empty() {
+                runtime::sleep(RETRY_DELAY).await;
                 continue;
             }
-            for (position, redelivered, letter) in letters {
-                let (send, digest) = SendKey::of_body(&letter.body);
-                let (from, number, inbox) = (letter.from, letter.number, inbox.clone());
-                self.write(What::Delivered {
+            for (offset, redelivered, message) in messages {
+                let (send, digest) = SendKey::from_payload(&message.payload);
+                let (from, sequence, inbox) = (message.from, message.sequence, inbox.clone());
+                self.write(Observation::Delivered {
                     session,
                     inbox,
-                    position,
+                    offset,
                     redelivered,
                     from,
-                    number,
+                    sequence,
                     send,
                     digest,
                     message: 0,
-                    channel: None,
-                    notice: None,
+                    topic: None,
+                    receipt: None,
                     time: 0,
                 });
-                after = position;
+                after = offset;
             }
-            // Often enough that a later reader finds some that are not acknowledged.
-            if runtime::rng().random_bool(0.5) && !self.acknowledge(epoch, after).await {
+            // Ack only half of the time, so that the next consumer sees redeliveries.
+            if runtime::rng().random_bool(0.5) && !self.ack(epoch, after).await {
                 break;
             }
         }
-        self.write(What::Ended { session, inbox });
+        self.write(Observation::Ended { session, inbox });
     }
 
     async fn attach(&mut self) -> (u64, u64) {
-        let nonce = runtime::rng().next_u64();
+        let request_id = runtime::rng().next_u64();
         let mut expected = 0;
         loop {
-            let request = Request::Attach { inbox: self.inbox.clone(), expected, nonce };
-            match self.desk.call(&request).await {
-                Reply::Attached { epoch, acknowledged } => return (epoch, acknowledged),
-                Reply::Moved { current } => expected = current,
-                other => panic!("an answer to something else: {other:?}"),
+            let request = Request::Attach { inbox: self.inbox.clone(), expected, request_id };
+            match self.connection.call(&request).await {
+                Reply::Attached { epoch, acked } => return (epoch, acked),
+                Reply::EpochMismatch { current } => expected = current,
+                other => panic!("unexpected reply: {other:?}"),
             }
         }
     }
 
-    /// False if a newer reader has replaced this one.
-    async fn acknowledge(&mut self, epoch: u64, to: u64) -> bool {
+    /// Acks up to `to`. Returns false if this consumer was fenced.
+    async fn ack(&mut self, epoch: u64, to: u64) -> bool {
         let (session, inbox) = (self.session, self.inbox.clone());
-        self.write(What::Acknowledged { session, inbox: inbox.clone(), from: 1, to });
-        let request = Request::Acknowledge { inbox: inbox.clone(), epoch, to };
-        match self.desk.call(&request).await {
-            Reply::Acknowledged => {
-                self.write(What::Confirmed { session, inbox, to });
+        self.write(Observation::Acked { session, inbox: inbox.clone(), from: 1, to });
+        let request = Request::Ack { inbox: inbox.clone(), epoch, to };
+        match self.connection.call(&request).await {
+            Reply::Acked => {
+                self.write(Observation::Confirmed { session, inbox, to });
                 true
             }
             _ => false,
         }
     }
 
-    fn write(&self, what: What) {
-        self.journal.write(&self.process, what);
+    fn write(&self, observation: Observation) {
+        self.journal.write(&self.process, observation);
     }
 }

@@ -1,4 +1,4 @@
-//! What the toy's frames say.
+//! Decodes the toy's frames for reports.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,53 +6,53 @@ use restante_proto::frame::{self, Frame};
 
 use super::{Reply, Request};
 use crate::history::SendKey;
-use crate::record::{Interpreter, Said, Sort};
+use crate::record::{FrameDecoder, FrameSummary, Traffic};
 
-/// Remembers what was asked: replies come in the order of the requests.
+/// Queues each connection's pending requests, since replies arrive in request order.
 #[derive(Debug, Default)]
-pub(super) struct Frames(BTreeMap<String, VecDeque<Vec<SendKey>>>);
+pub(super) struct ToyDecoder(BTreeMap<String, VecDeque<Vec<SendKey>>>);
 
-impl Interpreter for Frames {
-    fn prelude(&self, _: &[u8; 4]) -> Option<usize> {
+impl FrameDecoder for ToyDecoder {
+    fn preamble_len(&self, _: &[u8; 4]) -> Option<usize> {
         Some(0)
     }
 
-    fn said(&mut self, connection: &str, opener: bool, frame: &Frame) -> Said {
-        let asked = self.0.entry(connection.to_owned()).or_default();
+    fn summarize(&mut self, connection: &str, opener: bool, frame: &Frame) -> FrameSummary {
+        let pending = self.0.entry(connection.to_owned()).or_default();
         if opener {
             let Ok((request, _)) = frame::take::<Request>(&frame.payload) else { return malformed() };
             let (text, sends) = match request {
-                Request::Put(letter) => {
-                    let text = format!("Put #{} for {} ({} B)", letter.number, letter.to, letter.body.len());
-                    (text, SendKey::of_body(&letter.body).0.into_iter().collect())
+                Request::Put(message) => {
+                    let text = format!("Put #{} for {} ({} B)", message.sequence, message.to, message.payload.len());
+                    (text, SendKey::from_payload(&message.payload).0.into_iter().collect())
                 }
                 Request::Attach { inbox, expected, .. } => (format!("Attach to {inbox}, after {expected}"), Vec::new()),
                 Request::Get { inbox, after, .. } => (format!("Get from {inbox} after {after}"), Vec::new()),
-                Request::Acknowledge { inbox, to, .. } => (format!("Acknowledge {inbox} up to {to}"), Vec::new()),
+                Request::Ack { inbox, to, .. } => (format!("Ack {inbox} up to {to}"), Vec::new()),
             };
-            asked.push_back(sends.clone());
-            return Said { sort: Sort::Client, text, sends };
+            pending.push_back(sends.clone());
+            return FrameSummary { traffic: Traffic::Client, text, sends };
         }
-        let mut sends = asked.pop_front().unwrap_or_default();
+        let mut sends = pending.pop_front().unwrap_or_default();
         let Ok((reply, _)) = frame::take::<Reply>(&frame.payload) else { return malformed() };
         let text = match reply {
-            Reply::Accepted { position } => format!("Accepted at {position}"),
-            Reply::Attached { epoch, acknowledged } => {
-                format!("Attached, epoch {epoch}, acknowledged up to {acknowledged}")
+            Reply::Accepted { offset } => format!("Accepted at {offset}"),
+            Reply::Attached { epoch, acked } => {
+                format!("Attached, epoch {epoch}, acked up to {acked}")
             }
-            Reply::Moved { current } => format!("The epoch is {current}"),
-            Reply::Letters(letters) => {
-                sends.extend(letters.iter().filter_map(|(_, _, letter)| SendKey::of_body(&letter.body).0));
-                let positions: Vec<String> = letters.iter().map(|(position, ..)| position.to_string()).collect();
-                if letters.is_empty() { "Nothing".to_owned() } else { format!("Letters {}", positions.join(", ")) }
+            Reply::EpochMismatch { current } => format!("The epoch is {current}"),
+            Reply::Messages(messages) => {
+                sends.extend(messages.iter().filter_map(|(_, _, message)| SendKey::from_payload(&message.payload).0));
+                let offsets: Vec<String> = messages.iter().map(|(offset, ..)| offset.to_string()).collect();
+                if messages.is_empty() { "Nothing".to_owned() } else { format!("Messages {}", offsets.join(", ")) }
             }
-            Reply::Acknowledged => "Acknowledged".to_owned(),
-            Reply::Fenced => "A newer reader has come".to_owned(),
+            Reply::Acked => "Acked".to_owned(),
+            Reply::Fenced => "Fenced by a newer consumer".to_owned(),
         };
-        Said { sort: Sort::Client, text, sends }
+        FrameSummary { traffic: Traffic::Client, text, sends }
     }
 }
 
-fn malformed() -> Said {
-    Said::new(Sort::Other, "malformed")
+fn malformed() -> FrameSummary {
+    FrameSummary::new(Traffic::Other, "malformed")
 }

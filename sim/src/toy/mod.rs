@@ -1,8 +1,8 @@
-//! The smallest server and client that use every seam: for testing the harness itself.
+//! A minimal broker that uses every runtime facility, for testing the harness itself.
 //!
-//! Each server keeps the inboxes of every so many clients, in one append-only file; nothing is replicated.
-//! So it keeps the promises as long as its disks do and the servers come back, which is enough to show that the
-//! simulated world is the same twice, and, with one of its [`Flaw`]s, that the oracle sees a broken promise.
+//! Inboxes are sharded over the servers without replication, in one append-only file each. The guarantees hold as long
+//! as disks keep their data and servers restart. That is enough to test determinism and, with a [`Flaw`], that the
+//! oracle detects violations.
 
 mod client;
 mod frames;
@@ -17,37 +17,37 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::plan::{Mix, Plan};
-use crate::record::Interpreter;
-use crate::scenario::{ClientSeat, Ending, Scenario, ServerSeat};
+use crate::record::FrameDecoder;
+use crate::scenario::{ClientContext, ExitError, Scenario, ServerContext};
 
 const PORT: u16 = 8080;
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// What the toy does wrong, on purpose.
+/// A deliberate bug in the toy server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flaw {
-    /// Answers before the sync.
+    /// Replies without syncing.
     NoSync,
-    /// Takes a send that is made again for a new one.
-    NoMemory,
-    /// Delivers a later message before an earlier one, now and then.
+    /// Stores a retried send again.
+    NoDedup,
+    /// Reverses each batch of deliveries.
     NoOrder,
-    /// Takes acknowledgements of readers that were replaced, and never tells them.
+    /// Keeps serving a consumer that was replaced.
     NoFence,
     /// Does not mark redeliveries.
     NoMark,
-    /// Changes a byte of a body, now and then.
-    Garbles,
-    /// Panics, now and then.
+    /// Corrupts every seventh payload.
+    Corrupts,
+    /// Panics on the 97th request.
     Panics,
-    /// Stops answering after a while.
-    Stops,
+    /// Stops replying after 300 requests.
+    Hangs,
 }
 
-/// The toy, with a flaw or without.
+/// The toy scenario.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Toy {
-    /// What it does wrong.
+    /// The bug to enable, if any.
     pub flaw: Option<Flaw>,
 }
 
@@ -57,8 +57,8 @@ impl Toy {
     }
 }
 
-/// The faults that the toy bears: it replicates nothing, so what its disk has synced must be there again.
-const BEARS: [&str; 17] = [
+/// The faults that the toy survives. It has no replication, so none of them may destroy synced data.
+const TOLERATED_FAULTS: [&str; 17] = [
     "crash",
     "bounce",
     "stop",
@@ -79,36 +79,36 @@ const BEARS: [&str; 17] = [
 ];
 
 impl Scenario for Toy {
-    fn plan_of(&self, seed: u64) -> Plan {
+    fn plan_for_seed(&self, seed: u64) -> Plan {
         let mut plan = Plan::from_seed(seed);
-        plan.faults.retain(|interval| BEARS.contains(&interval.fault.kind()));
-        // It knows no quotas, and its clients do nothing but send and read.
+        plan.faults.retain(|interval| TOLERATED_FAULTS.contains(&interval.fault.kind()));
+        // The toy has no quotas or optional workloads.
         plan.mix = Mix::default();
-        // They send all that they have, also when the faults are over.
-        let most = plan.duration.0 * 2 / plan.pace.end().0.max(1);
+        // Toy clients send all their messages even after the faults end, so limit the count to fit the run.
+        let most = plan.duration.0 * 2 / plan.send_interval.end().0.max(1);
         plan.messages = plan.messages.min(u32::try_from(most).unwrap_or(u32::MAX));
         plan
     }
 
-    fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-        server::start(*self, seat)
+    fn server(&self, context: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+        server::start(*self, context)
     }
 
-    fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-        client::start(seat)
+    fn client(&self, context: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+        client::start(context)
     }
 
-    fn interpreter(&self) -> Box<dyn Interpreter> {
-        Box::new(frames::Frames::default())
+    fn decoder(&self) -> Box<dyn FrameDecoder> {
+        Box::new(frames::ToyDecoder::default())
     }
 
     /// Each inbox is on one server.
-    fn serves_with_a_majority(&self) -> bool {
+    fn is_replicated(&self) -> bool {
         false
     }
 }
 
-/// The server that keeps `inbox`: they take turns.
+/// The address of the server that stores `inbox`. Inboxes are assigned round-robin.
 fn address_of(plan: &Plan, inbox: &str) -> String {
     let client = plan.client_names().iter().position(|name| name == inbox).unwrap_or(0);
     format!("{}:{PORT}", plan.servers[client % plan.servers.len()])
@@ -116,32 +116,32 @@ fn address_of(plan: &Plan, inbox: &str) -> String {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Request {
-    Put(Letter),
-    Attach { inbox: String, expected: u64, nonce: u64 },
+    Put(Message),
+    Attach { inbox: String, expected: u64, request_id: u64 },
     Get { inbox: String, epoch: u64, after: u64 },
-    Acknowledge { inbox: String, epoch: u64, to: u64 },
+    Ack { inbox: String, epoch: u64, to: u64 },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Letter {
+struct Message {
     to: String,
     from: String,
-    stream: u64,
-    number: u64,
-    body: Bytes,
+    producer: u64,
+    sequence: u64,
+    payload: Bytes,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Reply {
-    Accepted { position: u64 },
-    Attached { epoch: u64, acknowledged: u64 },
-    Moved { current: u64 },
-    Letters(Vec<(u64, bool, Letter)>),
-    Acknowledged,
+    Accepted { offset: u64 },
+    Attached { epoch: u64, acked: u64 },
+    EpochMismatch { current: u64 },
+    Messages(Vec<(u64, bool, Message)>),
+    Acked,
     Fenced,
 }
 
-/// Requests or replies on a connection.
+/// A framed connection for requests and replies.
 struct Pipe {
     connection: Connection,
     buffer: BytesMut,

@@ -1,4 +1,4 @@
-//! The toy's server: one task that owns everything, one per connection.
+//! The toy server: one task owns the state, and one task serves each connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Flaw, Letter, PORT, Pipe, Reply, Request, Toy};
-use crate::scenario::{Ending, ServerSeat};
+use super::{Flaw, Message, PORT, Pipe, Reply, Request, Toy};
+use crate::scenario::{ExitError, ServerContext};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Record {
-    Put(Letter),
-    Attach { inbox: String, nonce: u64 },
-    Acknowledge { inbox: String, to: u64 },
+    Put(Message),
+    Attach { inbox: String, request_id: u64 },
+    Ack { inbox: String, to: u64 },
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    letters: Vec<Letter>,
-    acknowledged: u64,
+    messages: Vec<Message>,
+    acked: u64,
     epoch: u64,
-    nonce: u64,
-    /// Positions up to here may have been delivered to an earlier reader.
-    marked: u64,
+    request_id: u64,
+    /// Offsets up to this one may have been delivered to an earlier consumer.
+    redelivery_mark: u64,
 }
 
 #[derive(Debug, Default)]
@@ -41,17 +41,17 @@ struct State {
 
 type Call = (Request, oneshot::Sender<Reply>);
 
-/// Boxed here, while the world is a parameter: of a concrete one rustc cannot show that the future is `Send`
-/// (<https://github.com/rust-lang/rust/issues/102211>).
-pub(super) fn start(toy: Toy, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-    Box::pin(run(toy, seat))
+/// Starts the server. Boxing here works around <https://github.com/rust-lang/rust/issues/102211>, where rustc cannot
+/// prove the future `Send`.
+pub(super) fn start(toy: Toy, context: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+    Box::pin(run(toy, context))
 }
 
-async fn run(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
-    let disk = seat.host.disk.clone().ok_or_else(|| Ending::Other("a server needs a disk".to_owned()))?;
+async fn run(toy: Toy, context: ServerContext) -> Result<(), ExitError> {
+    let disk = context.host.disk.clone().ok_or_else(|| ExitError::Other("a server needs a disk".to_owned()))?;
     let opened = runtime::blocking(move || open(&*disk)).await;
-    let Opened { file, mut state, mut end } = opened.map_err(|error| Ending::Disk(error.to_string()))?;
-    let listener = seat.host.network.listen(&format!("{}:{PORT}", seat.name)).await.map_err(|e| e.to_string())?;
+    let Opened { file, mut state, mut end } = opened.map_err(|error| ExitError::Disk(error.to_string()))?;
+    let listener = context.host.network.listen(&format!("{}:{PORT}", context.name)).await.map_err(|e| e.to_string())?;
     let (calls, mut inbox) = mpsc::channel(256);
     runtime::spawn(accept(listener, calls));
     let mut answered = 0u64;
@@ -76,7 +76,7 @@ async fn run(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
             }
             replies.push((reply, answer));
         }
-        if toy.has(Flaw::Stops) && answered > 300 {
+        if toy.has(Flaw::Hangs) && answered > 300 {
             std::future::pending::<()>().await;
         }
         if !written.is_empty() {
@@ -86,14 +86,14 @@ async fn run(toy: Toy, seat: ServerSeat) -> Result<(), Ending> {
                 file.write_at(at, &bytes)?;
                 if toy.has(Flaw::NoSync) { Ok(()) } else { file.sync() }
             });
-            wrote.await.map_err(|error| Ending::Disk(error.to_string()))?;
+            wrote.await.map_err(|error| ExitError::Disk(error.to_string()))?;
         }
         for (reply, answer) in replies {
-            // A client that has gone needs no answer.
+            // The connection may have closed.
             let _ = reply.send(answer);
         }
     }
-    Err(Ending::Other("the listener has gone".to_owned()))
+    Err(ExitError::Other("the accept task exited".to_owned()))
 }
 
 async fn accept(mut listener: Box<dyn Listener>, calls: mpsc::Sender<Call>) {
@@ -108,7 +108,7 @@ async fn accept(mut listener: Box<dyn Listener>, calls: mpsc::Sender<Call>) {
                     return;
                 }
                 let Ok(answer) = answer.await else { return };
-                // A draw and a wait, so that connections overtake each other.
+                // A random delay reorders replies across connections.
                 runtime::sleep(Duration::from_millis(runtime::rng().random_range(0..3))).await;
                 if pipe.send(&answer).await.is_err() {
                     return;
@@ -121,99 +121,100 @@ async fn accept(mut listener: Box<dyn Listener>, calls: mpsc::Sender<Call>) {
 impl State {
     fn answer(&mut self, toy: Toy, request: Request) -> (Option<Record>, Reply) {
         match request {
-            Request::Put(letter) => {
-                let key = (letter.from.clone(), letter.stream, letter.number);
-                if let Some(position) = self.seen.get(&key).filter(|_| !toy.has(Flaw::NoMemory)) {
-                    return (None, Reply::Accepted { position: *position });
+            Request::Put(message) => {
+                let key = (message.from.clone(), message.producer, message.sequence);
+                if let Some(offset) = self.seen.get(&key).filter(|_| !toy.has(Flaw::NoDedup)) {
+                    return (None, Reply::Accepted { offset: *offset });
                 }
-                let record = Record::Put(letter.clone());
-                let position = self.inboxes.get(&letter.to).map_or(0, |inbox| inbox.letters.len() as u64) + 1;
+                let record = Record::Put(message.clone());
+                let offset = self.inboxes.get(&message.to).map_or(0, |inbox| inbox.messages.len() as u64) + 1;
                 self.apply(record.clone());
-                (Some(record), Reply::Accepted { position })
+                (Some(record), Reply::Accepted { offset })
             }
-            Request::Attach { inbox: name, expected, nonce } => {
+            Request::Attach { inbox: name, expected, request_id } => {
                 let inbox = self.inboxes.entry(name.clone()).or_default();
-                if inbox.nonce != nonce && inbox.epoch != expected {
-                    return (None, Reply::Moved { current: inbox.epoch });
+                if inbox.request_id != request_id && inbox.epoch != expected {
+                    return (None, Reply::EpochMismatch { current: inbox.epoch });
                 }
-                let record = (inbox.nonce != nonce).then_some(Record::Attach { inbox: name.clone(), nonce });
+                let record =
+                    (inbox.request_id != request_id).then_some(Record::Attach { inbox: name.clone(), request_id });
                 if let Some(record) = &record {
                     self.apply(record.clone());
                 }
                 let inbox = self.inboxes.entry(name).or_default();
-                (record, Reply::Attached { epoch: inbox.epoch, acknowledged: inbox.acknowledged })
+                (record, Reply::Attached { epoch: inbox.epoch, acked: inbox.acked })
             }
             Request::Get { inbox, epoch, after } => {
                 let inbox = self.inboxes.entry(inbox).or_default();
                 if inbox.epoch != epoch && !toy.has(Flaw::NoFence) {
                     return (None, Reply::Fenced);
                 }
-                (None, Reply::Letters(inbox.letters_after(toy, after)))
+                (None, Reply::Messages(inbox.messages_after(toy, after)))
             }
-            Request::Acknowledge { inbox: name, epoch, to } => {
+            Request::Ack { inbox: name, epoch, to } => {
                 let inbox = self.inboxes.entry(name.clone()).or_default();
                 if inbox.epoch != epoch && !toy.has(Flaw::NoFence) {
                     return (None, Reply::Fenced);
                 }
-                let record = Record::Acknowledge { inbox: name, to };
+                let record = Record::Ack { inbox: name, to };
                 self.apply(record.clone());
-                (Some(record), Reply::Acknowledged)
+                (Some(record), Reply::Acked)
             }
         }
     }
 
     fn apply(&mut self, record: Record) {
         match record {
-            Record::Put(letter) => {
-                let inbox = self.inboxes.entry(letter.to.clone()).or_default();
-                let key = (letter.from.clone(), letter.stream, letter.number);
-                inbox.letters.push(letter);
-                self.seen.insert(key, inbox.letters.len() as u64);
+            Record::Put(message) => {
+                let inbox = self.inboxes.entry(message.to.clone()).or_default();
+                let key = (message.from.clone(), message.producer, message.sequence);
+                inbox.messages.push(message);
+                self.seen.insert(key, inbox.messages.len() as u64);
             }
-            Record::Attach { inbox, nonce } => {
+            Record::Attach { inbox, request_id } => {
                 let inbox = self.inboxes.entry(inbox).or_default();
                 if inbox.epoch > 0 {
-                    inbox.marked = inbox.letters.len() as u64;
+                    inbox.redelivery_mark = inbox.messages.len() as u64;
                 }
                 inbox.epoch += 1;
-                inbox.nonce = nonce;
+                inbox.request_id = request_id;
             }
-            Record::Acknowledge { inbox, to } => {
+            Record::Ack { inbox, to } => {
                 let inbox = self.inboxes.entry(inbox).or_default();
-                inbox.acknowledged = inbox.acknowledged.max(to);
+                inbox.acked = inbox.acked.max(to);
             }
         }
     }
 }
 
 impl Inbox {
-    fn letters_after(&self, toy: Toy, after: u64) -> Vec<(u64, bool, Letter)> {
-        let from = after.max(self.acknowledged);
-        let letters = self.letters.iter().enumerate().skip(from as usize).take(8);
-        let mut letters: Vec<_> = letters
-            .map(|(at, letter)| {
-                let position = at as u64 + 1;
-                let mut letter = letter.clone();
-                if toy.has(Flaw::Garbles) && position.is_multiple_of(7) {
-                    let mut body = letter.body.to_vec();
-                    body.iter_mut().rev().take(1).for_each(|byte| *byte ^= 1);
-                    letter.body = Bytes::from(body);
+    fn messages_after(&self, toy: Toy, after: u64) -> Vec<(u64, bool, Message)> {
+        let from = after.max(self.acked);
+        let messages = self.messages.iter().enumerate().skip(from as usize).take(8);
+        let mut messages: Vec<_> = messages
+            .map(|(at, message)| {
+                let offset = at as u64 + 1;
+                let mut message = message.clone();
+                if toy.has(Flaw::Corrupts) && offset.is_multiple_of(7) {
+                    let mut payload = message.payload.to_vec();
+                    payload.iter_mut().rev().take(1).for_each(|byte| *byte ^= 1);
+                    message.payload = Bytes::from(payload);
                 }
-                (position, position <= self.marked && !toy.has(Flaw::NoMark), letter)
+                (offset, offset <= self.redelivery_mark && !toy.has(Flaw::NoMark), message)
             })
             .collect();
         if toy.has(Flaw::NoOrder) {
-            letters.reverse();
+            messages.reverse();
         }
-        letters
+        messages
     }
 }
 
-/// The log as it was found.
+/// The recovered log and state.
 struct Opened {
     file: Arc<dyn File>,
     state: State,
-    /// Where the next record goes.
+    /// File offset for the next record.
     end: u64,
 }
 
@@ -230,7 +231,7 @@ fn open(disk: &dyn Disk) -> std::io::Result<Opened> {
         rest = &rest[taken..];
         end += taken as u64;
     }
-    // What is behind the last whole record was never answered for.
+    // Truncate the torn tail, which was never acknowledged.
     file.set_len(end)?;
     file.sync()?;
     Ok(Opened { file, state, end })

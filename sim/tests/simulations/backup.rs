@@ -1,5 +1,4 @@
-//! A backup under traffic, whose home loses its power in the middle of it, and a cluster that begins with it: judged by
-//! what the client wrote down.
+//! Takes a backup under load, with power loss on the serving server, and checks a new cluster restored from it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,49 +11,49 @@ use restante_proto::{ClusterId, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Disk, Host, OpenMode};
 use restante_sim::disk::Drive;
-use restante_sim::history::What;
+use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::scenario::{ClientSeat, Ending, Scenario, ServerSeat, Stage};
-use restante_sim::trace::Lines;
+use restante_sim::scenario::{ClientContext, ExitError, Scenario, ServerContext, Stage};
+use restante_sim::trace::TraceOutput;
 use restante_storage::OpenError;
 
 const OLD: [&str; 3] = ["a", "b", "c"];
 const NEW: [&str; 3] = ["d", "e", "f"];
 const MESSAGES: u64 = 160;
-const BODY_BYTES: usize = 60_000;
-/// So many are acknowledged before the backup.
-const ACKNOWLEDGED: u64 = 20;
-/// How long the client's disk takes for each part.
-const SLOW: Duration = Duration::from_millis(200);
+const PAYLOAD_BYTES: usize = 60_000;
+/// Number of messages acked before the backup starts.
+const ACKED_MESSAGES: u64 = 20;
+/// Time that the client takes to store each part of the backup.
+const PART_DELAY: Duration = Duration::from_millis(200);
 
-/// One cluster until there is a backup of it, and another one from then on.
+/// Runs one cluster until a backup exists, then restores the backup into a second cluster.
 #[derive(Default)]
-struct TwoLives {
+struct BackupAndRestore {
     file: Arc<Mutex<Option<Arc<dyn Disk>>>>,
     seen: Arc<Mutex<Seen>>,
 }
 
-/// What the client came by.
+/// What the client observed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Seen {
-    /// How often the backup was begun.
+    /// Number of times the backup was started.
     attempts: u32,
     accepted_before: u64,
     accepted: u64,
     restored: u64,
 }
 
-impl Scenario for TwoLives {
-    fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-        serve(seat, self.file.clone())
+impl Scenario for BackupAndRestore {
+    fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+        serve(ctx, self.file.clone())
     }
 
-    fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-        client(seat, self.file.clone(), self.seen.clone())
+    fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+        client(ctx, self.file.clone(), self.seen.clone())
     }
 
-    fn serves_with_a_majority(&self) -> bool {
+    fn is_replicated(&self) -> bool {
         false
     }
 }
@@ -67,15 +66,15 @@ fn address(server: &str) -> String {
     format!("{server}:8080")
 }
 
-fn words(error: impl std::fmt::Display) -> String {
+fn to_message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// Boxed while the world is a parameter, as in `restante_sim::cluster`.
-fn serve(seat: ServerSeat, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFuture<'static, Result<(), Ending>> {
+/// Runs one server. Servers of the new cluster first wait for the backup and restore it.
+fn serve(ctx: ServerContext, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFuture<'static, Result<(), ExitError>> {
     Box::pin(async move {
-        let is_old = OLD.contains(&&*seat.name);
-        let disk = seat.host.disk.clone().expect("a server has a disk");
+        let is_old = OLD.contains(&&*ctx.name);
+        let disk = ctx.host.disk.clone().expect("a server has a disk");
         if !is_old {
             let backup = loop {
                 let there = file.lock().clone();
@@ -86,25 +85,25 @@ fn serve(seat: ServerSeat, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFuture
             };
             let target = disk.clone();
             let restored = runtime::blocking(move || {
-                if target.list("").map_err(words)?.iter().any(|name| name == "restored") {
+                if target.list("").map_err(to_message)?.iter().any(|name| name == "restored") {
                     return Ok(());
                 }
-                let file = backup.open("backup", OpenMode::Existing).map_err(words)?;
-                restore(&*file, target).map(drop).map_err(words)
+                let file = backup.open("backup", OpenMode::Existing).map_err(to_message)?;
+                restore(&*file, target).map(drop).map_err(to_message)
             });
-            restored.await.map_err(Ending::Other)?;
+            restored.await.map_err(ExitError::Other)?;
         }
         let cluster = if is_old { OLD } else { NEW };
         let cluster = cluster.map(|name| ServerAddress { name: named(name), address: address(name) }).to_vec();
-        let mut settings = Settings::new(named(&seat.name), address(&seat.name), cluster);
+        let mut settings = Settings::new(named(&ctx.name), address(&ctx.name), cluster);
         settings.segment_bytes = 16 << 20;
-        settings.checkpoint_log_bytes = 32 << 20;
-        settings.body_memory_bytes = 64 << 10;
-        let shutdown = seat.shutdown.clone();
-        let ended = restante_server::run(settings, seat.host, async move { shutdown.raised().await }).await;
+        settings.checkpoint_interval_bytes = 32 << 20;
+        settings.payload_cache_bytes = 64 << 10;
+        let shutdown = ctx.shutdown.clone();
+        let ended = restante_server::run(settings, ctx.host, async move { shutdown.raised().await }).await;
         ended.map_err(|error| match error {
-            ServerError::Disk(_) | ServerError::Data(OpenError::Io(_)) => Ending::Disk(error.to_string()),
-            other => Ending::Other(other.to_string()),
+            ServerError::Disk(_) | ServerError::Data(OpenError::Io(_)) => ExitError::Disk(error.to_string()),
+            other => ExitError::Other(other.to_string()),
         })
     })
 }
@@ -120,65 +119,65 @@ async fn connect(host: &Host, servers: [&str; 3], cluster: Option<ClusterId>) ->
     }
 }
 
-fn body(number: u64) -> Vec<u8> {
-    (0..BODY_BYTES).map(|at| (at as u64 * 7 + number * 131) as u8).collect()
+fn payload(sequence: u64) -> Vec<u8> {
+    (0..PAYLOAD_BYTES).map(|at| (at as u64 * 7 + sequence * 131) as u8).collect()
 }
 
 fn client(
-    seat: ClientSeat,
+    ctx: ClientContext,
     file: Arc<Mutex<Option<Arc<dyn Disk>>>>,
     seen: Arc<Mutex<Seen>>,
 ) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(async move {
-        let old = live_in_the_old_one(&seat, &file, &seen).await?;
-        go_on_in_the_new_one(&seat, old, &seen).await?;
-        seat.journal.write(&seat.process, What::Rested { stage: Stage::Calm });
-        seat.stages.reached(Stage::Stop).await;
+        let old = use_old_cluster(&ctx, &file, &seen).await?;
+        use_restored_cluster(&ctx, old, &seen).await?;
+        ctx.journal.write(&ctx.process, Observation::DoneSending { stage: Stage::Service });
+        ctx.stages.reached(Stage::Stop).await;
         Ok(())
     })
 }
 
-async fn live_in_the_old_one(
-    seat: &ClientSeat,
+async fn use_old_cluster(
+    ctx: &ClientContext,
     file: &Mutex<Option<Arc<dyn Disk>>>,
     seen: &Arc<Mutex<Seen>>,
 ) -> Result<ClusterId, String> {
-    let client = connect(&seat.host, OLD, None).await.map_err(words)?;
-    let (sender, reader) = (named("sender"), named("reader"));
-    client.register(&sender).await.map_err(words)?;
-    client.register(&reader).await.map_err(words)?;
-    let stream = client.open_stream(&sender).await.map_err(words)?;
-    let mut inbox = client.listen(&reader, 4).await.map_err(words)?;
+    let client = connect(&ctx.host, OLD, None).await.map_err(to_message)?;
+    let (sender, consumer) = (named("sender"), named("reader"));
+    client.register(&sender).await.map_err(to_message)?;
+    client.register(&consumer).await.map_err(to_message)?;
+    let producer = client.open_producer(&sender).await.map_err(to_message)?;
+    let mut inbox = client.consume(&consumer, 4).await.map_err(to_message)?;
     let mut saving = None;
-    for number in 1..=MESSAGES {
-        let receipt = stream.send(&named("reader"), body(number)).await.map_err(words)?;
-        let receipt = receipt.await.map_err(words)?;
-        if receipt.position.0 != number {
-            return Err(format!("{number} is at {}", receipt.position));
+    for sequence in 1..=MESSAGES {
+        let publish_ack = producer.send(&named("reader"), payload(sequence)).await.map_err(to_message)?;
+        let publish_ack = publish_ack.await.map_err(to_message)?;
+        if publish_ack.offset.0 != sequence {
+            return Err(format!("message {sequence} was stored at offset {}", publish_ack.offset));
         }
-        seen.lock().accepted = number;
-        if number <= ACKNOWLEDGED {
-            let delivery = inbox.next().await.ok_or("the reader has ended")?.map_err(words)?;
-            inbox.acknowledge(delivery.position);
+        seen.lock().accepted = sequence;
+        if sequence <= ACKED_MESSAGES {
+            let delivery = inbox.next().await.ok_or("the consumer has ended")?.map_err(to_message)?;
+            inbox.ack_up_to(delivery.offset);
         }
-        if number == ACKNOWLEDGED {
-            inbox.flush().await.map_err(words)?;
+        if sequence == ACKED_MESSAGES {
+            inbox.flush().await.map_err(to_message)?;
         }
-        if number == MESSAGES / 2 {
-            seen.lock().accepted_before = number;
-            let task: BoxFuture<'static, _> = Box::pin(save(seat.host.clone(), seen.clone()));
+        if sequence == MESSAGES / 2 {
+            seen.lock().accepted_before = sequence;
+            let task: BoxFuture<'static, _> = Box::pin(save(ctx.host.clone(), seen.clone()));
             saving = Some(runtime::spawn(task));
         }
-        if number > MESSAGES / 2 {
+        if sequence > MESSAGES / 2 {
             runtime::sleep(Duration::from_millis(20)).await;
         }
     }
-    let saving = saving.ok_or("no backup was begun")?;
-    let bytes = saving.await.map_err(words)??;
-    // The library's own way, onto a disk that forgets what was not synced.
-    let drive = Drive::new("the person's", seat.plan.seed, 1..=5);
+    let saving = saving.ok_or("no backup was started")?;
+    let bytes = saving.await.map_err(to_message)??;
+    // `save_backup` must sync the file, so that it survives a power cut.
+    let drive = Drive::new("backup storage", ctx.plan.seed, 1..=5);
     let disk: Arc<dyn Disk> = Arc::new(drive.attach());
-    let summary = client.save_backup(disk.clone(), "again", |_| {}).await.map_err(words)?;
+    let summary = client.save_backup(disk.clone(), "again", |_| {}).await.map_err(to_message)?;
     drive.power_cut();
     let disk: Arc<dyn Disk> = Arc::new(drive.attach());
     let checking = disk.clone();
@@ -187,24 +186,26 @@ async fn live_in_the_old_one(
         Ok::<_, std::io::Error>((check(&*file), checking.list("")?))
     })
     .await
-    .map_err(words)?;
-    let contents = contents.map_err(words)?;
-    if contents.summary != summary || contents.totals.waiting != MESSAGES - ACKNOWLEDGED || names != ["again"] {
-        return Err(format!("the power went after the backup was saved: {contents:?}, {names:?}"));
+    .map_err(to_message)?;
+    let contents = contents.map_err(to_message)?;
+    if contents.summary != summary || contents.totals.backlog != MESSAGES - ACKED_MESSAGES || names != ["again"] {
+        return Err(format!("the saved backup is wrong after a power cut: {contents:?}, {names:?}"));
     }
-    let cluster = client.status().await.map_err(words)?.cluster.ok_or("it has no cluster")?;
+    let cluster = client.status().await.map_err(to_message)?.cluster.ok_or("the status has no cluster id")?;
     client.close().await;
     let writing = disk.clone();
-    runtime::blocking(move || writing.open("backup", OpenMode::CreateNew)?.write_at(0, &bytes)).await.map_err(words)?;
+    runtime::blocking(move || writing.open("backup", OpenMode::CreateNew)?.write_at(0, &bytes))
+        .await
+        .map_err(to_message)?;
     *file.lock() = Some(disk);
     Ok(cluster)
 }
 
-/// Reads a backup from server a, as long as that lives, at the pace of a slow disk.
+/// Downloads a backup slowly, preferring server `a`, and starts over after a failure.
 async fn save(host: Host, seen: Arc<Mutex<Seen>>) -> Result<Vec<u8>, String> {
     let mut settings = ClientSettings::new(OLD.map(address));
-    settings.home = Some(named("a"));
-    let client = Client::start(settings, host).await.map_err(words)?;
+    settings.preferred_server = Some(named("a"));
+    let client = Client::start(settings, host).await.map_err(to_message)?;
     loop {
         seen.lock().attempts += 1;
         let mut bytes = Vec::new();
@@ -215,55 +216,62 @@ async fn save(host: Host, seen: Arc<Mutex<Seen>>) -> Result<Vec<u8>, String> {
                 Ok(None) => return Ok(bytes),
                 Err(_) => break,
             }
-            runtime::sleep(SLOW).await;
+            runtime::sleep(PART_DELAY).await;
         }
     }
 }
 
-async fn go_on_in_the_new_one(seat: &ClientSeat, old: ClusterId, seen: &Mutex<Seen>) -> Result<(), String> {
-    // A server that has not founded it yet greets everybody, and knows nothing.
-    let told = match connect(&seat.host, NEW, Some(old)).await {
-        Ok(client) => client.who().await.err(),
+async fn use_restored_cluster(ctx: &ClientContext, old: ClusterId, seen: &Mutex<Seen>) -> Result<(), String> {
+    // Before bootstrap a server accepts any cluster id in the handshake, so the error may only come with the first
+    // request.
+    let error_seen = match connect(&ctx.host, NEW, Some(old)).await {
+        Ok(client) => client.clients().await.err(),
         Err(error) => Some(error),
     };
-    if !matches!(told, Some(Error::WrongCluster { .. })) {
-        return Err(format!("a client of the old cluster was not told so: {told:?}"));
+    if !matches!(error_seen, Some(Error::WrongCluster { .. })) {
+        return Err(format!("expected WrongCluster for a client of the old cluster, got {error_seen:?}"));
     }
-    let client = connect(&seat.host, NEW, None).await.map_err(words)?;
+    let client = connect(&ctx.host, NEW, None).await.map_err(to_message)?;
     let waiting = loop {
-        match client.who().await {
-            Ok(rows) => break rows.iter().find(|row| &*row.name == "reader").map_or(0, |row| row.waiting),
+        match client.clients().await {
+            Ok(rows) => break rows.iter().find(|row| &*row.name == "reader").map_or(0, |row| row.backlog),
             Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => {}
             Err(error) => return Err(error.to_string()),
         }
     };
     let Seen { accepted_before, accepted, .. } = seen.lock().clone();
-    let last = ACKNOWLEDGED + waiting;
+    let last = ACKED_MESSAGES + waiting;
     if !(accepted_before..=accepted).contains(&last) {
-        return Err(format!("{last} are there; {accepted_before} were accepted before it began, {accepted} ever"));
+        return Err(format!("{last} messages were restored, expected between {accepted_before} and {accepted}"));
     }
-    let mut inbox = client.listen(&named("reader"), 8).await.map_err(words)?;
-    let judge = |delivery: &Delivery, number: u64, redelivered: bool| {
-        let place = (delivery.position.0, delivery.number.0, delivery.redelivered);
-        if place != (number, if redelivered { number } else { 1 }, redelivered) || delivery.body != body(number) {
-            return Err(format!("{place:?} was delivered where {number} comes next"));
+    let mut inbox = client.consume(&named("reader"), 8).await.map_err(to_message)?;
+    let verify = |delivery: &Delivery, sequence: u64, redelivered: bool| {
+        let seen_as = (delivery.offset.0, delivery.sequence.0, delivery.redelivered);
+        if seen_as != (sequence, if redelivered { sequence } else { 1 }, redelivered)
+            || delivery.payload != payload(sequence)
+        {
+            return Err(format!("got the delivery {seen_as:?}, expected message {sequence}"));
         }
         Ok(())
     };
-    for number in ACKNOWLEDGED + 1..=last {
-        let delivery = inbox.next().await.ok_or("the reader has ended")?.map_err(words)?;
-        judge(&delivery, number, true)?;
-        inbox.acknowledge(delivery.position);
+    for sequence in ACKED_MESSAGES + 1..=last {
+        let delivery = inbox.next().await.ok_or("the consumer has ended")?.map_err(to_message)?;
+        verify(&delivery, sequence, true)?;
+        inbox.ack_up_to(delivery.offset);
     }
-    let stream = client.open_stream(&named("sender")).await.map_err(words)?;
-    let receipt = stream.send(&named("reader"), body(last + 1)).await.map_err(words)?.await.map_err(words)?;
-    if receipt.position.0 != last + 1 {
-        return Err(format!("the next message is at {}, not behind {last}", receipt.position));
+    let producer = client.open_producer(&named("sender")).await.map_err(to_message)?;
+    let publish_ack =
+        producer.send(&named("reader"), payload(last + 1)).await.map_err(to_message)?.await.map_err(to_message)?;
+    if publish_ack.offset.0 != last + 1 {
+        return Err(format!(
+            "the first new message is at offset {}, expected the offset after {last}",
+            publish_ack.offset
+        ));
     }
-    let delivery = inbox.next().await.ok_or("the reader has ended")?.map_err(words)?;
-    judge(&delivery, last + 1, false)?;
-    inbox.acknowledge(delivery.position);
-    inbox.flush().await.map_err(words)?;
+    let delivery = inbox.next().await.ok_or("the consumer has ended")?.map_err(to_message)?;
+    verify(&delivery, last + 1, false)?;
+    inbox.ack_up_to(delivery.offset);
+    inbox.flush().await.map_err(to_message)?;
     seen.lock().restored = last;
     client.close().await;
     Ok(())
@@ -271,8 +279,8 @@ async fn go_on_in_the_new_one(seat: &ClientSeat, old: ClusterId, seen: &Mutex<Se
 
 fn passes(text: &str) -> (Outcome, Seen) {
     let plan: Plan = text.parse().expect("a plan");
-    let scenario = TwoLives::default();
-    let outcome = run(&plan, &scenario, Lines::Discard);
+    let scenario = BackupAndRestore::default();
+    let outcome = run(&plan, &scenario, TraceOutput::Discard);
     assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
     let seen = scenario.seen.lock().clone();
     assert!(seen.restored >= seen.accepted_before && seen.accepted == MESSAGES, "{seen:?}");
@@ -282,14 +290,14 @@ fn passes(text: &str) -> (Outcome, Seen) {
 const QUIET: &str = "servers a b c d e f\nclients 1\nduration 20s\nliveness 30s";
 
 #[test]
-fn a_backup_under_traffic_becomes_a_cluster_that_lost_nothing_and_doubled_nothing() {
+fn backup_under_load_restores_without_loss_or_duplicates() {
     let (_, seen) = passes(QUIET);
     assert_eq!(seen.attempts, 1);
-    assert!(seen.restored < MESSAGES, "it is as of when it began, and others were sent meanwhile: {seen:?}");
+    assert!(seen.restored < MESSAGES, "the backup must not include messages sent after it started: {seen:?}");
 }
 
 #[test]
-fn a_backup_whose_home_loses_its_power_goes_on_at_another_and_so_do_the_restored_servers() {
+fn backup_and_restore_survive_power_loss() {
     let mut attempts = 0;
     for seed in 0..4 {
         let plan = format!(
@@ -298,7 +306,7 @@ fn a_backup_whose_home_loses_its_power_goes_on_at_another_and_so_do_the_restored
         );
         attempts += passes(&plan).1.attempts;
     }
-    assert!(attempts > 4, "no backup was cut off in the middle");
+    assert!(attempts > 4, "no backup was interrupted");
 }
 
 #[test]

@@ -1,23 +1,24 @@
-//! Restante's servers and clients in the simulated world: named faults, and every plan that once failed. Seeds are in
-//! `suite` and `fresh`.
+//! Runs the real cluster under hand-written faults and under every saved regression plan. Seeded runs are in `suite`
+//! and `fresh`.
 
 use std::path::{Path, PathBuf};
 
 use restante_sim::cluster::Cluster;
-use restante_sim::history::What;
+use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::search::{all, all_cores};
-use restante_sim::trace::Lines;
+use restante_sim::search::{all_cores, map_ordered};
+use restante_sim::trace::TraceOutput;
 
 fn passes(plan: &Plan) -> Outcome {
-    let outcome = run(plan, &Cluster, Lines::Discard);
+    let outcome = run(plan, &Cluster, TraceOutput::Discard);
     assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
     outcome
 }
 
-/// With three servers of which nobody knows yet which one will lead, a fault of the leader is one of each in turn.
-fn in_turn(fault: &str) {
+/// Runs the fault once per server, so that one of the runs is likely to hit the leader. `WHO` stands for the server and
+/// `REST` for the other two.
+fn run_for_each_server(fault: &str) {
     for (turn, server) in ["a", "b", "c"].into_iter().enumerate() {
         let rest = ["a b", "b c", "a c"].into_iter().find(|rest| !rest.contains(server)).unwrap_or_default();
         let fault = fault.replace("WHO", server).replace("REST", rest);
@@ -25,69 +26,69 @@ fn in_turn(fault: &str) {
         let plan: Plan = text.parse().expect("a plan");
         let outcome = passes(&plan);
         let sent = f64::from(plan.clients * plan.messages);
-        let accepted = count(&outcome, |what| matches!(what, What::Accepted { .. }));
+        let accepted = count(&outcome, |what| matches!(what, Observation::Accepted { .. }));
         assert!(accepted as f64 > sent * 0.9, "{accepted} of {sent} sends were accepted");
     }
 }
 
-fn count(outcome: &Outcome, f: impl Fn(&What) -> bool) -> usize {
-    outcome.history.entries.iter().filter(|entry| f(&entry.what)).count()
+fn count(outcome: &Outcome, f: impl Fn(&Observation) -> bool) -> usize {
+    outcome.history.entries.iter().filter(|entry| f(&entry.observation)).count()
 }
 
 #[test]
 fn no_fault() {
-    in_turn("");
+    run_for_each_server("");
 }
 
 #[test]
 fn one_server_loses_its_power() {
-    in_turn("at 2s for 1.5s crash WHO");
+    run_for_each_server("at 2s for 1.5s crash WHO");
 }
 
 #[test]
-fn one_server_is_killed_again_and_again() {
-    in_turn("at 1.5s for 200ms bounce WHO\nat 2.5s for 10ms bounce WHO\nat 3s for 1s bounce WHO");
+fn one_server_is_killed_repeatedly() {
+    run_for_each_server("at 1.5s for 200ms bounce WHO\nat 2.5s for 10ms bounce WHO\nat 3s for 1s bounce WHO");
 }
 
 #[test]
-fn one_server_stops_in_good_order() {
-    in_turn("at 1.5s for 1s stop WHO\nat 3.5s for 10ms stop WHO");
+fn one_server_stops_gracefully() {
+    run_for_each_server("at 1.5s for 1s stop WHO\nat 3.5s for 10ms stop WHO");
 }
 
 #[test]
 fn one_server_is_cut_off_from_the_others() {
-    in_turn("at 1.5s for 2s partition WHO | REST");
+    run_for_each_server("at 1.5s for 2s partition WHO | REST");
 }
 
 #[test]
-fn one_server_stands_still() {
-    in_turn("at 1.5s for 2s pause WHO");
+fn one_server_is_paused() {
+    run_for_each_server("at 1.5s for 2s pause WHO");
 }
 
 #[test]
 fn one_servers_disk_hangs() {
-    in_turn("at 1.5s for 500ms slow-sync WHO 5s");
+    run_for_each_server("at 1.5s for 500ms slow-sync WHO 5s");
 }
 
 #[test]
 fn one_server_loses_its_disk() {
-    in_turn("at 2s for 500ms lost-disk WHO");
+    run_for_each_server("at 2s for 500ms lost-disk WHO");
 }
 
 #[test]
-fn all_lose_their_power_again_and_again() {
-    in_turn(
+fn repeated_power_loss_on_all_servers() {
+    run_for_each_server(
         "at 1.5s for 300ms power-cut\nat 3s for 10ms power-cut\nat 4s for 500ms crash WHO\nat 4.2s for 700ms power-cut",
     );
 }
 
-/// A leader that no majority hears may still be heard by some. They must not wait with it, nor keep the others from having a leader.
+/// A leader without a quorum may still reach some followers. They must neither wait for it nor prevent a new election.
 #[test]
-fn a_leader_that_is_cut_off_holds_up_nobody_who_hears_it() {
+fn partitioned_leader_does_not_block_its_followers() {
     for apart in ["partition a b | c d e", "partition a | c d\nat 8s for 12s crash e"] {
-        // While the others are drained, the first one leads, and goes on leading.
+        // Draining the other servers makes `a` the leader.
         let text = format!(
-            "seed 1\nservers a b c d e\nmessages 60\npace 0s..700ms\nduration 21s
+            "seed 1\nservers a b c d e\nmessages 60\nsend-interval 0s..700ms\nduration 21s
              at 1s for 3s drain b\nat 1s for 3s drain c\nat 1s for 3s drain d\nat 1s for 3s drain e
              at 8s for 12s {apart}",
         );
@@ -102,8 +103,8 @@ fn a_cluster_of_one_server() {
     }
 }
 
-/// The plans in a directory of the simulator's, each with its path and its text.
-#[expect(clippy::disallowed_methods, reason = "the plans lie on the real machine")]
+/// Loads the plans in a directory of this crate, each with its path and text.
+#[expect(clippy::disallowed_methods, reason = "plan files are read from the real file system")]
 pub fn plans_in(directory: &str) -> Vec<(PathBuf, String, Plan)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let mut paths: Vec<_> =
@@ -119,23 +120,25 @@ pub fn plans_in(directory: &str) -> Vec<(PathBuf, String, Plan)> {
 }
 
 #[test]
-fn every_plan_that_once_failed() {
-    all(plans_in("regressions").into_iter(), all_cores(), |(path, _, plan)| {
-        assert_eq!(run(plan, &Cluster, Lines::Discard).verdict, Verdict::Passed, "{}", path.display());
+fn regression_plans_pass() {
+    map_ordered(plans_in("regressions").into_iter(), all_cores(), |(path, _, plan)| {
+        assert_eq!(run(plan, &Cluster, TraceOutput::Discard).verdict, Verdict::Passed, "{}", path.display());
     });
 }
 
-/// The largest messages that there may be, over links that take seconds for one: an answer waits behind all that, and
-/// whoever took that for silence would bring the next server the same, for ever.
+/// Maximum-size messages take seconds on these links, and responses queue behind them. A client that mistook this for a
+/// dead server would fail over and resend forever.
 #[test]
 fn large_messages_get_through_slow_links() {
     for rate in [150_000, 400_000, 1_500_000] {
         let text = format!(
-            "seed 1\nclients 2\nmessages 2\nbody 1048576..1048576\npace 0s..0s\nrate {rate}\nduration 5s\nliveness 150s\n\
-             service 100s\npatience 150s"
+            "seed 1\nclients 2\nmessages 2\npayload 1048576..1048576\nsend-interval 0s..0s\nclient-bandwidth {rate}\nduration 5s\nliveness 150s\n\
+             service-timeout 100s\nstall-timeout 150s"
         );
         let plan: Plan = text.parse().expect("a plan");
         let outcome = passes(&plan);
-        assert!(count(&outcome, |what| matches!(what, What::Accepted { .. })) as u32 >= plan.clients * plan.messages);
+        assert!(
+            count(&outcome, |what| matches!(what, Observation::Accepted { .. })) as u32 >= plan.clients * plan.messages
+        );
     }
 }

@@ -1,22 +1,21 @@
-//! A run of the real servers and clients is a pure function of its plan: in one process, after other runs, in another
-//! process, with others at the same time.
+//! Checks that a cluster run depends only on its plan, not on earlier runs, concurrent runs or the process.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
-use restante_sim::reach::Reach;
+use restante_sim::reach::Coverage;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::search::{all, all_cores};
-use restante_sim::trace::Lines;
+use restante_sim::search::{all_cores, map_ordered};
+use restante_sim::trace::TraceOutput;
 
-/// Every kind of fault, overlapping.
+/// A plan with many overlapping kinds of fault.
 const EVERYTHING: &str = "
 clients 4
 messages 60
-memory 2048
-cache 8192
+payload-cache 2048
+cache-bytes 8192
 at 1s for 900ms crash a
 at 1.6s for 2s partition a b | c
 at 2.2s for 700ms pause b
@@ -37,29 +36,29 @@ fn everything(seed: u64) -> Plan {
     plan
 }
 
-/// Twenty-four plans, in which every kind of fault is.
+/// Six hand-written and eighteen generated plans.
 fn plans() -> Vec<Plan> {
     (0..6).map(everything).chain((100..118).map(Plan::from_seed)).collect()
 }
 
-/// Whether it passes is for other tests to say.
-fn long_enough(plan: &Plan, lines: Lines) -> Outcome {
+/// Runs a plan and checks that the trace is long enough to be meaningful. Other tests check the verdict.
+fn long_enough(plan: &Plan, lines: TraceOutput) -> Outcome {
     let outcome = run(plan, &Cluster, lines);
     assert!(!matches!(outcome.verdict, Verdict::Harness(_)), "{} with the plan\n{plan}", outcome.verdict);
-    assert!(outcome.events > 4000, "{} events show too little", outcome.events);
+    assert!(outcome.events > 4000, "the run has only {} events", outcome.events);
     outcome
 }
 
-/// What must be the same.
-type Fingerprint = (u64, u64, Reach);
+/// The parts of an outcome that must be identical.
+type Fingerprint = (u64, u64, Coverage);
 
 fn fingerprint(plan: &Plan) -> Fingerprint {
-    let outcome = long_enough(plan, Lines::Discard);
-    (outcome.hash, outcome.events, outcome.reach)
+    let outcome = long_enough(plan, TraceOutput::Discard);
+    (outcome.hash, outcome.events, outcome.coverage)
 }
 
 #[test]
-fn the_same_plan_is_the_same_after_others_and_beside_others_and_in_another_process() {
+fn runs_are_identical_across_order_threads_and_processes() {
     let child = Command::new(std::env::current_exe().expect("this program"))
         .args(["--exact", "cluster_determinism::the_child_prints_its_hashes", "--include-ignored", "--nocapture"])
         .stdout(Stdio::piped())
@@ -68,8 +67,8 @@ fn the_same_plan_is_the_same_after_others_and_beside_others_and_in_another_proce
         .expect("it runs");
     let plans = plans();
     let first: Vec<_> = plans.iter().map(fingerprint).collect();
-    // The second time, as `search --jobs` does it: each comes after others than the first time, and with others at the same time.
-    let mut second = all(plans.iter().rev(), 5, |plan| fingerprint(plan));
+    // Run again in reverse order and in parallel, as `search --jobs` does.
+    let mut second = map_ordered(plans.iter().rev(), 5, |plan| fingerprint(plan));
     second.reverse();
     assert_eq!(first, second);
     let different: BTreeSet<u64> = first.iter().map(|(hash, ..)| *hash).collect();
@@ -82,17 +81,17 @@ fn the_same_plan_is_the_same_after_others_and_beside_others_and_in_another_proce
 }
 
 #[test]
-#[ignore = "a part of the_same_plan_is_the_same_after_others_and_beside_others_and_in_another_process"]
+#[ignore = "run as a child process by runs_are_identical_across_order_threads_and_processes"]
 fn the_child_prints_its_hashes() {
-    for (hash, ..) in all(plans().iter(), all_cores().div_ceil(2), |plan| fingerprint(plan)) {
+    for (hash, ..) in map_ordered(plans().iter(), all_cores().div_ceil(2), |plan| fingerprint(plan)) {
         println!(" hash={hash:016x} ");
     }
 }
 
 #[test]
-fn the_trace_shows_everything_and_is_the_same_line_by_line() {
+fn trace_is_complete_and_identical_line_by_line() {
     let plan = everything(3);
-    let with_lines = || long_enough(&plan, Lines::ring(usize::MAX));
+    let with_lines = || long_enough(&plan, TraceOutput::ring(usize::MAX));
     let (one, two) = (with_lines(), with_lines());
     let differ = one.lines.iter().zip(&two.lines).find(|(one, two)| one != two);
     assert_eq!(differ, None);
@@ -119,6 +118,6 @@ fn the_trace_shows_everything_and_is_the_same_line_by_line() {
     ] {
         let column = |line: &&String| line.split_whitespace().nth(3) == Some(kind);
         let there = one.lines.iter().filter(column).count();
-        assert!(there >= least, "the trace has {there} of {kind}, not {least}");
+        assert!(there >= least, "the trace has {there} {kind} events, expected at least {least}");
     }
 }

@@ -1,4 +1,4 @@
-//! A run is a pure function of its plan: in one process, after other runs, on another thread, in another process.
+//! Checks that a toy run depends only on its plan, not on earlier runs, the thread or the process.
 
 use std::process::Command;
 
@@ -6,9 +6,9 @@ use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
 use restante_sim::scenario::Scenario;
 use restante_sim::toy::Toy;
-use restante_sim::trace::Lines;
+use restante_sim::trace::TraceOutput;
 
-/// Every kind of fault at once, overlapping.
+/// A plan with many overlapping kinds of fault.
 const EVERYTHING: &str = "
 messages 60
 at 600ms for 900ms crash a
@@ -30,11 +30,11 @@ fn everything(seed: u64) -> Plan {
 }
 
 fn run_toy(plan: &Plan) -> Outcome {
-    let outcome = run(plan, &Toy::default(), Lines::Discard);
+    let outcome = run(plan, &Toy::default(), TraceOutput::Discard);
     assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
     let sends = plan.clients * (plan.messages + 1);
     let least = u64::from(sends) * 20;
-    assert!(outcome.events > least, "{} events of {sends} sends show too little", outcome.events);
+    assert!(outcome.events > least, "the run has only {} events for {sends} sends", outcome.events);
     outcome
 }
 
@@ -44,14 +44,14 @@ fn fingerprint(plan: &Plan) -> (u64, u64) {
 }
 
 fn plans() -> Vec<Plan> {
-    (0..10).map(everything).chain((0..14).map(|seed| Toy::default().plan_of(seed))).collect()
+    (0..10).map(everything).chain((0..14).map(|seed| Toy::default().plan_for_seed(seed))).collect()
 }
 
 #[test]
-fn the_same_plan_twice_in_one_process_and_after_others_is_the_same() {
+fn runs_are_identical_in_any_order() {
     let plans = plans();
     let first: Vec<_> = plans.iter().map(fingerprint).collect();
-    // The second time each comes after others than the first time.
+    // Run again in reverse order, so that each plan has different predecessors.
     let mut second: Vec<_> = plans.iter().rev().map(fingerprint).collect();
     second.reverse();
     assert_eq!(first, second);
@@ -85,7 +85,7 @@ fn another_process_sees_the_same() {
 }
 
 #[test]
-#[ignore = "a part of another_process_sees_the_same"]
+#[ignore = "run as a child process by another_process_sees_the_same"]
 fn the_child_prints_its_hashes() {
     for plan in plans() {
         println!(" hash={:016x} ", fingerprint(&plan).0);
@@ -93,9 +93,9 @@ fn the_child_prints_its_hashes() {
 }
 
 #[test]
-fn lines_are_the_same_too_and_asking_for_them_changes_nothing() {
+fn collecting_trace_lines_does_not_change_the_run() {
     let plan = everything(3);
-    let with_lines = || run(&plan, &Toy::default(), Lines::ring(usize::MAX));
+    let with_lines = || run(&plan, &Toy::default(), TraceOutput::ring(usize::MAX));
     let (one, two) = (with_lines(), with_lines());
     let differ = one.lines.iter().zip(&two.lines).find(|(one, two)| one != two);
     assert_eq!(differ, None);

@@ -1,28 +1,28 @@
-//! What others have lost, as plans that we survive. Each is told in the words of whoever reported it; those that need a
-//! damaged disk are in `damage.rs`.
+//! Scenarios in which other brokers lost data or availability. Those that need a damaged disk are in `damage.rs`.
 
 use restante_sim::cluster::Cluster;
-use restante_sim::history::What;
+use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Verdict, run};
-use restante_sim::trace::Lines;
+use restante_sim::trace::TraceOutput;
 
-/// Runs the faults with several seeds, each of which moves everything that the plan leaves open.
+/// Runs the faults with several seeds.
 fn survives(faults: &str) {
     for seed in 0..4 {
-        let text = format!("seed {seed}\nclients 4\nmessages 100\npace 0s..60ms\n{faults}");
+        let text = format!("seed {seed}\nclients 4\nmessages 100\nsend-interval 0s..60ms\n{faults}");
         let plan: Plan = text.parse().expect("a plan");
         assert!(plan.warnings().is_empty(), "{:?}", plan.warnings());
-        let outcome = run(&plan, &Cluster, Lines::Discard);
+        let outcome = run(&plan, &Cluster, TraceOutput::Discard);
         assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
-        let accepted = outcome.history.entries.iter().filter(|entry| matches!(entry.what, What::Accepted { .. }));
-        assert!(accepted.count() > 300, "too little happened with the plan\n{plan}");
+        let accepted =
+            outcome.history.entries.iter().filter(|entry| matches!(entry.observation, Observation::Accepted { .. }));
+        assert!(accepted.count() > 300, "too few sends were accepted with the plan\n{plan}");
         let begun: u32 = outcome.faults.values().sum();
-        assert_eq!(begun as usize, plan.faults.len(), "a fault did not begin with the plan\n{plan}");
+        assert_eq!(begun as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
     }
 }
 
-/// NATS JetStream 2.12.1 (Jepsen): one power failure plus pauses gave a split brain that lasted.
+/// NATS JetStream 2.12.1 (Jepsen): one power failure plus process pauses caused a persistent split brain.
 #[test]
 fn a_power_failure_and_pauses_leave_no_split_brain() {
     survives(
@@ -32,9 +32,9 @@ fn a_power_failure_and_pauses_leave_no_split_brain() {
     );
 }
 
-/// Retries that forget across a failover: the server that knew what was taken is gone when the client asks again.
+/// Deduplication must survive a failover: the server that accepted a send is gone when the client retries.
 #[test]
-fn a_retry_after_a_failover_doubles_nothing() {
+fn retry_after_failover_creates_no_duplicates() {
     survives(
         "at 1s for 500ms reset a b c | client1 client2 client3 client4\nat 1.2s for 600ms crash leader\n\
          at 2.5s for 300ms hold a b c | client1 client2 client3 client4\nat 2.6s for 700ms bounce leader\n\
@@ -43,7 +43,7 @@ fn a_retry_after_a_failover_doubles_nothing() {
     );
 }
 
-/// RabbitMQ: a queue that never came back after its leader had died, in two of ten tries.
+/// RabbitMQ: in two of ten attempts, a queue never recovered after its leader died.
 #[test]
 fn every_inbox_comes_back_after_its_leader_died() {
     survives(
@@ -52,16 +52,16 @@ fn every_inbox_comes_back_after_its_leader_died() {
     );
 }
 
-/// A leader that was alone for a while and believes that it leads must not answer from what it has.
+/// A deposed leader that still believes it leads must not serve reads from its own state.
 #[test]
-fn a_leader_that_stood_still_serves_nothing_stale() {
+fn paused_leader_serves_no_stale_reads() {
     survives(
         "at 1s for 1.5s pause leader\nat 3s for 1.5s isolate leader\nat 5s for 1.2s partition leader | a b c\n\
          at 6.5s for 900ms clock-drift leader -40%\nat 7.5s for 900ms pause leader",
     );
 }
 
-/// Clocks that differ by days and drift: nothing expires early and no lease is taken for longer than it is.
+/// Clock skew of days and clock drift must not expire messages early or extend a leader lease.
 #[test]
 fn wrong_clocks_lose_nothing() {
     survives(

@@ -1,7 +1,7 @@
-//! Whole simulated runs.
+//! End-to-end simulation tests.
 //!
-//! One program, since linking fifteen takes minutes, and since runs of one file then use the cores that another one leaves
-//! idle. `cargo test -p restante-sim --test simulations damage` runs those of `damage.rs`.
+//! They share one binary to save link time and to keep all cores busy. `cargo test -p restante-sim --test simulations
+//! damage` runs only those in `damage.rs`.
 
 mod backup;
 mod cluster;
@@ -19,6 +19,6 @@ mod suite;
 mod teeth;
 mod world;
 
-/// As in the command: a run makes and drops small things all the time.
+/// Simulations make many small allocations, so the tests use the same allocator as the `restante-sim` binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

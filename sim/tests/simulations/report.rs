@@ -1,8 +1,8 @@
-//! The report's page in a real browser: it loads without an error, shows the violation, and a click on a message shows
-//! what it says.
+//! Loads the report page in a real browser and checks that it has no errors, shows the violation, and shows a message's
+//! content on click.
 //!
-//! The page looks at itself when it is opened with `#selfcheck` (the end of `page.js`) and writes what it sees into
-//! itself; the browser prints the page, and nothing listens on any port.
+//! When opened with `#selfcheck` (see the end of `page.js`), the page inspects itself and writes the result into the
+//! DOM. The browser dumps the DOM, so no server is needed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,13 +14,13 @@ use restante_sim::record::record;
 use restante_sim::report;
 use restante_sim::run::Verdict;
 use restante_sim::scenario::Scenario;
-use restante_sim::story::Story;
+use restante_sim::story::Timeline;
 use restante_sim::toy::{Flaw, Toy};
 use serde_json::Value;
 
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/// The browser; `None` if the environment says that there is none.
+/// Finds a browser. Returns `None` if `RESTANTE_NO_BROWSER=1` is set.
 fn browser() -> Option<PathBuf> {
     if env::var("RESTANTE_NO_BROWSER").is_ok_and(|value| value == "1") {
         return None;
@@ -30,29 +30,30 @@ fn browser() -> Option<PathBuf> {
         env::split_paths(&paths).flat_map(|path| BROWSERS.map(|name| path.join(name))).find(|path| path.is_file());
     assert!(
         found.is_some(),
-        "no browser is here: install one (Debian: apt-get install -y chromium), or go without: RESTANTE_NO_BROWSER=1"
+        "no browser found: install one (Debian: apt-get install -y chromium), or set \
+             RESTANTE_NO_BROWSER=1 to skip this test"
     );
     found
 }
 
 fn page_of(plan: &Plan, scenario: &dyn Scenario) -> (Verdict, String) {
     let (outcome, record) = record(plan, scenario);
-    let story = Story::new(plan, &outcome, &record);
+    let story = Timeline::new(plan, &outcome, &record);
     let page = report::page(plan, &outcome, &record, &story, "restante-sim replay a.plan").expect("a page");
     (outcome.verdict, page)
 }
 
-#[expect(clippy::disallowed_methods, reason = "the browser is on the real machine")]
+#[expect(clippy::disallowed_methods, reason = "the browser reads from the real file system")]
 fn write(file: &Path, page: &str) {
     fs::write(file, page).expect("the page");
 }
 
-/// What the page sees of itself on a screen of that size.
+/// Runs the page's self-check at the given viewport size and returns the result.
 fn seen(browser: &Path, page: &str, (width, height): (u32, u32)) -> Value {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("page.html");
     write(&directory.path().join("report.html"), page);
-    // No window of the browser is as narrow as a telephone. A frame is.
+    // The browser window cannot be as narrow as a phone screen, so the page is loaded in an iframe.
     let frame = format!(
         r#"<iframe src="report.html#selfcheck" width="{width}" height="{height}"></iframe><script>
         setInterval(() => document.body.append(frames[0].document.getElementById("seen") ?? ""), 100)</script>"#
@@ -69,10 +70,10 @@ fn seen(browser: &Path, page: &str, (width, height): (u32, u32)) -> Value {
         .output()
         .expect("the browser runs");
     let dom = String::from_utf8_lossy(&printed.stdout);
-    let (_, rest) = dom.split_once(r#"<pre id="seen" hidden="">"#).expect("the page looked at itself");
-    let (json, _) = rest.split_once("</pre>").expect("all of it");
+    let (_, rest) = dom.split_once(r#"<pre id="seen" hidden="">"#).expect("the self-check ran");
+    let (json, _) = rest.split_once("</pre>").expect("the self-check result is complete");
     let json = json.replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&");
-    serde_json::from_str(&json).expect("what it saw")
+    serde_json::from_str(&json).expect("the self-check result is JSON")
 }
 
 fn check_click(seen: &Value) {

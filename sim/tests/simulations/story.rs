@@ -1,34 +1,34 @@
-//! What is told of runs with real servers: the story of one, and its text.
+//! Tests the recording and text explanation of runs of the real cluster.
 
 use std::time::Duration;
 
 use restante_sim::cluster::Cluster;
 use restante_sim::explain::{self, Options};
 use restante_sim::plan::Plan;
-use restante_sim::record::{Record, record};
+use restante_sim::record::{Recording, record};
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::story::{Kind, SpanKind, Story};
-use restante_sim::trace::Lines;
+use restante_sim::story::{Kind, SpanKind, Timeline};
+use restante_sim::trace::TraceOutput;
 
 const PLAN: &str = "seed 7\nclients 3\nmessages 15\nduration 5s\nat 1.5s for 1s crash a\nat 3s for 500ms pause b\n\
                     at 4s for 300ms partition c | a b";
 
 #[test]
-fn recording_changes_nothing_and_tells_who_led() {
+fn recording_preserves_the_run_and_shows_leaders() {
     let plan: Plan = PLAN.parse().unwrap();
     let (outcome, record) = record(&plan, &Cluster);
-    let plain = run(&plan, &Cluster, Lines::Discard);
+    let plain = run(&plan, &Cluster, TraceOutput::Discard);
     assert_eq!((outcome.hash, outcome.events, &outcome.verdict), (plain.hash, plain.events, &Verdict::Passed));
     assert_eq!(record.events.len() as u64, outcome.events);
-    let story = Story::new(&plan, &outcome, &record);
+    let story = Timeline::new(&plan, &outcome, &record);
     assert_eq!(story.lanes.iter().filter(|lane| lane.is_server).count(), 3);
     assert_eq!(story.faults.len(), 3);
     assert!(story.faults.iter().any(|fault| fault.is_link && fault.lanes.len() == 3));
     assert!(story.focuses.is_empty());
-    // A term has one leader, whom the others follow.
-    let leaders: Vec<_> = story.rules.iter().filter(|rule| rule.leader == Some(rule.lane)).collect();
+    // Each term has one leader, and all followers agree on it.
+    let leaders: Vec<_> = story.leadership.iter().filter(|rule| rule.leader == Some(rule.lane)).collect();
     assert!(!leaders.is_empty());
-    for rule in story.rules.iter().filter(|rule| rule.leader.is_some()) {
+    for rule in story.leadership.iter().filter(|rule| rule.leader.is_some()) {
         assert!(leaders.iter().any(|leader| (leader.term, leader.leader) == (rule.term, rule.leader)), "{rule:?}");
     }
     let kinds = |kind: SpanKind| story.spans.iter().filter(move |span| span.kind == kind).count();
@@ -38,40 +38,40 @@ fn recording_changes_nothing_and_tells_who_led() {
 }
 
 #[test]
-fn one_send_is_followed_from_its_sender_to_its_reader() {
+fn one_send_is_followed_from_its_sender_to_its_consumer() {
     let plan: Plan = "seed 3\nclients 2\nmessages 5\nduration 3s".parse().unwrap();
     let (outcome, record) = record(&plan, &Cluster);
     assert_eq!(outcome.verdict, Verdict::Passed);
-    let story = Story::new(&plan, &outcome, &record);
-    let receipts = story.moments.iter().filter(|moment| moment.kind == Kind::Receipt);
+    let story = Timeline::new(&plan, &outcome, &record);
+    let receipts = story.moments.iter().filter(|moment| moment.kind == Kind::PublishAck);
     let sends: Vec<_> = receipts.filter_map(|moment| moment.send.as_ref()).collect();
     assert!(!sends.is_empty());
     for send in sends {
-        let about = record.messages.iter().filter(|message| message.said.sends.contains(send));
-        let texts: Vec<&str> = about.map(|message| message.said.text.as_str()).collect();
-        for part in ["Send #", "Append term", "Receipt", "Deliver to"] {
+        let about = record.messages.iter().filter(|message| message.summary.sends.contains(send));
+        let texts: Vec<&str> = about.map(|message| message.summary.text.as_str()).collect();
+        for part in ["Send #", "Append term", "Publish", "Deliver to"] {
             assert!(texts.iter().any(|text| text.starts_with(part)), "{send}: no {part} in {texts:?}");
         }
     }
-    let malformed = record.messages.iter().find(|message| message.said.text.contains("malformed"));
+    let malformed = record.messages.iter().find(|message| message.summary.text.contains("malformed"));
     assert_eq!(malformed, None);
-    // Without a fault, only what a closing end still had on its way is not read.
+    // Without faults, only messages in flight to a closing connection go unread.
     let lost = record.messages.iter().filter(|message| message.read.is_none()).count();
     assert!(lost * 20 < record.messages.len(), "{lost} of {}", record.messages.len());
 }
 
-fn told(plan: &Plan, outcome: &Outcome, record: &Record, options: &Options) -> String {
-    let story = Story::new(plan, outcome, record);
+fn explanation(plan: &Plan, outcome: &Outcome, record: &Recording, options: &Options) -> String {
+    let story = Timeline::new(plan, outcome, record);
     let mut out = Vec::new();
     explain::write(&mut out, plan, outcome, record, &story, options).unwrap();
     String::from_utf8(out).unwrap()
 }
 
 #[test]
-fn a_run_is_told_with_its_faults_leaders_and_traffic() {
+fn explanation_shows_faults_leaders_and_traffic() {
     let plan: Plan = "seed 7\nclients 2\nmessages 20\nduration 3s\nat 1.5s for 500ms crash a".parse().unwrap();
     let (outcome, record) = record(&plan, &Cluster);
-    let text = told(&plan, &outcome, &record, &Options::default());
+    let text = explanation(&plan, &outcome, &record, &Options::default());
     for part in [
         "Every promise was kept",
         "leads term",
@@ -84,7 +84,7 @@ fn a_run_is_told_with_its_faults_leaders_and_traffic() {
     ] {
         assert!(text.contains(part), "no {part:?} in\n{text}");
     }
-    assert!(!text.contains("Heartbeat"), "messages are told only if asked for");
+    assert!(!text.contains("Heartbeat"), "messages are shown only on request");
     assert!(
         text.lines()
             .filter(|line| line.contains("… until"))
@@ -93,16 +93,16 @@ fn a_run_is_told_with_its_faults_leaders_and_traffic() {
     );
     assert!(text.lines().count() < 250, "{} lines", text.lines().count());
 
-    let all = told(&plan, &outcome, &record, &Options { all: true, ..Options::default() });
+    let all = explanation(&plan, &outcome, &record, &Options { all: true, ..Options::default() });
     assert!(all.contains("Heartbeat") && all.contains("sends client1.") && all.contains("Append term"), "{all}");
 
     let one = Options { host: Some("client2".to_owned()), ..Options::default() };
-    let one = told(&plan, &outcome, &record, &one);
+    let one = explanation(&plan, &outcome, &record, &one);
     assert!(one.contains("client2   receives") && !one.contains("client1   "), "{one}");
-    assert!(one.contains("fault begins"), "the faults concern everybody");
+    assert!(one.contains("fault begins"), "faults are shown for every host");
 
     let (from, to) = (Some(Duration::from_millis(1000)), Some(Duration::from_millis(2000)));
-    let part = told(&plan, &outcome, &record, &Options { from, to, ..Options::default() });
+    let part = explanation(&plan, &outcome, &record, &Options { from, to, ..Options::default() });
     let times = part.lines().filter_map(|line| line.get(1..9)?.trim().parse::<f64>().ok());
     let last = outcome.simulated.as_secs_f64();
     let (within, others): (Vec<f64>, Vec<f64>) = times.partition(|at| (1.0..=2.0).contains(at));

@@ -1,21 +1,22 @@
-//! The faults do what they say, as the trace shows, and the runner tells how a run failed.
+//! Checks through the trace that each fault has its documented effect, and that the runner classifies failures
+//! correctly.
 
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 use restante_sim::plan::Plan;
-use restante_sim::record::Interpreter;
+use restante_sim::record::FrameDecoder;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::scenario::{ClientSeat, Ending, Scenario, ServerSeat, Stage};
+use restante_sim::scenario::{ClientContext, ExitError, Scenario, ServerContext, Stage};
 use restante_sim::toy::Toy;
-use restante_sim::trace::Lines;
+use restante_sim::trace::TraceOutput;
 
 fn run_toy(plan: &str) -> Outcome {
-    let outcome = run(&plan.parse().unwrap(), &Toy::default(), Lines::ring(usize::MAX));
+    let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
     assert_eq!(outcome.verdict, Verdict::Passed);
     outcome
 }
 
-/// Time, host, kind and the rest of a line.
+/// Splits a trace line into time, host, kind and detail.
 fn parts(line: &str) -> (f64, &str, &str, &str) {
     let mut words = line.split_whitespace();
     let mut next = || words.next().unwrap_or("");
@@ -38,7 +39,7 @@ fn a_paused_server_does_nothing_and_then_goes_on() {
         assert_eq!(count(&outcome, paused, resumed, of_b), 0);
         assert!(count(&outcome, resumed, resumed + 0.3, of_b) > 10);
     }
-    // The same process: it was started once.
+    // A pause does not restart the process.
     assert_eq!(count(&outcome, 0.0, 1e9, |host, kind, _| host == "b" && kind == "host.start"), 1);
 }
 
@@ -46,8 +47,8 @@ fn a_paused_server_does_nothing_and_then_goes_on() {
 fn a_server_that_is_down_does_nothing_and_starts_again() {
     for fault in ["crash a", "bounce a", "power-cut", "lost-disk a"] {
         let plan = format!("messages 0\nclients 1\nat 1s for 1s {fault}");
-        let outcome = run(&plan.parse().unwrap(), &Toy::default(), Lines::ring(usize::MAX));
-        // A fuse may burn for 50 ms.
+        let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
+        // A crash can take effect up to 50 ms after its scheduled time.
         assert_eq!(count(&outcome, 1.06, 2.0, |host, _, _| host == "a"), 0, "{fault}");
         assert_eq!(count(&outcome, 2.0, 2.01, |host, kind, _| host == "a" && kind == "host.start"), 1, "{fault}");
         assert_eq!(outcome.faults.values().sum::<u32>(), 1);
@@ -56,9 +57,9 @@ fn a_server_that_is_down_does_nothing_and_starts_again() {
 
 #[test]
 fn a_power_cut_is_silent_and_a_killed_process_is_not() {
-    // What the clients hear while the server is down: the end of a connection, or nothing.
+    // Counts the connection closes and resets that clients see while the server is down.
     let hears = |plan: &str| {
-        let outcome = run(&plan.parse().unwrap(), &Toy::default(), Lines::ring(usize::MAX));
+        let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
         count(&outcome, 1.0, 1.9, |host, kind, rest| {
             host.starts_with("client") && matches!(kind, "net.end" | "net.reset") && rest.contains(">a:8080")
         })
@@ -84,10 +85,10 @@ fn nothing_crosses_a_partition_and_what_is_held_arrives_late() {
 
 const CLIENTS: &str = "client1 client2 client3 client4";
 
-/// How many pieces arrived from `from` at hosts that `to` accepts.
+/// Counts the network reads in the interval for which `way(from, to)` holds.
 fn arrived(outcome: &Outcome, between: (f64, f64), way: impl Fn(&str, &str) -> bool) -> usize {
     count(outcome, between.0, between.1, |host, kind, rest| {
-        // CLIENT:PORT>SERVER:PORT, read by either end.
+        // The label is `CLIENT:PORT>SERVER:PORT` at both ends of a connection.
         let label = rest.split_whitespace().next().unwrap_or("");
         let names: Vec<&str> = label.split('>').filter_map(|end| end.split(':').next()).collect();
         let from = names.iter().find(|name| **name != host).copied().unwrap_or("");
@@ -99,7 +100,7 @@ fn arrived(outcome: &Outcome, between: (f64, f64), way: impl Fn(&str, &str) -> b
 fn a_link_that_is_cut_in_one_direction_carries_the_other_one() {
     let from_a = |from: &str, _: &str| from == "a";
     let to_a = |_: &str, to: &str| to == "a";
-    let plan = format!("messages 100\npace 0s..10ms\nlatency 1ms..5ms\nat 1s for 1s one-way a > {CLIENTS}");
+    let plan = format!("messages 100\nsend-interval 0s..10ms\nlatency 1ms..5ms\nat 1s for 1s one-way a > {CLIENTS}");
     let outcome = run_toy(&plan);
     assert!(arrived(&outcome, (0.5, 1.0), from_a) > 10);
     assert_eq!(arrived(&outcome, (1.01, 2.0), from_a), 0);
@@ -108,7 +109,7 @@ fn a_link_that_is_cut_in_one_direction_carries_the_other_one() {
 }
 
 #[test]
-fn an_isolated_host_hears_nobody_and_a_bridge_hears_both_sides() {
+fn isolate_cuts_all_links_and_bridge_cuts_only_the_named_ones() {
     let outcome = run_toy("messages 100\nlatency 1ms..5ms\nat 1s for 1s isolate a");
     assert_eq!(arrived(&outcome, (1.01, 2.0), |from, to| from == "a" || to == "a"), 0);
     assert!(arrived(&outcome, (1.01, 2.0), |from, to| from != "a" && to != "a") > 10);
@@ -122,17 +123,17 @@ fn an_isolated_host_hears_nobody_and_a_bridge_hears_both_sides() {
 
 #[test]
 fn slow_links_are_slow_and_lossy_ones_lose() {
-    // Without the fault nothing takes more than 2 ms.
+    // Without the fault, latency is at most 2 ms.
     let slow = run_toy(&format!("messages 100\nlatency 1ms..2ms\nat 1s for 1s delay 300ms..400ms a b c | {CLIENTS}"));
     let any = |_: &str, _: &str| true;
     assert!(arrived(&slow, (0.5, 1.0), any) > 10);
     assert_eq!(arrived(&slow, (1.01, 1.29), any), 0);
     assert!(arrived(&slow, (1.3, 2.0), any) > 0);
-    assert!(arrived(&slow, (2.5, 3.5), any) > 10, "it is as quick as before");
+    assert!(arrived(&slow, (2.5, 3.5), any) > 10, "latency returns to normal");
 
     let lossy = run_toy(&format!("messages 100\nat 1s for 1s loss 50% a b c | {CLIENTS}"));
     let timed_out = count(&lossy, 1.0, 2.5, |_, kind, _| kind == "net.connect");
-    assert!(timed_out > 5, "who gets no answer connects again");
+    assert!(timed_out > 5, "clients reconnect after a timeout");
 }
 
 #[test]
@@ -152,43 +153,43 @@ fn a_disk_is_used_inside_of_blocking_only() {
     assert_eq!(run_toy("messages 20").operations_outside_blocking, 0);
 }
 
-/// A scenario of two closures.
+/// A scenario made of a server closure and a client closure.
 struct Two<S, C>(S, C);
 
 impl<S, C> Scenario for Two<S, C>
 where
-    S: Fn(ServerSeat) -> BoxFuture<'static, Result<(), String>>,
-    C: Fn(ClientSeat) -> BoxFuture<'static, Result<(), String>>,
+    S: Fn(ServerContext) -> BoxFuture<'static, Result<(), String>>,
+    C: Fn(ClientContext) -> BoxFuture<'static, Result<(), String>>,
 {
-    fn server(&self, seat: ServerSeat) -> BoxFuture<'static, Result<(), Ending>> {
-        let life = (self.0)(seat);
-        Box::pin(async { life.await.map_err(Ending::Other) })
+    fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+        let life = (self.0)(ctx);
+        Box::pin(async { life.await.map_err(ExitError::Other) })
     }
 
-    fn client(&self, seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
-        (self.1)(seat)
+    fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+        (self.1)(ctx)
     }
 
-    fn interpreter(&self) -> Box<dyn Interpreter> {
-        Toy::default().interpreter()
+    fn decoder(&self) -> Box<dyn FrameDecoder> {
+        Toy::default().decoder()
     }
 }
 
-fn idle_server(_: ServerSeat) -> BoxFuture<'static, Result<(), String>> {
+fn idle_server(_: ServerContext) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(std::future::pending())
 }
 
-fn idle_client(seat: ClientSeat) -> BoxFuture<'static, Result<(), String>> {
+fn idle_client(ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(async move {
-        seat.journal.write(&seat.process, restante_sim::history::What::Rested { stage: Stage::Calm });
-        seat.stages.reached(Stage::Stop).await;
+        ctx.journal.write(&ctx.process, restante_sim::history::Observation::DoneSending { stage: Stage::Service });
+        ctx.stages.reached(Stage::Stop).await;
         Ok(())
     })
 }
 
 fn verdict(scenario: &dyn Scenario) -> Verdict {
     let plan: Plan = "clients 2\nduration 1s\nliveness 1s".parse().unwrap();
-    run(&plan, scenario, Lines::Discard).verdict
+    run(&plan, scenario, TraceOutput::Discard).verdict
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn a_core_heals_before_the_others_do() {
                       at 1s for 9s partition a c | b\nat 1.5s for 9s power-cut\nat 1s for 9s pause client1"
         .parse()
         .unwrap();
-    let outcome = run(&plan, &Two(idle_server, idle_client), Lines::ring(usize::MAX));
+    let outcome = run(&plan, &Two(idle_server, idle_client), TraceOutput::ring(usize::MAX));
     assert_eq!(outcome.verdict, Verdict::Passed);
     let find = |text: &str| outcome.lines.iter().position(|line| line.contains(text)).expect(text);
     let ends = |fault: &str| {
@@ -213,7 +214,7 @@ fn a_core_heals_before_the_others_do() {
         let start = |line: &String| (parts(line).1, parts(line).2) == (host, "host.start");
         outcome.lines.iter().rposition(start).expect(host)
     };
-    // The phase's line stands behind what begins it.
+    // A stage's trace line follows the events that start the stage.
     let (core, serve, all) =
         (find("the core has healed"), find("the core is asked to serve"), find("the faults have ended"));
     assert!(core < serve && serve < all);
@@ -223,15 +224,15 @@ fn a_core_heals_before_the_others_do() {
     for healed in [ends("at 1s for 9s pause c"), ends("at 1s for 9s partition a c | b"), starts("c")] {
         assert!(serve < healed, "{}", outcome.lines[healed]);
     }
-    // Without a core that can stand, everything heals at once.
+    // If the core is not a majority, all faults heal at once.
     let plan: Plan = "core a\nclients 1\nduration 2s\nat 1s for 9s crash a".parse().unwrap();
     assert_eq!(plan.warnings().len(), 1);
-    let outcome = run(&plan, &Two(idle_server, idle_client), Lines::ring(usize::MAX));
+    let outcome = run(&plan, &Two(idle_server, idle_client), TraceOutput::ring(usize::MAX));
     assert!(!outcome.lines.iter().any(|line| line.contains("the core has healed")));
 }
 
 #[test]
-fn a_server_that_ends_by_itself_fails_the_run() {
+fn unexpected_server_exit_fails_the_run() {
     let ends = |result: Result<(), String>| {
         move |_| -> BoxFuture<'static, Result<(), String>> { Box::pin(std::future::ready(result.clone())) }
     };
@@ -241,29 +242,29 @@ fn a_server_that_ends_by_itself_fails_the_run() {
 }
 
 #[test]
-fn a_panic_in_a_task_that_nobody_joins_fails_the_run() {
+fn panic_in_a_detached_task_fails_the_run() {
     let panics = |_| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async {
-            drop(runtime::spawn(async { panic!("nobody looks") }));
+            drop(runtime::spawn(async { panic!("on purpose") }));
             std::future::pending().await
         })
     };
-    assert_eq!(verdict(&Two(panics, idle_client)), Verdict::Crash("a task of a panicked: nobody looks".into()));
+    assert_eq!(verdict(&Two(panics, idle_client)), Verdict::Crash("a task of a panicked: on purpose".into()));
 }
 
 #[test]
-fn a_client_that_does_not_finish_is_missed() {
-    let silent = |seat: ClientSeat| -> BoxFuture<'static, Result<(), String>> {
+fn unfinished_client_is_a_liveness_failure() {
+    let silent = |ctx: ClientContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
-            seat.stages.reached(Stage::Stop).await;
+            ctx.stages.reached(Stage::Stop).await;
             Ok(())
         })
     };
     let Verdict::Liveness(text) = verdict(&Two(idle_server, silent)) else { panic!("it passed") };
     assert!(text.contains("2 clients have more to send, client1 among them"), "{text}");
-    let lingers = |seat: ClientSeat| -> BoxFuture<'static, Result<(), String>> {
+    let lingers = |ctx: ClientContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
-            seat.journal.write(&seat.process, restante_sim::history::What::Rested { stage: Stage::Calm });
+            ctx.journal.write(&ctx.process, restante_sim::history::Observation::DoneSending { stage: Stage::Service });
             std::future::pending().await
         })
     };
@@ -287,7 +288,7 @@ fn the_wall_clock_is_the_plans_and_moves_with_simulated_time() {
 
 #[test]
 fn clocks_jump_and_drift_and_are_right_again() {
-    let tells = |seat: ServerSeat| -> BoxFuture<'static, Result<(), String>> {
+    let tells = |ctx: ServerContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
             let start = runtime::now();
             for n in 1..=12 {
@@ -296,15 +297,15 @@ fn clocks_jump_and_drift_and_are_right_again() {
                 let detail = format!("wall={wall} own={}", own.as_millis());
                 runtime::observe(|| restante_runtime::Event { kind: "clock", who: None, detail });
             }
-            drop(seat);
+            drop(ctx);
             std::future::pending().await
         })
     };
     let plan = "servers a b c\nclients 0\nduration 4s\n\
         at 1s for 1s clock-jump a -100s\nat 600ms for 300ms clock-jump a +7s\nat 1s for 1s clock-drift b +50%";
-    let outcome = run(&plan.parse().unwrap(), &Two(tells, idle_client), Lines::ring(usize::MAX));
+    let outcome = run(&plan.parse().unwrap(), &Two(tells, idle_client), TraceOutput::ring(usize::MAX));
     assert_eq!(outcome.verdict, Verdict::Passed);
-    // The simulation's time at which a host saw a reading of its clocks.
+    // The simulated time, in milliseconds, at which a host observed the given clock reading.
     let at = |host: &str, reading: &str| {
         let mut lines = outcome.lines.iter().map(|line| parts(line));
         let found = lines.find(|(_, who, kind, rest)| *who == host && *kind == "clock" && rest.trim() == reading);
@@ -314,7 +315,7 @@ fn clocks_jump_and_drift_and_are_right_again() {
     assert_eq!(at("a", "wall=7750 own=750"), Some(750));
     assert_eq!(at("a", "wall=-98750 own=1250"), Some(1250));
     assert_eq!(at("a", "wall=2250 own=2250"), Some(2250));
-    // Half as fast again from 1 s to 2 s: what it took for 2.5 s was 2 s.
+    // The clock runs 50 % fast from 1 s to 2 s, so it shows 2.5 s at a simulated time of 2 s.
     let b = |own: u64| outcome.lines.iter().find(|l| parts(l).1 == "b" && l.ends_with(&format!("own={own}")));
     let when = |own| b(own).map(|line| (parts(line).0 * 1000.0).round() as u64);
     assert!(when(1750).is_some_and(|at| (1499..=1502).contains(&at)), "{:?}", when(1750));

@@ -1,4 +1,4 @@
-//! `restante chat`: reading and writing in one terminal.
+//! `restante chat`: sends and receives messages in one terminal.
 
 mod terminal;
 
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use clap::Args;
 use futures::FutureExt as _;
-use restante_client::{Client, Error, Inbox, PendingReceipt, SendError, SendStream};
+use restante_client::{Client, Consumer, Error, Producer, PublishAckFuture, SendError};
 use restante_proto::limits;
 use restante_proto::{Name, ServerAddress};
 use restante_runtime::WatchReceiver;
@@ -16,140 +16,147 @@ use super::failure::{Exit, Failure};
 use super::interrupt::Interrupt;
 use super::listen;
 use super::output::Output;
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 
-/// Read and write in one terminal: what you type is sent, and what arrives is printed as it comes.
+/// Send and receive messages interactively.
 ///
-/// A message is acknowledged once it is printed. The chat goes on when its server dies. On a terminal what arrives does
-/// not disturb the line that is being typed. Ctrl-D and Ctrl-C leave, after what was sent has its receipts.
+/// Each line you type is sent. Incoming messages are printed above the prompt and acked once printed. If the server
+/// fails, the chat reconnects to another. Ctrl-D or Ctrl-C exits after all sent messages have their publish acks.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-While it runs:
-  /to NAME      send to that client from now on
-  /quit         leave (so do Ctrl-D and Ctrl-C)
-  /help         this
-  //text        send a line that begins with a slash
-From a pipe, a line with another /word in front is sent as it is.
+Chat commands:
+ /to NAME      set the recipient
+ /quit         exit (or press Ctrl-D or Ctrl-C)
+ /help         list these commands
+ //text        send a line that starts with a slash
+With piped input, lines that start with any other /word are sent unchanged.
 
 Examples:
-  restante chat alice --to bob
-  restante chat bob                        and then: /to alice
+ restante chat alice --to bob
+ restante chat bob                        then type: /to alice
 
-For a log, of which every line is to be sent:
-  tail -f log | restante send --from alice --to bob --lines")]
+To send every line of a log, use: tail -f log | restante send --from alice --to bob --lines")]
 pub struct Chat {
-    /// Who you are
+    /// Your client name
     name: Name,
-    /// Whom to write to
+    /// Initial recipient
     #[arg(long, value_name = "NAME")]
     to: Option<Name>,
     #[command(flatten)]
     output: Output,
 }
 
-const HELP: &str = "/to NAME  send to NAME    /quit  leave    //text  send a line that begins with a slash";
+const HELP: &str = "/to NAME  set the recipient    /quit  exit    //text  send a line that starts with a slash";
 
-/// What a line means.
+/// A parsed line of input.
 #[derive(Debug, PartialEq, Eq)]
-enum Typed<'a> {
-    Nothing,
-    Say(&'a str),
+enum ChatInput<'a> {
+    Empty,
+    Message(&'a str),
     To(&'a str),
     Quit,
     Help,
     Unknown(&'a str),
 }
 
-/// `by_hand` if somebody sits there, who may have mistyped a command. What a program writes may well begin with a path.
-fn typed(line: &str, by_hand: bool) -> Typed<'_> {
+/// Parses a line of input. An unknown `/word` is a mistyped command only if `interactive`; piped lines often start with
+/// a path.
+fn parse_line(line: &str, interactive: bool) -> ChatInput<'_> {
     let line = line.trim_end_matches(['\r', '\n']);
     let Some(command) = line.strip_prefix('/') else {
-        return if line.trim().is_empty() { Typed::Nothing } else { Typed::Say(line) };
+        return if line.trim().is_empty() { ChatInput::Empty } else { ChatInput::Message(line) };
     };
     if command.starts_with('/') {
-        return Typed::Say(command);
+        return ChatInput::Message(command);
     }
     match command.trim().split_once(char::is_whitespace).unwrap_or((command.trim(), "")) {
-        ("to", name) => Typed::To(name.trim()),
-        ("quit" | "q" | "exit", "") => Typed::Quit,
-        ("help" | "h" | "?", "") => Typed::Help,
-        (other, _) if by_hand => Typed::Unknown(other),
-        _ => Typed::Say(line),
+        ("to", name) => ChatInput::To(name.trim()),
+        ("quit" | "q" | "exit", "") => ChatInput::Quit,
+        ("help" | "h" | "?", "") => ChatInput::Help,
+        (other, _) if interactive => ChatInput::Unknown(other),
+        _ => ChatInput::Message(line),
     }
 }
 
 impl Chat {
-    /// Chats.
-    ///
-    /// # Errors
-    /// No such client, another reader took over, or the cluster did not answer.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    /// Runs the chat until end of input or Ctrl-C. Fails if another consumer takes over the inbox.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let starting = async {
-            let client = reach.connect(None).await?;
-            let inbox = client.listen(&self.name, limits::READER_WINDOW_DEFAULT).await;
-            let inbox = inbox.map_err(|error| self.ended(error.into()))?;
-            let stream = client.open_stream(&self.name).await.map_err(|error| self.ended(error.into()))?;
-            Ok::<_, Failure>((client, inbox, stream))
+            let client = connection.connect(None).await?;
+            let consumer = client.consume(&self.name, limits::PREFETCH_DEFAULT).await;
+            let consumer = consumer.map_err(|error| self.add_context(error.into()))?;
+            let producer = client.open_producer(&self.name).await.map_err(|error| self.add_context(error.into()))?;
+            Ok::<_, Failure>((client, consumer, producer))
         };
-        let (client, mut inbox, mut stream) = interrupt.or(starting).await?;
+        let (client, mut consumer, mut producer) = interrupt.race(starting).await?;
         let (terminal, input) = terminal::open(&format!("{}> ", self.name))?;
-        let mut talk =
-            Talk { chat: self, to: self.to.clone(), terminal, flying: VecDeque::new(), at: None, lost: false };
-        talk.greet()?;
-        let talked = talk.go_on(&client, &mut inbox, &mut stream, input, &mut interrupt).await;
-        // A second Ctrl-C does not wait for the cluster.
-        let leaving = async {
-            let settled = talk.settle_all().await;
-            if talked.is_ok() {
-                inbox.flush().await.map_err(|error| self.ended(error.into()))?;
+        let mut session = ChatSession {
+            chat: self,
+            to: self.to.clone(),
+            terminal,
+            in_flight: VecDeque::new(),
+            last_server: None,
+            disconnected: false,
+        };
+        session.greet()?;
+        let result = session.run(&client, &mut consumer, &mut producer, input, &mut interrupt).await;
+        // A second Ctrl-C skips this graceful shutdown.
+        let shutdown = async {
+            let settled = session.await_publish_acks().await;
+            if result.is_ok() {
+                consumer.flush().await.map_err(|error| self.add_context(error.into()))?;
             }
-            // What has no receipt would keep it open for as long as nobody answers. The client's farewell has an end.
-            drop(stream);
-            let closed = inbox.close().await;
+            // Drop the producer: closing it would wait for unacked sends throughout an outage, while `Client::close`
+            // has a timeout.
+            drop(producer);
+            let closed = consumer.close().await;
             client.close().await;
             if let Err(error) = closed {
-                tracing::debug!(%error, "left without a farewell");
+                tracing::debug!(%error, "could not detach the consumer");
             }
             settled
         };
-        let left = interrupt.or(leaving).await;
-        talked.and(left)
+        let closed_result = interrupt.race(shutdown).await;
+        result.and(closed_result)
     }
 
-    fn ended(&self, failure: Failure) -> Failure {
-        failure.while_doing(format_args!("cannot chat as {}", self.name))
+    fn add_context(&self, failure: Failure) -> Failure {
+        failure.context(format_args!("cannot chat as {}", self.name))
     }
 }
 
-/// A chat that is under way.
-struct Talk<'a> {
+/// The state of a running chat.
+struct ChatSession<'a> {
     chat: &'a Chat,
     to: Option<Name>,
     terminal: Terminal,
-    /// Sends without a receipt yet, in order.
-    flying: VecDeque<(Name, PendingReceipt)>,
-    /// The server that it was at last, and whether that was said to be gone.
-    at: Option<ServerAddress>,
-    lost: bool,
+    /// Sends awaiting a publish ack, oldest first.
+    in_flight: VecDeque<(Name, PublishAckFuture)>,
+    /// The most recently connected server, used to report failovers.
+    last_server: Option<ServerAddress>,
+    disconnected: bool,
 }
 
-impl Talk<'_> {
+impl ChatSession<'_> {
     fn greet(&mut self) -> Result<(), Failure> {
-        let to = self.to.as_ref().map_or_else(|| "/to NAME says to whom".to_owned(), |to| format!("to {to}"));
-        self.note(&format!("{}, {to}; /help helps, Ctrl-D leaves", self.chat.name))
+        let to = self
+            .to
+            .as_ref()
+            .map_or_else(|| "no recipient (set one with /to NAME)".to_owned(), |to| format!("sending to {to}"));
+        self.note(&format!("{}, {to}; type /help for commands, Ctrl-D to exit", self.chat.name))
     }
 
-    /// Something that we say ourselves: for people on a terminal alone.
+    /// Prints a status message, which is kept out of piped stdout.
     fn note(&mut self, text: &str) -> Result<(), Failure> {
         self.terminal.note(text)
     }
 
-    async fn go_on(
+    async fn run(
         &mut self,
         client: &Client,
-        inbox: &mut Inbox,
-        stream: &mut SendStream,
+        consumer: &mut Consumer,
+        producer: &mut Producer,
         mut input: Input,
         interrupt: &mut Interrupt,
     ) -> Result<(), Failure> {
@@ -158,35 +165,35 @@ impl Talk<'_> {
             let next = tokio::select! {
                 biased;
                 _ = interrupt.next() => return Ok(()),
-                next = inbox.next() => Next::Delivery(next),
-                sent = first(&mut self.flying) => Next::Sent(sent),
-                _ = changed(&mut server) => Next::Moved,
-                line = input.next() => Next::Line(line),
+                next = consumer.next() => Event::Delivery(next),
+                sent = next_publish_ack(&mut self.in_flight) => Event::Sent(sent),
+                _ = server_changed(&mut server) => Event::ServerChanged,
+                line = input.next() => Event::Line(line),
             };
             match next {
-                Next::Delivery(None) => return Ok(()),
-                Next::Delivery(Some(delivery)) => {
-                    let delivery = delivery.map_err(|error| self.chat.ended(error.into()))?;
+                Event::Delivery(None) => return Ok(()),
+                Event::Delivery(Some(delivery)) => {
+                    let delivery = delivery.map_err(|error| self.chat.add_context(error.into()))?;
                     let line = listen::line(&delivery, self.chat.output);
                     tokio::select! {
                         biased;
                         _ = interrupt.next() => return Ok(()),
                         printed = self.terminal.print(&line) => printed?,
                     }
-                    inbox.acknowledge(delivery.position);
+                    consumer.ack_up_to(delivery.offset);
                 }
-                Next::Sent((to, sent)) => self.sent(&to, sent)?,
-                Next::Moved => self.moved(&mut server)?,
-                Next::Line(None) => return Ok(()),
-                Next::Line(Some(line)) => {
+                Event::Sent((to, sent)) => self.on_publish_ack(&to, sent)?,
+                Event::ServerChanged => self.on_server_change(&mut server)?,
+                Event::Line(None) => return Ok(()),
+                Event::Line(Some(line)) => {
                     let line = line?;
-                    // In an outage there may be no room for it, for as long as that lasts.
-                    let goes_on = tokio::select! {
+                    // During an outage, backpressure can block the send indefinitely, so keep it interruptible.
+                    let keep_going = tokio::select! {
                         biased;
                         _ = interrupt.next() => return Ok(()),
-                        taken = self.take(&line, client, stream) => taken?,
+                        handled = self.handle_line(&line, client, producer) => handled?,
                     };
-                    if !goes_on {
+                    if !keep_going {
                         return Ok(());
                     }
                 }
@@ -194,70 +201,72 @@ impl Talk<'_> {
         }
     }
 
-    /// Carries a line out; false if it ends the chat.
-    async fn take(&mut self, line: &str, client: &Client, stream: &mut SendStream) -> Result<bool, Failure> {
-        match typed(line, self.terminal.is_interactive()) {
-            Typed::Nothing => {}
-            Typed::Quit => return Ok(false),
-            Typed::Help => self.note(HELP)?,
-            Typed::Unknown(command) => self.complain(&format!("there is no /{command}; {HELP}"))?,
-            Typed::To(name) => match Name::new(name) {
+    /// Executes one line of input. Returns `false` if the chat should exit.
+    async fn handle_line(&mut self, line: &str, client: &Client, producer: &mut Producer) -> Result<bool, Failure> {
+        match parse_line(line, self.terminal.is_interactive()) {
+            ChatInput::Empty => {}
+            ChatInput::Quit => return Ok(false),
+            ChatInput::Help => self.note(HELP)?,
+            ChatInput::Unknown(command) => self.input_error(&format!("unknown command /{command}; {HELP}"))?,
+            ChatInput::To(name) => match Name::new(name) {
                 Ok(name) => {
-                    self.note(&format!("to {name} from now on"))?;
+                    self.note(&format!("now sending to {name}"))?;
                     self.to = Some(name);
                 }
-                Err(bad) => self.complain(&bad.to_string())?,
+                Err(bad) => self.input_error(&bad.to_string())?,
             },
-            Typed::Say(text) if text.len() > limits::BODY_BYTES_MAX => self.complain("that is too long")?,
-            Typed::Say(text) => match self.to.clone() {
-                None => self.complain("to whom? Say so first: /to NAME")?,
+            ChatInput::Message(text) if text.len() > limits::PAYLOAD_BYTES_MAX => {
+                self.input_error("the message exceeds the maximum payload size")?
+            }
+            ChatInput::Message(text) => match self.to.clone() {
+                None => self.input_error("no recipient; set one with /to NAME")?,
                 Some(to) => {
-                    let mut sent = stream.send(&to, text).await;
-                    if matches!(sent, Err(Error::StreamLost { .. })) {
-                        // The cluster closed it while something was on its way, as when this machine slept for a
-                        // night. What is in doubt was told, and is no reason to end.
-                        let opened = client.open_stream(&self.chat.name).await;
-                        *stream = opened.map_err(|error| self.chat.ended(error.into()))?;
-                        sent = stream.send(&to, text).await;
+                    let mut sent = producer.send(&to, text).await;
+                    if matches!(sent, Err(Error::ProducerLost { .. })) {
+                        // The cluster closed the producer with sends in flight, e.g. while this machine was suspended.
+                        // Those sends were already reported as unknown, so continue with a new producer.
+                        let opened = client.open_producer(&self.chat.name).await;
+                        *producer = opened.map_err(|error| self.chat.add_context(error.into()))?;
+                        sent = producer.send(&to, text).await;
                     }
-                    self.flying.push_back((to, sent.map_err(|error| self.chat.ended(error.into()))?));
+                    self.in_flight.push_back((to, sent.map_err(|error| self.chat.add_context(error.into()))?));
                 }
             },
         }
         Ok(true)
     }
 
-    /// Something is wrong with what was typed. Where nobody types, that ends the chat.
-    fn complain(&mut self, text: &str) -> Result<(), Failure> {
+    /// Reports invalid input: a warning when interactive, a fatal error when piped.
+    fn input_error(&mut self, text: &str) -> Result<(), Failure> {
         match self.terminal.is_interactive() {
             true => self.note(text),
             false => Err(Failure::new(Exit::Usage, text)),
         }
     }
 
-    fn sent(&mut self, to: &Name, sent: Result<(), SendError>) -> Result<(), Failure> {
+    fn on_publish_ack(&mut self, to: &Name, sent: Result<(), SendError>) -> Result<(), Failure> {
         match sent {
             Ok(()) => Ok(()),
             Err(error) => {
-                let failure = Failure::from(error).while_doing(format_args!("a message to {to}"));
+                let failure = Failure::from(error).context(format_args!("cannot send to {to}"));
                 if self.terminal.is_interactive() { self.note(&failure.text) } else { Err(failure) }
             }
         }
     }
 
-    fn moved(&mut self, server: &mut WatchReceiver<Option<ServerAddress>>) -> Result<(), Failure> {
+    fn on_server_change(&mut self, server: &mut WatchReceiver<Option<ServerAddress>>) -> Result<(), Failure> {
         use openraft_rt::watch::WatchReceiver as _;
         let now = server.borrow_and_update().clone();
-        match (&self.at, now) {
-            (None, Some(now)) => self.at = Some(now),
-            (Some(before), Some(now)) if self.lost || *before != now => {
-                let text = format!("went on at server {} ({})", now.name, now.address);
-                (self.at, self.lost) = (Some(now), false);
+        match (&self.last_server, now) {
+            (None, Some(now)) => self.last_server = Some(now),
+            (Some(before), Some(now)) if self.disconnected || *before != now => {
+                let text = format!("reconnected to server {} ({})", now.name, now.address);
+                (self.last_server, self.disconnected) = (Some(now), false);
                 self.note(&text)?;
             }
             (Some(before), None) => {
-                let text = format!("server {} is gone; looking for another one", before.name);
-                self.lost = true;
+                let text = format!("lost the connection to server {}; reconnecting", before.name);
+                self.disconnected = true;
                 self.note(&text)?;
             }
             _ => {}
@@ -265,25 +274,25 @@ impl Talk<'_> {
         Ok(())
     }
 
-    /// Waits for the receipts that are still to come.
-    async fn settle_all(&mut self) -> Result<(), Failure> {
+    /// Restores the terminal and waits for all outstanding publish acks.
+    async fn await_publish_acks(&mut self) -> Result<(), Failure> {
         self.terminal.close();
-        while let Some((to, pending)) = self.flying.pop_front() {
-            self.sent(&to, pending.await.map(drop))?;
+        while let Some((to, pending)) = self.in_flight.pop_front() {
+            self.on_publish_ack(&to, pending.await.map(drop))?;
         }
         Ok(())
     }
 }
 
-enum Next {
+enum Event {
     Delivery(Option<Result<restante_client::Delivery, Error>>),
     Sent((Name, Result<(), SendError>)),
-    Moved,
+    ServerChanged,
     Line(Option<Result<String, Failure>>),
 }
 
-/// Waits for the first receipt; for ever if there is nothing to wait for.
-async fn first(flying: &mut VecDeque<(Name, PendingReceipt)>) -> (Name, Result<(), SendError>) {
+/// Waits for the outcome of the oldest send. Never completes if none is in flight.
+async fn next_publish_ack(flying: &mut VecDeque<(Name, PublishAckFuture)>) -> (Name, Result<(), SendError>) {
     let Some((_, pending)) = flying.front_mut() else { return std::future::pending().await };
     let sent = pending.map(|receipt| receipt.map(drop)).await;
     match flying.pop_front() {
@@ -292,10 +301,10 @@ async fn first(flying: &mut VecDeque<(Name, PendingReceipt)>) -> (Name, Result<(
     }
 }
 
-async fn changed(server: &mut WatchReceiver<Option<ServerAddress>>) {
+async fn server_changed(server: &mut WatchReceiver<Option<ServerAddress>>) {
     use openraft_rt::watch::WatchReceiver as _;
     if server.changed().await.is_err() {
-        // The client has ended, which its inbox says.
+        // The client has shut down. The consumer reports that, so this branch stays pending.
         std::future::pending::<()>().await;
     }
 }
@@ -305,18 +314,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_said_unless_they_are_commands() {
-        for by_hand in [true, false] {
-            let typed = |line| typed(line, by_hand);
-            assert_eq!(typed("hello there\n"), Typed::Say("hello there"));
-            assert_eq!(typed("  \n"), Typed::Nothing);
-            assert_eq!(typed("//etc is a directory"), Typed::Say("/etc is a directory"));
-            assert_eq!(typed("/to  bob "), Typed::To("bob"));
-            assert_eq!(typed("/to"), Typed::To(""));
-            assert_eq!(typed("/quit"), Typed::Quit);
-            assert_eq!(typed("/help"), Typed::Help);
+    fn lines_are_messages_unless_they_are_commands() {
+        for interactive in [true, false] {
+            let typed = |line| parse_line(line, interactive);
+            assert_eq!(typed("hello there\n"), ChatInput::Message("hello there"));
+            assert_eq!(typed("  \n"), ChatInput::Empty);
+            assert_eq!(typed("//etc is a directory"), ChatInput::Message("/etc is a directory"));
+            assert_eq!(typed("/to  bob "), ChatInput::To("bob"));
+            assert_eq!(typed("/to"), ChatInput::To(""));
+            assert_eq!(typed("/quit"), ChatInput::Quit);
+            assert_eq!(typed("/help"), ChatInput::Help);
         }
-        assert_eq!(typed("/tobob x", true), Typed::Unknown("tobob"));
-        assert_eq!(typed("/var/log/x: denied\n", false), Typed::Say("/var/log/x: denied"));
+        assert_eq!(parse_line("/tobob x", true), ChatInput::Unknown("tobob"));
+        assert_eq!(parse_line("/var/log/x: denied\n", false), ChatInput::Message("/var/log/x: denied"));
     }
 }

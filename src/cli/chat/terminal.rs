@@ -1,7 +1,7 @@
-//! Where lines come from and where they are printed: an editor of lines on a terminal, plain lines elsewhere.
+//! Line input and output for `chat`: a line editor on a terminal, plain stdin and stdout otherwise.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the editor waits for keys on a thread of its own, and no simulation has it"
+    reason = "the line editor blocks on its own thread and never runs in the simulator"
 )]
 
 use std::io::{self, IsTerminal as _};
@@ -17,125 +17,120 @@ use tokio::sync::{mpsc, oneshot};
 use super::super::failure::{Exit, Failure};
 use super::super::output;
 
-/// How long the rest of a key like an arrow may take to come after its Esc. Without an end to it, the editor does nothing
-/// else after a lone Esc.
-const REST_OF_KEY_MS: u16 = 50;
-/// Up a line and down again: nothing is to be seen of it.
-const NOTHING: &str = "\x1b[A\n";
+/// How long to wait for the rest of an escape sequence, such as an arrow key. Without a timeout, a lone Esc blocks the
+/// editor.
+const KEY_SEQUENCE_TIMEOUT_MS: u16 = 50;
+/// Moves the cursor up and back down, leaving the screen unchanged.
+const INVISIBLE_LINE: &str = "\x1b[A\n";
 
-/// A line to print, and who is told how that went.
-type Print = (String, oneshot::Sender<Result<(), Failure>>);
+/// A line to print, and the channel that reports the result.
+type PrintJob = (String, oneshot::Sender<Result<(), Failure>>);
 
-/// Prints.
+/// The output side of the chat.
 pub struct Terminal {
-    /// The thread that prints above the line that is being typed.
-    printer: Option<mpsc::UnboundedSender<Print>>,
-    /// How the terminal was before the editor changed it.
-    before: Option<Termios>,
+    /// Sends lines to the thread that prints above the prompt.
+    printer: Option<mpsc::UnboundedSender<PrintJob>>,
+    /// The terminal mode from before the editor started, restored on close.
+    saved_termios: Option<Termios>,
 }
 
-/// Gives lines.
+/// The input side of the chat.
 pub enum Input {
-    /// Of the editor's thread.
+    /// Lines from the editor thread.
     Typed(mpsc::UnboundedReceiver<Result<String, Failure>>),
-    /// Of anything else.
+    /// Lines from a pipe or file.
     Piped(Split<BufReader<Stdin>>),
 }
 
-/// Opens what there is: an editor with that prompt if somebody sits there.
-///
-/// # Errors
-/// The terminal's.
+/// Starts a line editor with `prompt` if stdin and stdout are both terminals. Otherwise uses them directly.
 pub fn open(prompt: &str) -> Result<(Terminal, Input), Failure> {
     if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         let input = Input::Piped(BufReader::new(tokio::io::stdin()).split(b'\n'));
-        return Ok((Terminal { printer: None, before: None }, input));
+        return Ok((Terminal { printer: None, saved_termios: None }, input));
     }
     let failed = |error: ReadlineError| Failure::new(Exit::Failed, format!("cannot use the terminal: {error}"));
-    let before = tcgetattr(io::stdin().as_fd()).ok();
-    let config = Config::builder().auto_add_history(true).keyseq_timeout(Some(REST_OF_KEY_MS)).build();
+    let saved_termios = tcgetattr(io::stdin().as_fd()).ok();
+    let config = Config::builder().auto_add_history(true).keyseq_timeout(Some(KEY_SEQUENCE_TIMEOUT_MS)).build();
     let history = MemHistory::with_config(&config);
     let mut editor = Editor::<(), _>::with_history(config, history).map_err(failed)?;
-    let above = editor.create_external_printer().map_err(failed)?;
+    let external_printer = editor.create_external_printer().map_err(failed)?;
     let (printer, to_print) = mpsc::unbounded_channel();
-    // The editor keeps it waiting as long as somebody searches what was typed before.
-    tokio::task::spawn_blocking(move || print_all(above, to_print));
+    // Printing needs its own thread, because the editor blocks it during a history search.
+    tokio::task::spawn_blocking(move || print_all(external_printer, to_print));
     let (lines, input) = mpsc::unbounded_channel();
     let prompt = prompt.to_owned();
-    // It waits for keys, which nothing can interrupt: it is not waited for at the end.
+    // `readline` cannot be interrupted, so this thread is never joined.
     tokio::task::spawn_blocking(move || {
         loop {
             let line = match editor.readline(&prompt) {
                 Ok(line) => Ok(line),
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => return,
-                // The window has another size, say.
+                // A signal such as a window resize interrupted `readline`.
                 Err(ReadlineError::Signal(_)) => continue,
                 Err(error) => Err(failed(error)),
             };
-            let ends = line.is_err();
-            if lines.send(line).is_err() || ends {
+            let is_fatal = line.is_err();
+            if lines.send(line).is_err() || is_fatal {
                 return;
             }
         }
     });
-    Ok((Terminal { printer: Some(printer), before }, Input::Typed(input)))
+    Ok((Terminal { printer: Some(printer), saved_termios }, Input::Typed(input)))
 }
 
-/// Prints what comes, until nothing more can.
-fn print_all(mut above: impl ExternalPrinter, mut lines: mpsc::UnboundedReceiver<Print>) {
+/// Prints lines above the prompt until the channel closes.
+fn print_all(mut external_printer: impl ExternalPrinter, mut lines: mpsc::UnboundedReceiver<PrintJob>) {
     while let Some((line, done)) = lines.blocking_recv() {
-        // The editor lets one line wait, so that only taking another one says that it has printed the first. If it ends
-        // before, this prints by itself.
-        let printed = above.print(line.clone()).and_then(|()| above.print(NOTHING.to_owned()));
-        let printed = printed.or_else(|_| above.print(line));
+        // The editor buffers one line, so only its accepting a second line proves that the first was printed. If the
+        // editor has exited, the retry prints directly.
+        let printed =
+            external_printer.print(line.clone()).and_then(|()| external_printer.print(INVISIBLE_LINE.to_owned()));
+        let printed = printed.or_else(|_| external_printer.print(line));
         let printed =
             printed.map_err(|error| Failure::new(Exit::Failed, format!("cannot write to the terminal: {error}")));
-        // Not everybody wants to know.
+        // `Terminal::note` does not wait for the result.
         let _ = done.send(printed);
     }
 }
 
 impl Input {
-    /// The next line; `None` at the end. Dropped while it waits, it has taken nothing.
+    /// Returns the next line, or `None` at end of input. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<String, Failure>> {
         match self {
             Self::Typed(lines) => lines.recv().await,
             Self::Piped(lines) => {
                 let line = lines.next_segment().await.transpose()?;
-                // Text that is none is shown as such, and ends nothing.
+                // Invalid UTF-8 is replaced instead of ending the chat.
                 let line = line.map(|line| String::from_utf8_lossy(&line).into_owned());
-                Some(line.map_err(|error| Failure::new(Exit::Failed, format!("cannot read the lines: {error}"))))
+                Some(line.map_err(|error| Failure::new(Exit::Failed, format!("cannot read input: {error}"))))
             }
         }
     }
 }
 
 impl Terminal {
-    /// Whether somebody sits there.
+    /// Whether the chat is attached to a terminal.
     pub fn is_interactive(&self) -> bool {
-        self.before.is_some() || self.printer.is_some()
+        self.saved_termios.is_some() || self.printer.is_some()
     }
 
-    /// Prints a line, above the one that is being typed, and waits until it is there.
-    ///
-    /// # Errors
-    /// The standard output cannot be written to, or nobody reads it any more.
+    /// Prints a line above the prompt and waits until it is written, so the caller can safely ack it.
     pub async fn print(&self, line: &str) -> Result<(), Failure> {
         let line = format!("{}\n", line.trim_end_matches('\n'));
         let Some(printer) = &self.printer else { return output::print(&line) };
         let (done, printed) = oneshot::channel();
-        // The thread takes lines for as long as there is this end of it.
+        // The printer thread runs as long as this sender exists.
         let _ = printer.send((line, done));
-        printed.await.unwrap_or_else(|_| Err(Failure::new(Exit::Failed, "the terminal takes no more")))
+        printed.await.unwrap_or_else(|_| {
+            Err(Failure::new(Exit::Failed, "cannot write to the terminal: the printer thread has stopped"))
+        })
     }
 
-    /// Says something of our own, and does not wait for it: on the terminal only, since what reads a pipe wants deliveries.
-    ///
-    /// # Errors
-    /// As [`Terminal::print`].
+    /// Prints a status message without waiting. When not interactive it goes to stderr, so stdout carries only
+    /// messages.
     pub fn note(&self, text: &str) -> Result<(), Failure> {
         if !self.is_interactive() {
-            output::aside(&format!("-- {text}"));
+            output::print_stderr(&format!("-- {text}"));
             return Ok(());
         }
         let line = format!("{}\n", console::style(format!("-- {text}")).dim());
@@ -144,12 +139,12 @@ impl Terminal {
         Ok(())
     }
 
-    /// Nobody types any more: the terminal is as it was before, though the editor may still wait for a key.
+    /// Restores the terminal mode. The editor thread may still be blocked on a key press.
     pub fn close(&mut self) {
         self.printer = None;
-        if let Some(before) = &self.before {
-            // A terminal that went away needs no tidying.
-            let _ = tcsetattr(io::stdin().as_fd(), OptionalActions::Now, before);
+        if let Some(saved_termios) = &self.saved_termios {
+            // The terminal may already be closed.
+            let _ = tcsetattr(io::stdin().as_fd(), OptionalActions::Now, saved_termios);
         }
     }
 }

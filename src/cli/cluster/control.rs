@@ -1,6 +1,7 @@
-//! How `restante cluster restart` talks to the `restante cluster` that runs: through a socket in its data directory, to
-//! which one request is written, and from which lines come that say how far it is.
-#![expect(clippy::disallowed_methods, reason = "the person's side: no server and no simulation has it")]
+//! The control socket that `restante cluster restart` uses to reach a running `restante cluster`.
+//!
+//! The Unix socket is in the data directory. The caller writes one request line and reads progress as JSON lines.
+#![expect(clippy::disallowed_methods, reason = "CLI-only code that never runs in the simulator")]
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,22 +17,17 @@ use super::rolling;
 use super::supervisor::Supervisor;
 use restante_runtime as runtime;
 
-/// What is asked for.
-const ROLLING: &str = "restart-rolling";
-/// The longest request.
+const ROLLING_RESTART_REQUEST: &str = "restart-rolling";
 const REQUEST_BYTES_MAX: u64 = 64;
-/// How long to wait where nobody can be let in: the process may have too many files open for the moment.
-const AGAIN: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, e.g. when the process is out of file descriptors.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is answered, a line of JSON each.
+/// One JSON line of the response.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Told {
-    /// How far it is.
+enum Response {
     Progress(String),
-    /// It is done.
     Done,
-    /// It is not: why.
     Failed(String),
 }
 
@@ -39,20 +35,17 @@ fn path(data: &Path) -> PathBuf {
     data.join("control")
 }
 
-/// Makes sure that no other `restante cluster` runs with its data there: its socket would be taken from it.
-///
-/// # Errors
-/// One does.
-pub async fn is_free(data: &Path) -> Result<(), Failure> {
-    // One that was killed leaves its socket behind, and nobody answers there.
+/// Fails if another `restante cluster` is using `data`, because binding would replace its control socket.
+pub async fn ensure_unused(data: &Path) -> Result<(), Failure> {
+    // A killed process leaves a stale socket file, so test it by connecting.
     if UnixStream::connect(path(data)).await.is_err() {
         return Ok(());
     }
-    let text = format!("another `restante cluster` runs with its data in {}", data.display());
-    Err(Failure::new(Exit::DirectoryInUse, text).hint("Name another directory with --data."))
+    let text = format!("another `restante cluster` is using the data directory {}", data.display());
+    Err(Failure::new(Exit::DirectoryInUse, text).hint("Choose another directory with --data."))
 }
 
-/// Serves requests as long as the value lives.
+/// Serves the control socket until dropped.
 pub struct Control {
     path: PathBuf,
     task: restante_runtime::JoinHandle<()>,
@@ -61,16 +54,14 @@ pub struct Control {
 impl Drop for Control {
     fn drop(&mut self) {
         self.task.abort();
-        // It may have been taken away by hand.
+        // The socket file may already have been deleted.
         drop(std::fs::remove_file(&self.path));
     }
 }
 
 impl Control {
-    /// Begins to serve. `data` is ours alone: see [`is_free`].
-    ///
-    /// # Errors
-    /// The system's; a path that is too long for a socket.
+    /// Binds the control socket, replacing a stale one. Call [`ensure_unused`] first. Fails if the path is too long for
+    /// a Unix socket.
     pub fn serve(data: &Path, supervisor: Arc<Supervisor>) -> io::Result<Self> {
         let path = path(data);
         match std::fs::remove_file(&path) {
@@ -81,9 +72,9 @@ impl Control {
         let task = runtime::spawn(async move {
             loop {
                 match listener.accept().await {
-                    // Whoever asks may go away; what was begun is brought to its end.
-                    Ok((stream, _)) => drop(runtime::spawn(answer(stream, supervisor.clone()))),
-                    Err(_) => runtime::sleep(AGAIN).await,
+                    // Detach the task, so a restart completes even if the caller disconnects.
+                    Ok((stream, _)) => drop(runtime::spawn(handle_connection(stream, supervisor.clone()))),
+                    Err(_) => runtime::sleep(ACCEPT_RETRY_INTERVAL).await,
                 }
             }
         });
@@ -91,31 +82,31 @@ impl Control {
     }
 }
 
-async fn answer(stream: UnixStream, supervisor: Arc<Supervisor>) {
+async fn handle_connection(stream: UnixStream, supervisor: Arc<Supervisor>) {
     let (reader, mut writer) = stream.into_split();
     let mut request = String::new();
     if BufReader::new(reader.take(REQUEST_BYTES_MAX)).read_line(&mut request).await.is_err() {
         return;
     }
-    let (progress, mut told) = tokio::sync::mpsc::unbounded_channel();
+    let (progress, mut progress_rx) = tokio::sync::mpsc::unbounded_channel();
     let work = async {
         match request.trim() {
-            ROLLING => rolling::restart(&supervisor, &progress).await,
-            other => Err(Failure::new(Exit::Usage, format!("{other:?} is nothing that can be asked for"))),
+            ROLLING_RESTART_REQUEST => rolling::restart(&supervisor, &progress).await,
+            other => Err(Failure::new(Exit::Usage, format!("unknown control request {other:?}"))),
         }
     };
     let mut work = std::pin::pin!(work);
     loop {
         let (line, is_last) = tokio::select! {
             biased;
-            Some(text) = told.recv() => (Told::Progress(text), false),
+            Some(text) = progress_rx.recv() => (Response::Progress(text), false),
             done = &mut work => match done {
-                Ok(()) => (Told::Done, true),
-                Err(failure) => (Told::Failed(failure.text), true),
+                Ok(()) => (Response::Done, true),
+                Err(failure) => (Response::Failed(failure.text), true),
             },
         };
         let line = super::super::output::json(&line) + "\n";
-        // Whoever asked may be gone.
+        // Continue the restart even if the caller has disconnected.
         drop(writer.write_all(line.as_bytes()).await);
         if is_last {
             return;
@@ -123,28 +114,27 @@ async fn answer(stream: UnixStream, supervisor: Arc<Supervisor>) {
     }
 }
 
-/// Asks the `restante cluster` whose data is there to restart its servers one by one.
-///
-/// # Errors
-/// Nobody is there, or why it could not.
-pub async fn ask(data: &Path, mut progress: impl FnMut(&str)) -> Result<(), Failure> {
-    let gone = |error: io::Error| {
+/// Requests a rolling restart from the `restante cluster` that uses `data`, and passes each update to `progress`.
+pub async fn request_restart(data: &Path, mut progress: impl FnMut(&str)) -> Result<(), Failure> {
+    let unreachable = |error: io::Error| {
         Failure::new(
             Exit::Unavailable,
-            format!("no `restante cluster` runs with its data in {}: {error}", data.display()),
+            format!("no `restante cluster` is running with the data directory {}: {error}", data.display()),
         )
-        .hint("--data names another directory. Servers that were started one by one: see `restante server --help`.")
+        .hint("Check --data. For servers that were started individually, see `restante server --help`.")
     };
-    let mut stream = UnixStream::connect(path(data)).await.map_err(gone)?;
-    stream.write_all(format!("{ROLLING}\n").as_bytes()).await.map_err(gone)?;
+    let mut stream = UnixStream::connect(path(data)).await.map_err(unreachable)?;
+    stream.write_all(format!("{ROLLING_RESTART_REQUEST}\n").as_bytes()).await.map_err(unreachable)?;
     let mut lines = BufReader::new(stream).lines();
-    while let Some(line) = lines.next_line().await.map_err(gone)? {
+    while let Some(line) = lines.next_line().await.map_err(unreachable)? {
         match serde_json::from_str(&line) {
-            Ok(Told::Progress(text)) => progress(&text),
-            Ok(Told::Done) => return Ok(()),
-            Ok(Told::Failed(text)) => return Err(Failure::new(Exit::Failed, text)),
-            Err(error) => return Err(Failure::new(Exit::Failed, format!("it answers in another way: {error}"))),
+            Ok(Response::Progress(text)) => progress(&text),
+            Ok(Response::Done) => return Ok(()),
+            Ok(Response::Failed(text)) => return Err(Failure::new(Exit::Failed, text)),
+            Err(error) => {
+                return Err(Failure::new(Exit::Failed, format!("invalid response on the control socket: {error}")));
+            }
         }
     }
-    Err(Failure::new(Exit::Failed, "the `restante cluster` ended before it was done"))
+    Err(Failure::new(Exit::Failed, "`restante cluster` exited before the restart finished"))
 }

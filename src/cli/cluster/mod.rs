@@ -1,4 +1,4 @@
-//! `restante cluster`: all servers of a cluster in one terminal.
+//! `restante cluster`: runs a local cluster in one terminal.
 
 mod control;
 mod rolling;
@@ -19,41 +19,41 @@ use super::values::Ports;
 use control::Control;
 use supervisor::Supervisor;
 
-/// Run all servers of a cluster in this terminal.
+/// Run a local cluster in this terminal.
 ///
-/// Each server is a process of its own, as `serve` runs it; each line of output has its server's name in front. Ctrl-C
-/// stops all. A server that dies is reported and the others go on; kill one, and see.
+/// Each server runs as a separate `restante serve` process, and its output is prefixed with its name. If a server dies,
+/// that is reported and the others keep running. Ctrl-C stops all servers.
 #[derive(Debug, Args)]
 #[command(
     subcommand_negates_reqs = true,
     after_long_help = "\
 Examples:
-  restante cluster                                   a, b and c on 8080, 8081 and 8082
-  restante cluster --ports 9001,9002,9003,9004,9005 --data /tmp/five
-  restante cluster restart --rolling                 in another terminal: one by one, and no client loses anything"
+ restante cluster                      servers a, b and c on ports 8080, 8081 and 8082
+ restante cluster --ports 9001,9002,9003,9004,9005 --data /tmp/five
+ restante cluster restart --rolling    from another terminal: restart the servers one at a time"
 )]
 pub struct Cluster {
     #[command(subcommand)]
     command: Option<Command>,
-    /// The servers' ports on 127.0.0.1, one server each: a, b, c, …
+    /// Ports on 127.0.0.1, one per server. Servers are named a, b, c, …
     #[arg(long, value_name = "PORTS", env = "RESTANTE_PORTS", default_value = "8080,8081,8082")]
     ports: Ports,
-    /// Where the servers keep their data, each in a directory of its own; kept when they stop
+    /// Parent of the servers' data directories; kept after they stop
     #[arg(long, value_name = "DIR", env = "RESTANTE_DATA", default_value = "restante-data")]
     data: PathBuf,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Restart the servers of a `restante cluster` that runs
+    /// Restart the servers of a running `restante cluster`
     ///
-    /// One after the other is drained, stopped, started again and undrained, the leader last. Each is started as the
-    /// program that is there by then, so this upgrades them. A client pauses for a moment when it is its server's turn.
+    /// Each server in turn is drained, stopped, started and undrained, the leader last. Servers start from the
+    /// executable currently on disk, so this also upgrades them. Clients pause briefly while their server restarts.
     Restart {
-        /// One after the other, so that the cluster goes on
+        /// Restart one server at a time, keeping the cluster available
         #[arg(long, required = true)]
         rolling: bool,
-        /// The data directory of the `restante cluster`
+        /// Data directory of the running `restante cluster`
         #[arg(long, value_name = "DIR", env = "RESTANTE_DATA", default_value = "restante-data")]
         data: PathBuf,
         #[command(flatten)]
@@ -62,24 +62,21 @@ enum Command {
 }
 
 impl Cluster {
-    /// Runs the servers until Ctrl-C, or until all of them have died; or restarts those that run.
-    ///
-    /// # Errors
-    /// A port or the directory is in use, a server cannot be started, or all have died.
+    /// Runs the servers until Ctrl-C or until all have exited, or requests a rolling restart.
     pub async fn run(&self, logging: &Logging, config: Option<&Path>) -> Result<(), Failure> {
         match &self.command {
             None => self.serve(logging, config).await,
             Some(Command::Restart { data, output, .. }) => {
                 let mut interrupt = Interrupt::new()?;
-                let asked = control::ask(data, output::aside);
+                let request = control::request_restart(data, output::print_stderr);
                 let restarted = tokio::select! {
                     biased;
                     _ = interrupt.next() => {
-                        return Err(Failure::interrupted().hint("The restart goes on; the terminal of `restante cluster` tells."));
+                        return Err(Failure::interrupted().hint("The restart continues. Follow it in the `restante cluster` terminal."));
                     }
-                    restarted = asked => restarted,
+                    restarted = request => restarted,
                 };
-                restarted.map_err(|failure| failure.while_doing("the rolling restart is not complete"))?;
+                restarted.map_err(|failure| failure.context("rolling restart failed"))?;
                 output.print(&serde_json::json!({ "restarted": true }), |_| "all servers were restarted".to_owned())
             }
         }
@@ -88,21 +85,23 @@ impl Cluster {
     async fn serve(&self, logging: &Logging, config: Option<&Path>) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         children::check_ports(&self.ports, "cluster").await?;
-        control::is_free(&self.data).await?;
+        control::ensure_unused(&self.data).await?;
         files::create(&self.data)?;
         let servers = children::servers(&self.ports, &self.data)?;
         let (supervisor, ended) = Supervisor::new(servers, logging, config);
-        for number in 0..supervisor.servers.len() {
-            supervisor.start(number)?;
+        for index in 0..supervisor.servers.len() {
+            supervisor.start(index)?;
         }
-        supervisor.voice.note(&format!("data is in {}; Ctrl-C stops all", self.data.display()));
+        supervisor.printer.note(&format!("data is in {}; press Ctrl-C to stop all servers", self.data.display()));
         let control = Control::serve(&self.data, supervisor.clone());
         if let Err(error) = &control {
-            supervisor.voice.note(&format!("`restante cluster restart` will not work, for want of a socket: {error}"));
+            supervisor.printer.note(&format!(
+                "cannot create the control socket, so `restante cluster restart` is unavailable: {error}"
+            ));
         }
         let ended = supervisor.watch(ended, &mut interrupt).await;
         drop(control);
-        supervisor.read_out().await;
+        supervisor.drain_output().await;
         ended
     }
 }

@@ -3,157 +3,167 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_client::{Client, Error, ServerRow, Status, StatusDetail};
-use restante_proto::{Refusal, ServerAddress};
+use restante_client::{Client, Error, ServerInfo, Status, StatusDetail};
+use restante_proto::{ErrorCode, ServerAddress};
 use restante_runtime as runtime;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::super::failure::{Exit, Failure, WhileDoing as _};
+use super::super::failure::{Context as _, Exit, Failure};
 use super::super::observe;
 use super::super::reach;
 use super::supervisor::Supervisor;
 
-/// How often to look.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long one server may take to answer.
-const ANSWER: Duration = Duration::from_secs(1);
-/// How long a drained server's clients may take to move.
-const MOVES: Duration = Duration::from_secs(10);
-/// How long a server that was started may take to catch up.
-const CATCHES_UP: Duration = Duration::from_secs(60);
-/// One that lacks no more entries than this has caught up: the rest takes no longer than any follower's.
-const CAUGHT_UP: u64 = 64;
-/// How long a request of ours may take.
-const REQUEST: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for one server's status response.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a drained server's clients to move.
+const CLIENT_MOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a restarted server has to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// A server that lags by at most this many log entries counts as caught up.
+const CAUGHT_UP_MAX_LAG: u64 = 64;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Restarts the servers of this command that belong to the cluster; others that do are counted, and left alone. Says how
-/// far it is.
+/// Restarts the supervised servers that are cluster members, reporting to `progress`. Other members count towards the
+/// quorum but are not restarted.
 ///
-/// # Errors
-/// Another restart is under way, or a server does not come back: then the rest is not touched.
+/// Fails if a restart is already in progress. If a server does not recover, the remaining servers are left running.
 pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<String>) -> Result<(), Failure> {
     let Some(_restarting) = supervisor.begin_restart() else {
-        return Err(Failure::new(Exit::Refused, "a restart is under way already"));
+        return Err(Failure::new(Exit::Rejected, "a rolling restart is already in progress"));
     };
-    let tell = |text: String| {
-        supervisor.voice.note(&format!("rolling restart: {text}"));
-        // Whoever asked may be gone.
+    let report = |text: String| {
+        supervisor.printer.note(&format!("rolling restart: {text}"));
+        // Continue even if the caller has disconnected.
         drop(progress.send(text));
     };
     let addresses: Vec<String> = supervisor.servers.iter().map(super::super::children::Server::address).collect();
-    let client = Client::connect_with(reach::settings(addresses, None, REQUEST)).await?;
+    let client = Client::connect_with(reach::settings(addresses, None, REQUEST_TIMEOUT)).await?;
     let status = client.status().await?;
-    // Leadership moves once more than it must if the leader is not the last. One that is down is the first: without it the others may be
-    // too few for any of them to be stopped.
+    // Stopped servers go first, since the quorum may need them before another can stop. The leader goes last, to avoid
+    // a second leadership transfer.
     let mut order: Vec<usize> = (0..supervisor.servers.len()).collect();
-    order.sort_by_cached_key(|number| {
-        (supervisor.runs(*number), status.leader.as_ref() == Some(&supervisor.servers[*number].name))
+    order.sort_by_cached_key(|index| {
+        (supervisor.is_running(*index), status.leader.as_ref() == Some(&supervisor.servers[*index].name))
     });
-    for number in order {
-        let name = &supervisor.servers[number].name;
+    for index in order {
+        let name = &supervisor.servers[index].name;
         let Some(row) = status.servers.iter().find(|row| row.server.name == *name) else {
-            tell(format!("{name} does not belong to the cluster, and is left alone"));
+            report(format!("skipping {name}, which is not a cluster member"));
             continue;
         };
         let (was_drained, server) = (row.drained, &row.server);
-        check_majority(&client, server, &tell).await?;
-        let drained = drain(&client, server, status.servers.len() == 1, &tell).await?;
-        supervisor.stop(number).await;
-        tell(format!("{name} has stopped, and starts again"));
-        let still = if drained { format!(" It is drained: `restante server undrain {name}`.") } else { String::new() };
-        let started = supervisor.start(number);
-        started.map_err(|failure| Failure { text: format!("{}.{still}", failure.text), ..failure })?;
-        if runtime::timeout(CATCHES_UP, is_back(&client, server)).await.is_err() {
-            let text = format!("{name} has not come back within {CATCHES_UP:?}; the others were left alone.{still}");
+        check_majority(&client, server, &report).await?;
+        let drained = drain(&client, server, status.servers.len() == 1, &report).await?;
+        supervisor.stop(index).await;
+        report(format!("{name} has stopped; starting it"));
+        let drain_note = if drained {
+            format!(" It is still drained; run `restante server undrain {name}`.")
+        } else {
+            String::new()
+        };
+        let started = supervisor.start(index);
+        started.map_err(|failure| Failure { text: format!("{}.{drain_note}", failure.text), ..failure })?;
+        if runtime::timeout(CATCH_UP_TIMEOUT, wait_until_caught_up(&client, server)).await.is_err() {
+            let text = format!(
+                "{name} did not catch up within {CATCH_UP_TIMEOUT:?}; the remaining servers were not \
+                 restarted.{drain_note}"
+            );
             return Err(Failure::new(Exit::Failed, text));
         }
         if drained && !was_drained {
-            let still = format!("{name} is still drained (`restante server undrain {name}`)");
-            client.undrain_server(name).await.while_doing(still)?;
-            let serves = async {
-                while !own_status(server).await.is_some_and(|own| own.serves) {
-                    runtime::sleep(LOOK).await;
+            let drain_note = format!("{name} is still drained (run `restante server undrain {name}`)");
+            client.undrain_server(name).await.context(drain_note)?;
+            let serving = async {
+                while !own_status(server).await.is_some_and(|own| own.ready) {
+                    runtime::sleep(POLL_INTERVAL).await;
                 }
             };
-            // The next one's clients are to find it.
-            let _ = runtime::timeout(MOVES, serves).await;
+            // Wait until this server accepts clients, so the next server's clients can move to it.
+            let _ = runtime::timeout(CLIENT_MOVE_TIMEOUT, serving).await;
         }
-        tell(format!("{name} is back{}", if was_drained { ", and drained as before" } else { "" }));
+        report(format!("{name} is back{}", if was_drained { ", and remains drained" } else { "" }));
     }
     client.close().await;
     Ok(())
 }
 
-/// Makes sure that the cluster goes on without that server. One or two voters cannot; that is told.
-async fn check_majority(client: &Client, server: &ServerAddress, tell: &impl Fn(String)) -> Result<(), Failure> {
+/// Checks that a quorum remains without `server`. With one or two voters that is impossible, so it only warns.
+async fn check_majority(client: &Client, server: &ServerAddress, report: &impl Fn(String)) -> Result<(), Failure> {
     let name = &server.name;
     let mut voters = client.status().await?.servers;
     voters.retain(|row| row.voter);
     let all = voters.len();
-    let others = answers(voters.iter().filter(|row| row.server.name != *name)).await.len();
+    let others = own_statuses(voters.iter().filter(|row| row.server.name != *name)).await.len();
     if others > all / 2 {
         return Ok(());
     }
     if all <= 2 {
-        tell(format!("{all} servers are too few to go on without {name}: clients wait until it is back"));
+        report(format!("{all} servers cannot keep a quorum without {name}; clients will wait until it is back"));
         return Ok(());
     }
     let text = format!(
-        "besides {name} only {others} of {all} servers answer, too few to go on without it: bring them back first"
+        "stopping {name} would lose the quorum: only {others} other servers of {all} are reachable. \
+             Start the others first"
     );
-    Err(Failure::new(Exit::Refused, text))
+    Err(Failure::new(Exit::Rejected, text))
 }
 
-/// Drains a server, and waits until nobody is there any more. False where it is the only one.
-async fn drain(client: &Client, server: &ServerAddress, alone: bool, tell: &impl Fn(String)) -> Result<bool, Failure> {
+/// Drains `server` and waits for its clients to move. Returns `false` if it is the only server and cannot be drained.
+async fn drain(
+    client: &Client,
+    server: &ServerAddress,
+    alone: bool,
+    report: &impl Fn(String),
+) -> Result<bool, Failure> {
     let name = &server.name;
     match client.drain_server(name).await {
         Ok(()) => {}
-        Err(Error::Refused(Refusal::NobodyElseServes { .. })) if alone => return Ok(false),
+        Err(Error::Rejected(ErrorCode::NoOtherServer { .. })) if alone => return Ok(false),
         Err(error) => {
-            let still = if matches!(error, Error::Refused(_)) {
+            let drain_note = if matches!(error, Error::Rejected(_)) {
                 String::new()
             } else {
-                // Without an answer nobody knows.
-                format!(" (it may be drained all the same: `restante server undrain {name}`)")
+                // Without a response, the drain may or may not have been applied.
+                format!(" (the drain may still take effect; undo it with `restante server undrain {name}`)")
             };
-            return Err(Failure::from(error).while_doing(format_args!("cannot drain {name}{still}")));
+            return Err(Failure::from(error).context(format_args!("cannot drain {name}{drain_note}")));
         }
     }
     let moved = async {
-        while !own_status(server).await.is_none_or(|own| !own.serves && own.sessions == 0) {
-            runtime::sleep(LOOK).await;
+        while !own_status(server).await.is_none_or(|own| !own.ready && own.sessions == 0) {
+            runtime::sleep(POLL_INTERVAL).await;
         }
     };
-    // Clients that do not move are cut off when it stops, and find another one like those of a server that died.
-    let _ = runtime::timeout(MOVES, moved).await;
-    tell(format!("{name} is drained"));
+    // Ignore a timeout: remaining clients fail over when the server stops.
+    let _ = runtime::timeout(CLIENT_MOVE_TIMEOUT, moved).await;
+    report(format!("{name} is drained"));
     Ok(true)
 }
 
-/// Waits until the leader says that it votes and has everything.
-async fn is_back(client: &Client, server: &ServerAddress) {
+/// Waits until the leader reports `server` as a caught-up voter, and `server` knows the leader.
+async fn wait_until_caught_up(client: &Client, server: &ServerAddress) {
     loop {
-        // The client may be on its way from one server to the next.
+        // The request can fail while this client is failing over; retry on the next poll.
         let listed = client.status().await.map_or_else(|_| Vec::new(), |status| status.servers);
-        let answers = answers(listed.iter()).await;
-        let own = answers.iter().find(|answer| answer.server == server.name);
-        let leading = answers.iter().find(|a| a.role == "leader" && a.leader.as_ref() == Some(&a.server));
+        let statuses = own_statuses(listed.iter()).await;
+        let own = statuses.iter().find(|answer| answer.server == server.name);
+        let leading = statuses.iter().find(|a| a.role == "leader" && a.leader.as_ref() == Some(&a.server));
         let row = leading.and_then(|a| a.servers.iter().find(|row| row.server.name == server.name));
-        let caught_up = row.is_some_and(|row| row.voter && row.lag.is_some_and(|lag| lag <= CAUGHT_UP));
+        let caught_up = row.is_some_and(|row| row.voter && row.lag.is_some_and(|lag| lag <= CAUGHT_UP_MAX_LAG));
         if caught_up && own.is_some_and(|own| own.leader.is_some()) {
             return;
         }
-        runtime::sleep(LOOK).await;
+        runtime::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What these servers say of themselves, as far as they answer.
-async fn answers(rows: impl Iterator<Item = &ServerRow>) -> Vec<Status> {
+/// Queries each server directly, omitting those that do not respond.
+async fn own_statuses(rows: impl Iterator<Item = &ServerInfo>) -> Vec<Status> {
     futures::future::join_all(rows.map(|row| own_status(&row.server))).await.into_iter().flatten().collect()
 }
 
-/// What a server says of itself, if it answers.
+/// Queries `server` directly. Returns `None` if it does not respond.
 async fn own_status(server: &ServerAddress) -> Option<Status> {
-    observe::ask_itself(&server.name, &server.address, ANSWER, StatusDetail::default()).await
+    observe::query_own_status(&server.name, &server.address, STATUS_TIMEOUT, StatusDetail::default()).await
 }

@@ -1,4 +1,4 @@
-//! The servers' processes: started, watched, stopped.
+//! Starts, monitors and stops the server processes of `restante cluster`.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -15,30 +15,30 @@ use super::super::children::{self, Server};
 use super::super::failure::{Exit, Failure};
 use super::super::interrupt::Interrupt;
 use super::super::logging::Logging;
-use super::voice::{Voice, relay};
+use super::voice::{Printer, relay};
 use restante_runtime as runtime;
 
-/// How often to look whether a process has ended.
-const LOOK: Duration = Duration::from_millis(20);
+/// How often to check whether a process has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What one process's end was.
-pub type End = (usize, io::Result<ExitStatus>);
+/// A server's index and exit status.
+pub type ServerExit = (usize, io::Result<ExitStatus>);
 
-/// The servers, whoever starts and stops them.
+/// Owns the server processes. Shared by the main loop and rolling restarts.
 pub struct Supervisor {
     pub servers: Vec<Server>,
-    pub voice: Voice,
+    pub printer: Printer,
     logging: Logging,
-    /// The file of settings that the servers read, too.
+    /// The config file, passed on to each server.
     config: Option<PathBuf>,
-    /// Of those that run.
+    /// The pid of each running server, by index.
     pids: Mutex<Vec<Option<u32>>>,
-    /// Somebody stops servers to start them again.
+    /// Whether a rolling restart is in progress.
     restarting: Mutex<bool>,
-    /// All are to end, and none is started any more.
+    /// Set at shutdown, after which no server may start.
     stopping: Mutex<bool>,
-    readers: Mutex<Vec<JoinHandle<()>>>,
-    ends: mpsc::UnboundedSender<End>,
+    relays: Mutex<Vec<JoinHandle<()>>>,
+    exits: mpsc::UnboundedSender<ServerExit>,
 }
 
 impl Supervisor {
@@ -46,31 +46,29 @@ impl Supervisor {
         servers: Vec<Server>,
         logging: &Logging,
         config: Option<&Path>,
-    ) -> (Arc<Self>, mpsc::UnboundedReceiver<End>) {
-        let (ends, ended) = mpsc::unbounded_channel();
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<ServerExit>) {
+        let (exits, ended) = mpsc::unbounded_channel();
         let supervisor = Self {
             pids: Mutex::new(vec![None; servers.len()]),
             servers,
-            voice: Voice::new(logging.log_format),
+            printer: Printer::new(logging.log_format),
             logging: logging.clone(),
             config: config.map(Path::to_owned),
             restarting: Mutex::new(false),
             stopping: Mutex::new(false),
-            readers: Mutex::new(Vec::new()),
-            ends,
+            relays: Mutex::new(Vec::new()),
+            exits,
         };
         (Arc::new(supervisor), ended)
     }
 
-    /// Starts a server that does not run. To be called on the thread that lives as long as the process does.
-    ///
-    /// # Errors
-    /// The system's; all are being stopped.
-    pub fn start(self: &Arc<Self>, number: usize) -> Result<(), Failure> {
+    /// Starts a stopped server. Must be called on the main thread, because Linux kills the child when the spawning
+    /// thread exits. Fails during shutdown.
+    pub fn start(self: &Arc<Self>, index: usize) -> Result<(), Failure> {
         if *self.stopping.lock() {
             return Err(Failure::interrupted());
         }
-        let server = &self.servers[number];
+        let server = &self.servers[index];
         let mut command = children::command(server, &self.servers)?;
         command.args(["--log-format", self.logging.log_format.as_argument()]);
         if let Some(filter) = &self.logging.log {
@@ -79,7 +77,7 @@ impl Supervisor {
         if let Some(config) = &self.config {
             command.arg("--config").arg(config);
         }
-        // What the servers write goes through a pipe, and on to a terminal if that is what we write to.
+        // The servers write to a pipe, so force colors if their output ends up on a terminal.
         if io::stdout().is_terminal() && console::colors_enabled() {
             command.env("CLICOLOR_FORCE", "1");
         }
@@ -88,150 +86,147 @@ impl Supervisor {
             .spawn()
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start server {}: {error}", server.name)))?;
         let pid = child.id();
-        self.pids.lock()[number] = pid;
+        self.pids.lock()[index] = pid;
         let shown = pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string());
-        self.voice.note(&format!("server {} starts at {} (pid {shown})", server.name, server.address()));
-        let mut readers = self.readers.lock();
-        readers.retain(|reader| !reader.is_finished());
+        self.printer.note(&format!("starting server {} at {} (pid {shown})", server.name, server.address()));
+        let mut relays = self.relays.lock();
+        relays.retain(|task| !task.is_finished());
         if let Some(stdout) = child.stdout.take() {
-            readers.push(runtime::spawn(relay(stdout, self.voice.clone(), server.clone(), number)));
+            relays.push(runtime::spawn(relay(stdout, self.printer.clone(), server.clone(), index)));
         }
         if let Some(stderr) = child.stderr.take() {
-            readers.push(runtime::spawn(relay(stderr, self.voice.clone(), server.clone(), number)));
+            relays.push(runtime::spawn(relay(stderr, self.printer.clone(), server.clone(), index)));
         }
-        drop(readers);
-        let with = self.clone();
+        drop(relays);
+        let supervisor = self.clone();
         drop(runtime::spawn(async move {
             let status = child.wait().await;
-            with.pids.lock()[number] = None;
-            // Nobody is left to be told when we end.
-            drop(with.ends.send((number, status)));
+            supervisor.pids.lock()[index] = None;
+            // The receiver is gone during shutdown.
+            drop(supervisor.exits.send((index, status)));
         }));
         Ok(())
     }
 
-    /// Stops a server in good order, or kills it if it does not stop, and waits for its end.
-    pub async fn stop(&self, number: usize) {
-        self.signal(number, Signal::TERM);
-        if runtime::timeout(children::GRACE, self.ended(number)).await.is_err() {
-            self.voice.note(&format!("{} does not stop: killed", self.servers[number].name));
-            self.signal(number, Signal::KILL);
-            self.ended(number).await;
+    /// Stops a server with SIGTERM, or SIGKILL after the grace period, and waits for it to exit.
+    pub async fn stop(&self, index: usize) {
+        self.signal(index, Signal::TERM);
+        if runtime::timeout(children::SHUTDOWN_GRACE_PERIOD, self.wait_for_exit(index)).await.is_err() {
+            self.printer.note(&format!("{} did not stop in time; killing it", self.servers[index].name));
+            self.signal(index, Signal::KILL);
+            self.wait_for_exit(index).await;
         }
     }
 
-    async fn ended(&self, number: usize) {
-        while self.runs(number) {
-            runtime::sleep(LOOK).await;
+    async fn wait_for_exit(&self, index: usize) {
+        while self.is_running(index) {
+            runtime::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn signal(&self, number: usize, signal: Signal) {
-        if let Some(pid) = self.pids.lock()[number] {
+    fn signal(&self, index: usize, signal: Signal) {
+        if let Some(pid) = self.pids.lock()[index] {
             children::signal(pid, signal);
         }
     }
 
     fn signal_all(&self, signal: Signal) {
-        (0..self.servers.len()).for_each(|number| self.signal(number, signal));
+        (0..self.servers.len()).for_each(|index| self.signal(index, signal));
     }
 
-    /// Whether a server's process is there.
-    pub fn runs(&self, number: usize) -> bool {
-        self.pids.lock()[number].is_some()
+    pub fn is_running(&self, index: usize) -> bool {
+        self.pids.lock()[index].is_some()
     }
 
-    fn running(&self) -> usize {
+    fn running_count(&self) -> usize {
         self.pids.lock().iter().flatten().count()
     }
 
-    /// Begins a restart, unless one is under way. It is over when the value is dropped.
-    pub fn begin_restart(self: &Arc<Self>) -> Option<Restarting> {
+    /// Marks a rolling restart as in progress until the guard is dropped. Returns `None` if one already is.
+    pub fn begin_restart(self: &Arc<Self>) -> Option<RestartGuard> {
         let mut restarting = self.restarting.lock();
-        if std::mem::replace(&mut *restarting, true) { None } else { Some(Restarting(self.clone())) }
+        if std::mem::replace(&mut *restarting, true) { None } else { Some(RestartGuard(self.clone())) }
     }
 
-    /// Waits for the servers' ends, or for Ctrl-C and then for the servers' ends.
-    ///
-    /// # Errors
-    /// All have ended by themselves.
+    /// Reports server exits until none is running. The first Ctrl-C stops all servers and the second kills them. Fails
+    /// if they all exit without a Ctrl-C.
     pub async fn watch(
         self: &Arc<Self>,
-        mut ended: mpsc::UnboundedReceiver<End>,
+        mut ended: mpsc::UnboundedReceiver<ServerExit>,
         interrupt: &mut Interrupt,
     ) -> Result<(), Failure> {
         let mut stopping = false;
-        // While nothing is to be killed, this never comes.
+        // The grace timer is armed when shutdown begins.
         let mut grace = std::pin::pin!(runtime::sleep(Duration::MAX));
         loop {
-            if self.running() == 0 && (stopping || !*self.restarting.lock()) {
-                return if stopping { Ok(()) } else { Err(Failure::new(Exit::Failed, "all servers have ended")) };
+            if self.running_count() == 0 && (stopping || !*self.restarting.lock()) {
+                return if stopping { Ok(()) } else { Err(Failure::new(Exit::Failed, "all servers have exited")) };
             }
             tokio::select! {
                 biased;
                 end = ended.recv() => {
-                    let Some((number, status)) = end else { return Ok(()) };
-                    let how = status.as_ref().map_or("ended".to_owned(), |status| children::how_it_ended(*status));
-                    let advice = advice(self.running(), stopping, self.servers.len());
-                    self.voice.note(&format!("{} {how}{advice}", self.servers[number].name));
+                    let Some((index, status)) = end else { return Ok(()) };
+                    let how = status.as_ref().map_or("exited".to_owned(), |status| children::describe_exit(*status));
+                    let note = quorum_note(self.running_count(), stopping, self.servers.len());
+                    self.printer.note(&format!("{} {how}{note}", self.servers[index].name));
                 }
                 name = interrupt.next() => {
                     if !stopping {
-                        self.voice.note(&format!("{name}: stopping all; once more kills them"));
-                        grace.as_mut().reset(runtime::now() + children::GRACE);
+                        self.printer.note(&format!("{name}: stopping all servers; repeat to kill them"));
+                        grace.as_mut().reset(runtime::now() + children::SHUTDOWN_GRACE_PERIOD);
                         *self.stopping.lock() = true;
                     }
                     self.signal_all(if stopping { Signal::KILL } else { Signal::TERM });
                     stopping = true;
                 }
                 () = &mut grace, if stopping => {
-                    self.voice.note("some do not stop: killed");
+                    self.printer.note("some servers did not stop in time; killing them");
                     self.signal_all(Signal::KILL);
-                    grace.as_mut().reset(runtime::now() + children::GRACE);
+                    grace.as_mut().reset(runtime::now() + children::SHUTDOWN_GRACE_PERIOD);
                 }
-                // A restart that fails may leave nothing running.
+                // Recheck periodically, because a failed restart can leave no server running.
                 () = runtime::sleep(Duration::from_secs(1)) => {}
             }
         }
     }
 
-    /// Waits for what the servers wrote last.
-    pub async fn read_out(&self) {
-        let readers = std::mem::take(&mut *self.readers.lock());
-        for reader in readers {
-            // They end with the pipes; one that a grandchild holds open is not waited for.
-            drop(runtime::timeout(Duration::from_secs(1), reader).await);
+    /// Waits until the servers' remaining output has been relayed.
+    pub async fn drain_output(&self) {
+        let relays = std::mem::take(&mut *self.relays.lock());
+        for task in relays {
+            // A relay ends when its pipe closes. Time out in case a grandchild process holds the pipe open.
+            drop(runtime::timeout(Duration::from_secs(1), task).await);
         }
     }
 }
 
-/// A restart that is under way.
-pub struct Restarting(Arc<Supervisor>);
+/// Clears the supervisor's `restarting` flag on drop.
+pub struct RestartGuard(Arc<Supervisor>);
 
-impl Drop for Restarting {
+impl Drop for RestartGuard {
     fn drop(&mut self) {
         *self.0.restarting.lock() = false;
     }
 }
 
-fn advice(left: usize, stopping: bool, all: usize) -> String {
+fn quorum_note(left: usize, stopping: bool, all: usize) -> String {
     if stopping || left == 0 {
         String::new()
     } else if left > all / 2 {
-        format!("; {left} of {all} are left, and go on")
+        format!("; {left} of {all} are running, quorum intact")
     } else {
-        format!("; {left} of {all} are left, too few to accept anything")
+        format!("; {left} of {all} are running, quorum lost")
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::advice;
+    use super::quorum_note;
 
     #[test]
-    fn a_minority_is_called_one() {
-        assert!(advice(2, false, 3).contains("go on"));
-        assert!(advice(1, false, 3).contains("too few"));
-        assert_eq!(advice(1, true, 3), "");
+    fn quorum_note_reports_lost_quorum() {
+        assert!(quorum_note(2, false, 3).contains("quorum intact"));
+        assert!(quorum_note(1, false, 3).contains("quorum lost"));
+        assert_eq!(quorum_note(1, true, 3), "");
     }
 }

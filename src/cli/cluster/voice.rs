@@ -1,4 +1,4 @@
-//! What the servers write, and what we say ourselves, line by line.
+//! Merges the output of the servers and the supervisor, line by line.
 
 use std::io::{self, Write as _};
 use std::sync::Arc;
@@ -9,32 +9,31 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use super::super::children::Server;
 use super::super::logging::Format;
 
-/// Hands on what a server writes, line by line.
-pub async fn relay(pipe: impl AsyncRead + Unpin, voice: Voice, server: Server, number: usize) {
+/// Prints each line from a server's pipe, tagged with the server's name.
+pub async fn relay(pipe: impl AsyncRead + Unpin, printer: Printer, server: Server, index: usize) {
     let mut lines = BufReader::new(pipe);
     let mut line = Vec::new();
     while matches!(lines.read_until(b'\n', &mut line).await, Ok(1..)) {
         let text = String::from_utf8_lossy(&line);
-        voice.line(Some((&server.name, number)), text.trim_end_matches(['\n', '\r']));
+        printer.line(Some((&server.name, index)), text.trim_end_matches(['\n', '\r']));
         line.clear();
     }
 }
 
-/// Writes lines with their speaker's name in front.
+/// Prints lines to stdout, tagged with their source.
 #[derive(Clone)]
-pub struct Voice {
+pub struct Printer {
     format: Format,
-    /// One line at a time.
-    turn: Arc<Mutex<()>>,
+    /// Keeps concurrent lines from interleaving.
+    write_lock: Arc<Mutex<()>>,
 }
 
-impl Voice {
-    /// Writes lines of that format.
+impl Printer {
     pub fn new(format: Format) -> Self {
-        Self { format, turn: Arc::new(Mutex::new(())) }
+        Self { format, write_lock: Arc::new(Mutex::new(())) }
     }
 
-    /// Something that we say ourselves.
+    /// Prints a message from the supervisor.
     pub fn note(&self, text: &str) {
         match self.format {
             Format::Human => self.line(None, text),
@@ -47,8 +46,8 @@ impl Voice {
             Format::Human => with_prefix(server, text),
             Format::Json => with_server(server.map(|(name, _)| name), text),
         };
-        let _turn = self.turn.lock();
-        // A terminal that went away is no reason to stop the servers.
+        let _guard = self.write_lock.lock();
+        // Keep the servers running even if stdout is closed.
         drop(writeln!(io::stdout().lock(), "{line}"));
     }
 }
@@ -56,15 +55,15 @@ impl Voice {
 fn with_prefix(server: Option<(&str, usize)>, text: &str) -> String {
     use console::Color::{Blue, Cyan, Green, Magenta, Red, Yellow};
     match server {
-        Some((name, number)) => {
-            let colour = [Green, Cyan, Magenta, Yellow, Blue, Red][number % 6];
+        Some((name, index)) => {
+            let colour = [Green, Cyan, Magenta, Yellow, Blue, Red][index % 6];
             format!("{} {text}", console::style(format!("{name} |")).fg(colour))
         }
         None => format!("{} {text}", console::style("- |").bold()),
     }
 }
 
-/// A JSON line stays one: the server's name becomes its first member.
+/// Adds a leading `server` field to a JSON log line. Other text is wrapped in a JSON object.
 fn with_server(server: Option<&str>, text: &str) -> String {
     let server = server.unwrap_or("-");
     match text.strip_prefix('{') {
@@ -79,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_json_line_stays_json_and_names_its_server() {
+    fn json_line_stays_valid_and_gains_server_field() {
         for line in [r#"{"level":"INFO","message":"x"}"#, "{}", "thread panicked"] {
             let value: serde_json::Value = serde_json::from_str(&with_server(Some("b"), line)).unwrap();
             assert_eq!(value["server"], "b", "{line}");

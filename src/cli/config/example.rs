@@ -1,8 +1,8 @@
-//! A file with every setting in it, commented out.
+//! Generates the output of `restante config example`.
 
 use super::schema::Setting;
 
-/// For settings without a default, which depend on where a server is.
+/// Sample values for deployment-specific settings, which have no default.
 const SAMPLES: [(&str, &str); 6] = [
     ("name", "\"a\""),
     ("listen", "\"127.0.0.1:8080\""),
@@ -12,12 +12,12 @@ const SAMPLES: [(&str, &str); 6] = [
     ("log", "\"info,restante_broker::raft=debug\""),
 ];
 
-/// The example.
+/// Renders a config file with every setting described and commented out.
 pub fn example(settings: &[Setting]) -> String {
     let mut text = "\
-# Settings of Restante. A line that begins with #: is a setting at its default, or an example where there is none.
-# An option overrides the environment, the environment this file, and this file the defaults.
-# `restante config check FILE` says what is in force, or what is wrong.
+# Restante configuration. Lines starting with #: show a setting's default, or a sample if it has none.
+# Precedence, highest first: command-line flags, environment variables, this file, defaults.
+# Run `restante config check FILE` to validate a file and see the effective settings.
 "
     .to_owned();
     let mut heading = "";
@@ -26,11 +26,11 @@ pub fn example(settings: &[Setting]) -> String {
             heading = &setting.heading;
             text.push_str(&format!("\n# --- {heading}\n"));
         }
-        let of = match setting.commands.as_slice() {
+        let scope = match setting.commands.as_slice() {
             [] => String::new(),
             commands => format!(" ({})", commands.join(", ")),
         };
-        text.push_str(&format!("\n# {}{of}.\n# Also {}.\n", setting.help, setting.variable));
+        text.push_str(&format!("\n# {}{scope}.\n# Environment variable: {}.\n", setting.help, setting.variable));
         text.push_str(&format!("#: {} = {}\n", setting.name, value(setting)));
     }
     text
@@ -57,13 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_is_in_the_example_at_its_default() {
+    fn example_lists_every_setting_with_its_default() {
         let settings = schema::settings(&Arguments::command());
         let text = example(&settings);
-        assert_eq!(file::parse(&text, &settings).map(|values| values.len()), Ok(0), "all is commented out");
+        assert_eq!(file::parse(&text, &settings).map(|values| values.len()), Ok(0), "every setting is commented out");
         let values =
             file::parse(&text.replace("#: ", ""), &settings).unwrap_or_else(|problems| panic!("{problems:#?}"));
-        assert!(settings.len() > 20, "all options that the environment can give");
+        assert!(settings.len() > 20, "every flag with an environment variable is a setting");
         for setting in &settings {
             let (value, _) = &values[&setting.name];
             let is_sample = SAMPLES.iter().any(|(name, _)| *name == setting.name);

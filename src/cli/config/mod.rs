@@ -1,4 +1,4 @@
-//! `restante config`, and the file of settings that every command reads.
+//! `restante config`, and the loading of the config file for every command.
 
 mod example;
 mod file;
@@ -14,32 +14,31 @@ use self::file::File;
 use self::schema::Setting;
 use super::failure::{Exit, Failure};
 use super::output::{self, Output};
-use super::table::{Side, render};
+use super::table::{Align, render};
 use super::{Arguments, Command as Chosen};
 
-/// Check a file of settings, show what is in force, or print an example.
+/// Validate a config file, show the effective settings, or print an example.
 ///
-/// Every option that the environment can give can stand in a file, under the option's own name. An option overrides the
-/// environment, the environment the file, and the file the defaults.
+/// Every flag that has an environment variable can also be set in a TOML file, using the flag's name as the key. Flags
+/// override environment variables, which override the file, which overrides the defaults.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante config example > restante.toml
-  restante config check restante.toml
-  restante serve --config restante.toml
-  RESTANTE_CONFIG=restante.toml restante serve --name b
+ restante config example > restante.toml
+ restante config check restante.toml
+ restante serve --config restante.toml
+ RESTANTE_CONFIG=restante.toml restante serve --name b
 
-A file, e.g.:
-  name = \"a\"
-  data = \"/var/lib/restante\"
-  heartbeat = \"50ms\"
-  insecure = true        # the network around the servers can be trusted
-  servers = [\"10.0.0.1:8080\", \"10.0.0.2:8080\", \"10.0.0.3:8080\"]
-
-  [cluster]
-  a = \"10.0.0.1:8080\"
-  b = \"10.0.0.2:8080\"
-  c = \"10.0.0.3:8080\"")]
+Sample file:
+ name = \"a\"
+ data = \"/var/lib/restante\"
+ heartbeat = \"50ms\"
+ insecure = true        # only on a trusted network
+ servers = [\"10.0.0.1:8080\", \"10.0.0.2:8080\", \"10.0.0.3:8080\"]
+ [cluster]
+ a = \"10.0.0.1:8080\"
+ b = \"10.0.0.2:8080\"
+ c = \"10.0.0.3:8080\"")]
 pub struct Config {
     #[command(subcommand)]
     command: ConfigCommand,
@@ -47,39 +46,36 @@ pub struct Config {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check a file: what would be in force with it and where each value came from, or everything that is wrong
+    /// Validate a config file, and show the settings that would apply and their sources
     Check {
-        /// The file
+        /// Path of the config file
         file: PathBuf,
         #[command(flatten)]
         output: Output,
     },
-    /// Show what is in force with --config and the environment, and where each value came from
+    /// Show the effective settings from --config and the environment, and their sources
     Show {
         #[command(flatten)]
         output: Output,
     },
-    /// Print a file with every setting, its meaning and its default
+    /// Print a config file with every setting, its description and its default
     Example,
 }
 
-/// The arguments of this process, with what the file sets in the place of the defaults. Ends the process like any command
-/// that is given wrong arguments.
-///
-/// # Errors
-/// The file cannot be read, or everything that is wrong with it.
+/// Parses the process arguments, using the config file's values as defaults. Exits on invalid arguments, as clap does.
+/// Fails if the config file is unreadable or invalid.
 pub fn arguments() -> Result<Arguments, Failure> {
     let given: Vec<std::ffi::OsString> = std::env::args_os().collect();
     let command = Arguments::command();
-    // Whoever looks at a file must not be kept from it by that file; nor whoever asks for help.
+    // Parse without the config file first, so that `restante config` and `--help` work even if it is invalid.
     let plain = command.clone().try_get_matches_from(&given);
-    let unread = |arguments: &Arguments| matches!(arguments.command, Chosen::Config(_));
+    let skips_config = |arguments: &Arguments| matches!(arguments.command, Chosen::Config(_));
     match plain.as_ref().map(Arguments::from_arg_matches) {
-        Ok(Ok(arguments)) if arguments.config.is_none() || unread(&arguments) => return Ok(arguments),
+        Ok(Ok(arguments)) if arguments.config.is_none() || skips_config(&arguments) => return Ok(arguments),
         Err(error) if !error.use_stderr() => error.exit(),
         _ => {}
     }
-    let Some(path) = named(&given) else { return parse(command, &given) };
+    let Some(path) = config_path(&given) else { return parse(command, &given) };
     let file = File::read(&path, &schema::settings(&command))?;
     parse(schema::with_defaults(command, &file.values()), &given)
 }
@@ -89,8 +85,9 @@ fn parse(command: Command, given: &[std::ffi::OsString]) -> Result<Arguments, Fa
     Arguments::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command.clone()).exit())
 }
 
-/// The file that the arguments name, or else the environment. The arguments may not parse without it.
-fn named(given: &[std::ffi::OsString]) -> Option<PathBuf> {
+/// Finds the config path in `--config` or `RESTANTE_CONFIG`. Scans the arguments by hand, because clap would reject
+/// them if the file supplies a required flag.
+fn config_path(given: &[std::ffi::OsString]) -> Option<PathBuf> {
     let mut rest = given.iter().skip(1).take_while(|argument| *argument != "--");
     while let Some(argument) = rest.next() {
         if argument == "--config" {
@@ -103,38 +100,34 @@ fn named(given: &[std::ffi::OsString]) -> Option<PathBuf> {
     std::env::var_os("RESTANTE_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// What is in force.
+/// The output of `config check` and `config show`.
 #[derive(Serialize)]
-struct InForce {
+struct EffectiveConfig {
     file: Option<String>,
-    settings: Vec<Value>,
+    settings: Vec<EffectiveValue>,
 }
 
 #[derive(Serialize)]
-struct Value {
+struct EffectiveValue {
     name: String,
-    /// None if it has to be given and is not.
+    /// `None` if the setting is unset and has no default.
     value: Option<String>,
-    /// `environment`, `file`, `default`, or none.
-    from: Option<&'static str>,
-    /// The variable or the place in the file.
-    place: Option<String>,
-    /// The commands that it concerns; all if there are none.
+    /// `environment`, `file` or `default`; `None` if unset.
+    source: Option<&'static str>,
+    /// The environment variable's name, or `path:line`.
+    location: Option<String>,
+    /// The commands that use the setting. Empty for global settings.
     commands: Vec<String>,
 }
 
 impl Config {
-    /// Carries it out.
-    ///
-    /// # Errors
-    /// Everything that is wrong with the file.
-    pub fn run(&self, named: Option<&Path>) -> Result<(), Failure> {
+    pub fn run(&self, config_file: Option<&Path>) -> Result<(), Failure> {
         let command = Arguments::command();
         let settings = schema::settings(&command);
         match &self.command {
             ConfigCommand::Example => output::print(&example::example(&settings)),
             ConfigCommand::Check { file, output } => show(command, &settings, Some(file), *output),
-            ConfigCommand::Show { output } => show(command, &settings, named, *output),
+            ConfigCommand::Show { output } => show(command, &settings, config_file, *output),
         }
     }
 }
@@ -146,7 +139,7 @@ fn show(command: Command, settings: &[Setting], path: Option<&Path>, output: Out
     for setting in settings {
         let variable = std::env::var(&setting.variable).ok();
         let in_file = file.as_ref().and_then(|file| Some((file, file.values.get(&setting.name)?)));
-        let (value, from, place) = match (variable, in_file) {
+        let (value, source, location) = match (variable, in_file) {
             (Some(value), _) => {
                 let wrong = |what: String| Failure::new(Exit::Usage, format!("{}: {what}", setting.variable));
                 setting.check(&value).map_err(wrong)?;
@@ -157,20 +150,26 @@ fn show(command: Command, settings: &[Setting], path: Option<&Path>, output: Out
             }
             (None, None) => (setting.default.clone(), setting.default.as_ref().map(|_| "default"), None),
         };
-        if from != Some("default")
+        if source != Some("default")
             && let Some(value) = &value
         {
             given.insert(setting.name.clone(), value.clone());
         }
-        values.push(Value { name: setting.name.clone(), value, from, place, commands: setting.commands.clone() });
+        values.push(EffectiveValue {
+            name: setting.name.clone(),
+            value,
+            source,
+            location,
+            commands: setting.commands.clone(),
+        });
     }
-    fits_together(command, &given)?;
-    let in_force = InForce { file: file.map(|file| file.path), settings: values };
-    output.print(&in_force, text)
+    validate_serve_settings(command, &given)?;
+    let effective = EffectiveConfig { file: file.map(|file| file.path), settings: values };
+    output.print(&effective, text)
 }
 
-/// Whether the settings of a server fit each other, as far as they are given.
-fn fits_together(command: Command, given: &BTreeMap<String, String>) -> Result<(), Failure> {
+/// Checks that the `serve` settings are consistent with each other. Skipped if required ones are missing.
+fn validate_serve_settings(command: Command, given: &BTreeMap<String, String>) -> Result<(), Failure> {
     let command = schema::with_defaults(command, given);
     let Ok(matches) = command.try_get_matches_from(["restante", "serve"]) else { return Ok(()) };
     match Arguments::from_arg_matches(&matches) {
@@ -179,24 +178,25 @@ fn fits_together(command: Command, given: &BTreeMap<String, String>) -> Result<(
     }
 }
 
-fn text(in_force: &InForce) -> String {
-    let rows: Vec<_> = in_force
+fn text(effective: &EffectiveConfig) -> String {
+    let rows: Vec<_> = effective
         .settings
         .iter()
         .map(|value| {
-            let from = match (&value.place, value.from) {
-                (Some(place), _) => place.clone(),
-                (None, Some(from)) => from.to_owned(),
+            let source = match (&value.location, value.source) {
+                (Some(location), _) => location.clone(),
+                (None, Some(source)) => source.to_owned(),
                 (None, None) => "not set".to_owned(),
             };
             let commands = if value.commands.is_empty() { "all".to_owned() } else { value.commands.join(", ") };
-            [value.name.clone(), value.value.clone().unwrap_or_else(|| "-".to_owned()), from, commands]
+            [value.name.clone(), value.value.clone().unwrap_or_else(|| "-".to_owned()), source, commands]
         })
         .collect();
-    let heads = [("SETTING", Side::Left), ("VALUE", Side::Left), ("FROM", Side::Left), ("COMMANDS", Side::Left)];
-    let head = in_force.file.as_ref().map_or_else(
-        || "No file is named: --config or RESTANTE_CONFIG names one.\n\n".to_owned(),
-        |file| format!("{file} is good. A command's options override all of this.\n\n"),
+    let columns =
+        [("SETTING", Align::Left), ("VALUE", Align::Left), ("SOURCE", Align::Left), ("COMMANDS", Align::Left)];
+    let head = effective.file.as_ref().map_or_else(
+        || "No config file. Set one with --config or RESTANTE_CONFIG.\n\n".to_owned(),
+        |file| format!("{file} is valid. Command-line flags override these values.\n\n"),
     );
-    head + &render(heads, &rows)
+    head + &render(columns, &rows)
 }

@@ -1,42 +1,42 @@
-//! Which settings there are: every option that may also be given by a variable of the environment. They are read off the
-//! command line's own definition, so that names, defaults, checks and descriptions are the same everywhere.
+//! The config schema: every flag that has an environment variable is a setting.
+//!
+//! The schema is derived from the clap definition, so names, defaults, validation and help cannot diverge.
 
 use std::collections::BTreeMap;
 
 use clap::{Arg, ArgAction, Command};
 
-/// One setting.
+/// A flag that can also be set in the environment or the config file.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// The option's name without dashes, which is the key in a file, too.
+    /// The long flag without `--`, which is also the key in the config file.
     pub name: String,
-    /// The variable of the environment.
+    /// The name of the environment variable.
     pub variable: String,
-    /// The commands that have it; empty if all have.
+    /// The commands that use the setting. Empty for global settings.
     pub commands: Vec<String>,
-    /// Under which heading `--help` has it.
+    /// The `--help` section that lists the flag.
     pub heading: String,
-    /// What it means, a sentence.
+    /// The flag's short help text.
     pub help: String,
-    /// What is in force unless anything is given.
     pub default: Option<String>,
-    /// It is on or off.
+    /// Whether the flag is a boolean.
     pub is_switch: bool,
     arg: Arg,
 }
 
-/// All settings of a command line, in the order of its help.
+/// Returns all settings of `command` and its subcommands, in help order.
 pub fn settings(command: &Command) -> Vec<Setting> {
     let mut all = Vec::new();
     collect(command, None, &mut all);
-    // One that several commands have is one setting.
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    // Merge flags that several subcommands share into one setting.
+    let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
     let mut settings: Vec<Setting> = Vec::new();
     for setting in all {
-        match places.get(&setting.name) {
-            Some(place) => settings[*place].commands.extend(setting.commands),
+        match indexes.get(&setting.name) {
+            Some(index) => settings[*index].commands.extend(setting.commands),
             None => {
-                places.insert(setting.name.clone(), settings.len());
+                indexes.insert(setting.name.clone(), settings.len());
                 settings.push(setting);
             }
         }
@@ -44,7 +44,7 @@ pub fn settings(command: &Command) -> Vec<Setting> {
     settings
 }
 
-fn collect(command: &Command, of: Option<&str>, into: &mut Vec<Setting>) {
+fn collect(command: &Command, parent: Option<&str>, into: &mut Vec<Setting>) {
     for arg in command.get_arguments().filter(|arg| is_setting(arg)) {
         let (Some(name), Some(variable)) = (arg.get_long(), arg.get_env()) else { continue };
         let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
@@ -54,8 +54,8 @@ fn collect(command: &Command, of: Option<&str>, into: &mut Vec<Setting>) {
         into.push(Setting {
             name: name.to_owned(),
             variable: variable.to_string_lossy().into_owned(),
-            commands: of.into_iter().map(str::to_owned).collect(),
-            heading: arg.get_help_heading().unwrap_or("The server").to_owned(),
+            commands: parent.into_iter().map(str::to_owned).collect(),
+            heading: arg.get_help_heading().unwrap_or("Server").to_owned(),
             help: arg.get_help().map(ToString::to_string).unwrap_or_default(),
             default,
             is_switch,
@@ -63,26 +63,24 @@ fn collect(command: &Command, of: Option<&str>, into: &mut Vec<Setting>) {
         });
     }
     for subcommand in command.get_subcommands() {
-        let name = of.map_or_else(|| subcommand.get_name().to_owned(), |of| format!("{of} {}", subcommand.get_name()));
+        let name = parent
+            .map_or_else(|| subcommand.get_name().to_owned(), |parent| format!("{parent} {}", subcommand.get_name()));
         collect(subcommand, Some(&name), into);
     }
 }
 
-/// The file itself is named by an option, and by nothing in the file.
+/// Excludes hidden flags, and `--config`, which a config file cannot set.
 fn is_setting(arg: &Arg) -> bool {
     arg.get_env().is_some() && !arg.is_hide_set() && arg.get_long() != Some("config")
 }
 
 impl Setting {
-    /// Whether the option takes that text.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Validates `value` with the flag's own parser, and returns clap's message on error.
     pub fn check(&self, value: &str) -> Result<(), String> {
         if self.is_switch {
             return match value {
                 "true" | "false" => Ok(()),
-                _ => Err(format!("{} is true or false, not {value:?}", self.name)),
+                _ => Err(format!("{} must be true or false, not {value:?}", self.name)),
             };
         }
         let arg = self.arg.clone().required(false).global(false);
@@ -97,7 +95,7 @@ impl Setting {
     }
 }
 
-/// The command line with `values` in the place of the defaults. Options and the environment still go before.
+/// Replaces the defaults of `command` with `values`. Flags and environment variables still take precedence.
 pub fn with_defaults(command: Command, values: &BTreeMap<String, String>) -> Command {
     let command = command.mut_args(|arg| match arg.get_long().and_then(|name| values.get(name)) {
         Some(value) if is_setting(&arg) => arg.required(false).default_value(value.clone()),

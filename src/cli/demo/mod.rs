@@ -1,4 +1,4 @@
-//! `restante demo`: the main job, set up and shown.
+//! `restante demo`: a self-checking failover demonstration.
 
 mod journal;
 mod narrator;
@@ -19,75 +19,74 @@ use super::output::Output;
 use super::values::Ports;
 use narrator::Narrator;
 
-/// Show what Restante is for: kill the leader under traffic, and count what the clients got.
+/// Run a failover demo: kill the leader under load and verify every message.
 ///
-/// Starts three servers, lets six clients send to each other across them, kills the leader with SIGKILL in the middle,
-/// brings it back, and ends with a table of what was sent, accepted, delivered, lost, doubled and out of order: counted
-/// from what the clients wrote down themselves. Exits with 8 if a count is off.
+/// Starts three servers and six clients that send to each other, kills the leader with SIGKILL, and restarts it. Then
+/// prints how many messages were sent, accepted, delivered, lost, duplicated and reordered, as recorded by the clients.
+/// Exits with 8 if verification fails.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante demo
-  restante demo --ports 9001,9002,9003 --messages 100000
-  restante demo --json | jq .counts                  the story goes to the standard error then")]
+ restante demo
+ restante demo --ports 9001,9002,9003 --messages 100000
+ restante demo --json | jq .counts                  progress goes to stderr")]
 pub struct Demo {
-    /// The three servers' ports on 127.0.0.1
+    /// Ports on 127.0.0.1 for the three servers
     #[arg(long, value_name = "PORTS", default_value = "8080,8081,8082")]
     ports: Ports,
-    /// How many messages the clients send to each other
+    /// Total number of messages to send
     #[arg(long, value_name = "N", default_value_t = 12_000, value_parser = clap::value_parser!(u64).range(60..=1_000_000))]
     messages: u64,
-    /// Where the servers keep their data and logs, to be looked at afterwards; must be empty [default: a temporary
-    /// directory, removed at the end]
+    /// Directory for the servers' data and logs; must be empty, and is kept afterwards [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     #[command(flatten)]
     output: Output,
 }
 
-/// Clients that play.
+/// Number of clients in the demo.
 pub const PLAYERS: usize = 6;
-/// Servers that they play on.
+/// Number of servers in the demo.
 pub const SERVERS: usize = 3;
 
 impl Demo {
-    /// Shows it.
-    ///
-    /// # Errors
-    /// A port is in use, the directory is not empty, Ctrl-C, or a count that is off.
+    /// Runs the demo and prints its report. Fails if verification fails.
     pub async fn run(&self) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         if self.ports.0.len() != SERVERS {
             let given = self.ports.0.len();
-            return Err(Failure::new(Exit::Usage, format!("--ports names {given} ports: the demo has three servers"))
-                .hint("Example: restante demo --ports 9001,9002,9003"));
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("--ports lists {given} ports, but the demo runs three servers"),
+            )
+            .hint("Example: restante demo --ports 9001,9002,9003"));
         }
         children::check_ports(&self.ports, "demo").await?;
-        let (data, temporary) = files::directory_for_data(self.data.as_deref(), "restante-demo-")?;
+        let (data, temporary) = files::data_directory(self.data.as_deref(), "restante-demo-")?;
         let mut narrator = Narrator::new(self.output.json);
         let mut servers = Servers::new(&self.ports, &data)?;
-        let shown = interrupt.or(stage::play(&mut servers, &mut narrator, self.messages)).await;
+        let outcome = interrupt.race(stage::run_scenario(&mut servers, &mut narrator, self.messages)).await;
         narrator.end_traffic();
-        // Whatever happened: no process and no directory stays behind.
+        // Always stop the servers, even after a failure or Ctrl-C.
         let stopping = async {
             let killed = servers.stop().await;
             if killed > 0 {
-                narrator.say(&format!("{killed} servers did not stop by themselves and were killed"));
+                narrator.say(&format!("{killed} servers did not stop in time and were killed"));
             }
         };
-        let again = tokio::select! {
+        let interrupted_again = tokio::select! {
             biased;
-            // Dropping the servers kills them.
+            // Ctrl-C skips the graceful stop; dropping the servers kills them.
             _ = interrupt.next() => true,
             () = stopping => false,
         };
         drop(servers);
-        let result = match shown {
-            Ok(_) if again => Err(Failure::interrupted()),
-            Ok(report) => self.output.print(&report, report::Report::text).and_then(|()| report.verdict()),
+        let result = match outcome {
+            Ok(_) if interrupted_again => Err(Failure::interrupted()),
+            Ok(report) => self.output.print(&report, report::Report::text).and_then(|()| report.check()),
             Err(failure) if failure.exit == Exit::Interrupted => {
-                let kept = if self.data.is_some() { "" } else { ", its temporary data removed" };
-                Err(Failure::new(failure.exit, format!("interrupted: the servers are stopped{kept}")))
+                let kept = if self.data.is_some() { "" } else { " and removed the temporary data" };
+                Err(Failure::new(failure.exit, format!("interrupted: stopped the servers{kept}")))
             }
             Err(failure) => Err(failure),
         };
@@ -95,7 +94,7 @@ impl Demo {
     }
 }
 
-/// Removes the temporary directory, unless it tells why a count is off.
+/// Removes the temporary directory, unless verification failed and it is needed for diagnosis.
 fn finish(
     result: Result<(), Failure>,
     temporary: Option<tempfile::TempDir>,
@@ -103,7 +102,7 @@ fn finish(
     narrator: &Narrator,
 ) -> Result<(), Failure> {
     let Some(temporary) = temporary else { return result };
-    if result.as_ref().is_err_and(|failure| failure.exit == Exit::CountsOff) {
+    if result.as_ref().is_err_and(|failure| failure.exit == Exit::VerificationFailed) {
         let _ = temporary.keep();
         narrator.line(&format!("The servers' logs and data are kept in {}", data.display()));
         return result;

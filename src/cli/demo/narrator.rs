@@ -1,4 +1,4 @@
-//! Tells the story: lines with the time in front, and a progress bar while traffic runs.
+//! Prints the demo's progress: timestamped lines, and a progress bar during traffic.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -8,37 +8,35 @@ use restante_runtime::Instant;
 
 use super::super::output::grouped;
 
-/// Writes the story's lines to the standard output, or to the standard error when the output is for a program.
+/// Writes progress to stdout, or to stderr when stdout is reserved for JSON.
 #[derive(Debug)]
 pub struct Narrator {
-    began: Instant,
+    started_at: Instant,
     to_stderr: bool,
     bar: Option<ProgressBar>,
-    /// Without a bar, a line at each quarter says how far it is.
+    /// Quarters of the traffic reported so far. Used when there is no progress bar.
     quarters: u64,
 }
 
 impl Narrator {
-    /// Begins now.
     pub fn new(to_stderr: bool) -> Self {
-        Self { began: runtime::now(), to_stderr, bar: None, quarters: 0 }
+        Self { started_at: runtime::now(), to_stderr, bar: None, quarters: 0 }
     }
 
-    /// When it began.
-    pub fn began(&self) -> Instant {
-        self.began
+    pub fn started_at(&self) -> Instant {
+        self.started_at
     }
 
-    /// Something happened.
+    /// Prints a line prefixed with the elapsed time.
     pub fn say(&self, text: &str) {
-        let at = self.began.elapsed().as_secs_f64();
+        let at = self.started_at.elapsed().as_secs_f64();
         self.line(&format!("{} {text}", console::style(format!("{at:6.2} s")).dim()));
     }
 
-    /// A line without the time.
+    /// Prints a line without a timestamp.
     pub fn line(&self, text: &str) {
         let write = || {
-            // The story goes on if nobody reads it any more: what was begun is to be cleaned up all the same.
+            // Ignore write errors, so the demo still cleans up if its output is closed.
             drop(if self.to_stderr { writeln!(io::stderr(), "{text}") } else { writeln!(io::stdout(), "{text}") });
         };
         match &self.bar {
@@ -47,7 +45,7 @@ impl Narrator {
         }
     }
 
-    /// Traffic of so many messages begins.
+    /// Shows a progress bar for `messages` deliveries, if the output is a terminal.
     pub fn begin_traffic(&mut self, messages: u64) {
         if !io::stdout().is_terminal() || !io::stderr().is_terminal() {
             return;
@@ -57,7 +55,7 @@ impl Narrator {
         self.bar = Some(ProgressBar::new(messages).with_style(style));
     }
 
-    /// So many of them were delivered.
+    /// Updates the progress bar. Without one, prints a line at each quarter.
     pub fn progress(&mut self, delivered: u64, of: u64) {
         if let Some(bar) = &self.bar {
             bar.set_position(delivered);
@@ -69,7 +67,7 @@ impl Narrator {
         }
     }
 
-    /// Traffic is over.
+    /// Removes the progress bar.
     pub fn end_traffic(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();

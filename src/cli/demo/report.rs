@@ -1,28 +1,28 @@
-//! How the demo ends: the table, and whether it is as it must be.
+//! The demo's final report.
 
 use restante_proto::client::Status;
 use serde::Serialize;
 
 use super::super::children::Server;
 use super::super::failure::{Exit, Failure};
-use super::super::output::{grouped, span};
-use super::super::table::{Side, render};
+use super::super::output::{grouped, human_duration};
+use super::super::table::{Align, render};
 use super::journal::{Awaited, Counts};
 use super::stage::Outage;
 
-/// How many errors are shown; a fault that shows a hundred times is known after a few.
-const SHOWN: usize = 5;
+/// Maximum number of errors in the text report.
+const MAX_ERRORS_SHOWN: usize = 5;
 
-/// How it ended.
+/// The outcome of the demo.
 #[derive(Debug, Serialize)]
 pub struct Report {
     ok: bool,
     counts: Counts,
-    /// The client that had the longest pause.
+    /// The 1-based number of the client with the longest pause.
     longest_pause_of: Option<usize>,
     killed: Killed,
-    servers: Vec<State>,
-    /// What clients complained of.
+    servers: Vec<ServerState>,
+    /// Errors that the clients reported.
     errors: Vec<String>,
 }
 
@@ -37,7 +37,7 @@ struct Killed {
 }
 
 #[derive(Debug, Serialize)]
-struct State {
+struct ServerState {
     name: String,
     port: u16,
     applied_index: u64,
@@ -46,25 +46,27 @@ struct State {
 }
 
 impl Report {
-    /// Of these.
     pub fn new(counts: Counts, outage: Outage, servers: &[Server], states: &[Status], mut errors: Vec<String>) -> Self {
-        // Lost by the cluster or only late: that is the first thing to know.
-        let waiting = states.iter().map(|status| status.waiting).max().unwrap_or(0);
-        errors.extend(counts.lost_by.iter().map(|(who, lost)| {
-            let (who, lost, waiting) = (who + 1, grouped(*lost), grouped(waiting));
-            format!("client {who} did not get {lost} accepted messages; the servers say that {waiting} wait in all")
+        // Include the servers' backlog, which distinguishes lost messages from late ones.
+        let backlog = states.iter().map(|status| status.backlog).max().unwrap_or(0);
+        errors.extend(counts.lost_by.iter().map(|(player, lost)| {
+            let (player, lost, backlog) = (player + 1, grouped(*lost), grouped(backlog));
+            format!(
+                "client {player} did not receive {lost} accepted messages; the servers report {backlog} \
+                 pending in total"
+            )
         }));
-        let state = |(server, status): (&Server, &Status)| State {
+        let state = |(server, status): (&Server, &Status)| ServerState {
             name: server.name.to_string(),
             port: server.port,
             applied_index: status.applied_index,
             digest: status.digest.map_or_else(|| "unknown".to_owned(), |digest| format!("{digest:016x}")),
         };
-        let servers: Vec<State> = servers.iter().zip(states).map(state).collect();
+        let servers: Vec<ServerState> = servers.iter().zip(states).map(state).collect();
         let equal = servers.iter().all(|server| server.digest == servers[0].digest);
         Self {
-            ok: counts.are_right() && equal && errors.is_empty(),
-            longest_pause_of: counts.longest_pause.map(|pause| pause.who + 1),
+            ok: counts.is_clean() && equal && errors.is_empty(),
+            longest_pause_of: counts.longest_pause.map(|pause| pause.player + 1),
             counts,
             killed: Killed {
                 server: outage.killed.to_string(),
@@ -79,35 +81,34 @@ impl Report {
         }
     }
 
-    /// For people.
     pub fn text(&self) -> String {
         let counts = &self.counts;
         let (pause, whose) = match counts.longest_pause {
             None => ("none".to_owned(), String::new()),
             Some(pause) => {
                 let what = match pause.waited_for {
-                    Awaited::Receipt => "a receipt",
+                    Awaited::PublishAck => "a publish ack",
                     Awaited::Delivery => "a delivery",
                 };
-                (span(pause.length), format!("  client {} waited for {what}", pause.who + 1))
+                (human_duration(pause.length), format!("  client {} waited for {what}", pause.player + 1))
             }
         };
-        let mut text = "\nCounted from what the clients wrote down:\n\n".to_owned();
+        let mut text = "\nResults, as recorded by the clients:\n\n".to_owned();
         let rows = [
             ("sent", counts.sent, None),
             ("accepted", counts.accepted, Some(counts.sent)),
             ("delivered", counts.delivered, Some(counts.accepted)),
             ("lost", counts.lost, Some(0)),
-            ("doubled", counts.doubled, Some(0)),
+            ("duplicated", counts.duplicated, Some(0)),
             ("out of order", counts.out_of_order, Some(0)),
-            ("altered", counts.altered, Some(0)),
+            ("corrupted", counts.corrupted, Some(0)),
         ];
-        for (what, number, expected) in rows {
-            let off = match expected.filter(|expected| *expected != number) {
-                Some(expected) => format!("  must be {}", grouped(expected)),
+        for (what, sequence, expected) in rows {
+            let off = match expected.filter(|expected| *expected != sequence) {
+                Some(expected) => format!("  expected {}", grouped(expected)),
                 None => String::new(),
             };
-            text.push_str(&format!("  {what:<14}{:>10}{off}\n", grouped(number)));
+            text.push_str(&format!("  {what:<14}{:>10}{off}\n", grouped(sequence)));
         }
         text.push_str(&format!("  {:<14}{pause:>10}{whose}\n\n", "longest pause"));
         let rows: Vec<_> = self
@@ -115,33 +116,34 @@ impl Report {
             .iter()
             .map(|s| [format!("  {}", s.name), s.port.to_string(), s.applied_index.to_string(), s.digest.clone()])
             .collect();
-        let heads =
-            [("  SERVER", Side::Left), ("PORT", Side::Right), ("APPLIED", Side::Right), ("STATE DIGEST", Side::Left)];
-        text.push_str(&render(heads, &rows));
+        let columns = [
+            ("  SERVER", Align::Left),
+            ("PORT", Align::Right),
+            ("APPLIED", Align::Right),
+            ("STATE DIGEST", Align::Left),
+        ];
+        text.push_str(&render(columns, &rows));
         if !self.errors.is_empty() {
             text.push('\n');
-            for error in self.errors.iter().take(SHOWN) {
+            for error in self.errors.iter().take(MAX_ERRORS_SHOWN) {
                 text.push_str(&format!("  {error}\n"));
             }
-            if let Some(more) = self.errors.len().checked_sub(SHOWN).filter(|more| *more > 0) {
+            if let Some(more) = self.errors.len().checked_sub(MAX_ERRORS_SHOWN).filter(|more| *more > 0) {
                 text.push_str(&format!("  and {more} more\n"));
             }
         }
         if self.ok {
-            text.push_str("\nNothing was lost, doubled or put out of order, and the servers' states are equal.\n");
+            text.push_str("\nNo messages were lost, duplicated or reordered, and all servers have the same state.\n");
         }
         text
     }
 
-    /// Whether it is as it must be.
-    ///
-    /// # Errors
-    /// It is not.
-    pub fn verdict(&self) -> Result<(), Failure> {
+    /// Fails if a count is wrong, the digests differ, or a client reported an error.
+    pub fn check(&self) -> Result<(), Failure> {
         if self.ok {
             return Ok(());
         }
-        Err(Failure::new(Exit::CountsOff, "a count is off: this is a fault of Restante, please report it"))
+        Err(Failure::new(Exit::VerificationFailed, "verification failed. This is a bug in Restante; please report it"))
     }
 }
 
@@ -182,8 +184,8 @@ mod tests {
 
     fn good() -> Counts {
         let longest_pause = Some(Pause {
-            who: 2,
-            waited_for: Awaited::Receipt,
+            player: 2,
+            waited_for: Awaited::PublishAck,
             length: Duration::from_millis(384),
             from: Duration::from_secs(1),
         });
@@ -191,36 +193,36 @@ mod tests {
     }
 
     #[test]
-    fn zeros_pass() {
+    fn clean_counts_pass() {
         let report = report(good());
-        assert!(report.verdict().is_ok());
+        assert!(report.check().is_ok());
         let text = report.text();
         assert!(text.contains("  sent              12,006\n"), "{text}");
         assert!(text.contains("  lost                   0\n"), "{text}");
-        assert!(text.contains("  longest pause     0.38 s  client 3 waited for a receipt\n"), "{text}");
+        assert!(text.contains("  longest pause     0.38 s  client 3 waited for a publish ack\n"), "{text}");
         assert!(text.contains("  b       8081       11  0000000000000abc\n"), "{text}");
-        assert!(text.contains("Nothing was lost"), "{text}");
+        assert!(text.contains("No messages were lost"), "{text}");
     }
 
     #[test]
-    fn a_count_that_is_off_is_named_and_fails() {
+    fn wrong_count_is_flagged_and_fails() {
         for counts in [
             Counts { lost: 1, delivered: 12_005, ..good() },
-            Counts { doubled: 1, ..good() },
+            Counts { duplicated: 1, ..good() },
             Counts { out_of_order: 1, ..good() },
-            Counts { altered: 1, ..good() },
+            Counts { corrupted: 1, ..good() },
             Counts { accepted: 12_005, ..good() },
         ] {
             let report = report(counts);
-            assert_eq!(report.verdict().unwrap_err().exit, Exit::CountsOff);
-            assert!(report.text().contains("must be"), "{}", report.text());
+            assert_eq!(report.check().unwrap_err().exit, Exit::VerificationFailed);
+            assert!(report.text().contains("expected"), "{}", report.text());
         }
     }
 
     #[test]
-    fn states_that_differ_fail() {
-        assert!(report_of(good(), [1, 1, 1]).verdict().is_ok());
-        assert!(report_of(good(), [1, 2, 1]).verdict().is_err());
+    fn differing_digests_fail() {
+        assert!(report_of(good(), [1, 1, 1]).check().is_ok());
+        assert!(report_of(good(), [1, 2, 1]).check().is_err());
     }
 
     #[test]

@@ -10,38 +10,41 @@ use clap::Args;
 use restante_client::StatusDetail;
 
 use super::failure::{Exit, Failure};
-use super::observe::{self, Asked};
+use super::observe::{self, StatusResult};
 use super::output::Output;
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 
-pub use text::{role, serves};
+pub use text::{role, serving};
 pub use view::{Server, View};
 
-/// A server that is down must not make everybody wait for as long as a request may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Caps the per-server timeout, so one unresponsive server does not delay the output by the full `--timeout`.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Show the servers: who leads, who lags, how their disks are, what was set aside, and what is wrong.
+/// Show cluster health: leader, replication lag, disks, quarantined data and problems.
 ///
-/// Every server is asked for itself. When there is no leader, it says who cannot reach whom, and exits with 4.
+/// Each server is queried directly. If there is no leader, the command lists which servers cannot reach each other and
+/// exits with 4.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-SERVES tells how many clients a server serves, or that it is drained. LAG is how many entries it lacks, as the
-leader knows it. INCARNATION is the Raft id of the server's disk: another one, once it has another disk.
+Columns:
+ SERVING   number of connected clients, or whether the server is drained
+ LAG       log entries behind the leader
+ REPLICA   Raft id of the server's disk; changes when the disk is replaced
 
 Examples:
-  restante status
-  restante status --watch                                        until Ctrl-C
-  restante status --json | jq -r .leader
-  restante status --digest                                       are the states equal?
-  until restante status >/dev/null 2>&1; do sleep 0.1; done      wait until there is a leader")]
+ restante status
+ restante status --watch                                        refresh until Ctrl-C
+ restante status --json | jq -r .leader
+ restante status --digest                                       compare the servers' states
+ until restante status >/dev/null 2>&1; do sleep 0.1; done      wait for a leader")]
 pub struct Status {
-    /// Look again and again, until Ctrl-C: in place on a terminal; else print what has changed, when it has
+    /// Refresh until Ctrl-C. If stdout is not a terminal, print the status whenever it changes
     #[arg(long)]
     watch: bool,
-    /// How often to look again
+    /// Refresh interval
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = super::values::duration, requires = "watch")]
     interval: Duration,
-    /// Compute a digest of each server's state: equal where the same entries were applied. It reads the whole state
+    /// Show a digest of each server's state, which is equal at equal applied indexes. Reads the entire state
     #[arg(long)]
     digest: bool,
     #[command(flatten)]
@@ -49,15 +52,12 @@ pub struct Status {
 }
 
 impl Status {
-    /// Shows the servers.
-    ///
-    /// # Errors
-    /// No server answers, or there is no leader.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    /// Prints the status. Fails if no server is reachable or there is no leader.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         if self.watch {
-            return watch::watch(self.output, self.interval, || self.look(reach)).await;
+            return watch::watch(self.output, self.interval, || self.fetch_view(connection)).await;
         }
-        let view = self.look(reach).await?;
+        let view = self.fetch_view(connection).await?;
         self.output.print(&view, text::text)?;
         match view.leader {
             Some(_) => Ok(()),
@@ -65,29 +65,28 @@ impl Status {
         }
     }
 
-    async fn look(&self, reach: &Reach) -> Result<View, Failure> {
-        look(reach, StatusDetail { disk: true, digest: self.digest }).await
+    async fn fetch_view(&self, connection: &ConnectArgs) -> Result<View, Failure> {
+        fetch_view(connection, StatusDetail { disk: true, digest: self.digest }).await
     }
 }
 
-/// The cluster as its servers see it now.
-///
-/// # Errors
-/// No server answers.
-pub async fn look(reach: &Reach, detail: StatusDetail) -> Result<View, Failure> {
-    let patience = if detail.digest { reach.timeout } else { reach.timeout.min(PATIENCE) };
-    let asked = observe::survey(&reach.servers.0, patience, detail).await;
-    if asked.iter().all(|asked| asked.answer.is_err()) {
-        return Err(nobody_answers(&asked));
+/// Queries all servers and merges their statuses. Fails if none is reachable.
+pub async fn fetch_view(connection: &ConnectArgs, detail: StatusDetail) -> Result<View, Failure> {
+    let timeout = if detail.digest { connection.timeout } else { connection.timeout.min(STATUS_TIMEOUT) };
+    let results = observe::survey(&connection.servers.0, timeout, detail).await;
+    if results.iter().all(|results| results.status.is_err()) {
+        return Err(unreachable_failure(&results));
     }
-    Ok(view::view(&asked))
+    Ok(view::view(&results))
 }
 
-fn nobody_answers(asked: &[Asked]) -> Failure {
-    let tried: Vec<String> = asked
+fn unreachable_failure(results: &[StatusResult]) -> Failure {
+    let tried: Vec<String> = results
         .iter()
-        .map(|asked| format!("{}: {}", asked.address, asked.answer.as_ref().err().map_or("", |e| e)))
+        .map(|results| format!("{}: {}", results.address, results.status.as_ref().err().map_or("", |e| e)))
         .collect();
-    Failure::new(Exit::Unavailable, "no server answers")
-        .hint(format!("{}\nIs the cluster running? --servers names other servers.", tried.join("\n")))
+    Failure::new(Exit::Unavailable, "no server is reachable").hint(format!(
+        "{}\nCheck that the cluster is running, or choose other servers with --servers.",
+        tried.join("\n")
+    ))
 }

@@ -1,106 +1,104 @@
-//! The cluster, put together from what its servers say.
+//! Merges the statuses of individual servers into one view of the cluster.
 
 use restante_client::{DiskCondition, DiskStatus, Status as Answer};
 use serde::Serialize;
 
-use super::super::observe::Asked;
+use super::super::observe::StatusResult;
 
-/// The cluster, put together from what its servers say.
+/// The cluster's status, as printed by `--json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct View {
     pub cluster: Option<String>,
     pub leader: Option<String>,
     pub term: u64,
     pub clients: u64,
-    pub waiting: u64,
+    pub backlog: u64,
     pub servers: Vec<Server>,
     pub problems: Vec<String>,
 }
 
-/// One server; all but name and address is unknown when it does not answer.
+/// One server's status. For an unreachable server, only what its peers report is filled in.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Server {
     pub name: Option<String>,
     pub address: String,
-    pub answers: bool,
+    pub reachable: bool,
     pub role: Option<String>,
     pub leader: Option<String>,
     pub term: Option<u64>,
-    pub incarnation: Option<u64>,
+    pub replica_id: Option<u64>,
     pub voter: Option<bool>,
     pub last_index: Option<u64>,
     pub committed_index: Option<u64>,
     pub applied_index: Option<u64>,
     pub lag: Option<u64>,
-    /// In hexadecimal; equal on servers that applied the same entries. Only if it was asked for.
+    /// The state digest in hexadecimal, if requested. Equal on servers that applied the same entries.
     pub digest: Option<String>,
     pub checkpoint_index: Option<u64>,
     pub log_bytes: Option<u64>,
-    /// It serves no clients and does not lead.
+    /// Whether an operator has drained the server.
     pub drained: bool,
-    /// Whether it serves clients now.
-    pub serves: Option<bool>,
-    /// Clients that it serves.
+    /// Whether the server currently accepts clients.
+    pub serving: Option<bool>,
+    /// Number of connected clients.
     pub sessions: Option<u64>,
     pub disk: Option<Disk>,
 }
 
-/// The disk of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Disk {
-    pub place: String,
+    pub path: String,
     /// `good`, `full`, `hangs` or `damaged`.
     pub condition: &'static str,
-    /// What is damaged.
     pub damage: Option<String>,
     pub free_bytes: Option<u64>,
     pub checkpoint_bytes: u64,
-    pub quarantine: Vec<SetAside>,
+    pub quarantine: Vec<Quarantined>,
 }
 
-/// Data that was set aside.
+/// A quarantined copy of a server's data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct SetAside {
-    /// Below `quarantine/` in the data directory.
+pub struct Quarantined {
+    /// Relative to `quarantine/` in the data directory.
     pub directory: String,
     pub unix_ms: Option<u64>,
     pub reason: String,
 }
 
 impl View {
-    /// A server by its name.
     pub fn server(&self, name: &str) -> Option<&Server> {
         self.servers.iter().find(|server| server.name.as_deref() == Some(name))
     }
 }
 
-/// Puts together what the servers said.
-pub fn view(asked: &[Asked]) -> View {
-    let answers: Vec<&Answer> = asked.iter().filter_map(|asked| asked.answer.as_ref().ok()).collect();
-    // A server that was cut off may not know that another one leads; one with a newer term does. One that leads but
-    // hears from nobody names no leader.
-    let newest = answers.iter().copied().max_by_key(|a| (a.term, a.leader.is_some(), a.applied_index));
+/// Merges the query results and derives the list of problems.
+pub fn view(results: &[StatusResult]) -> View {
+    let statuses: Vec<&Answer> = results.iter().filter_map(|results| results.status.as_ref().ok()).collect();
+    // Trust the newest term, because a partitioned server may report an outdated leader. An isolated leader reports no
+    // leader.
+    let newest = statuses.iter().copied().max_by_key(|a| (a.term, a.leader.is_some(), a.applied_index));
     let leader = newest.and_then(|a| a.leader.clone());
-    let leading = answers.iter().copied().find(|a| a.role == "leader" && Some(&a.server) == leader.as_ref());
+    let leading = statuses.iter().copied().find(|a| a.role == "leader" && Some(&a.server) == leader.as_ref());
 
     let mut servers: Vec<Server> = Vec::new();
     let mut problems = Vec::new();
-    for Asked { address, answer } in asked {
-        // The leader knows best.
-        let tables = leading.into_iter().chain(answers.iter().copied());
+    for StatusResult { address, status: answer } in results {
+        // Prefer the leader's member list, which is the most current.
+        let tables = leading.into_iter().chain(statuses.iter().copied());
         let row = tables.flat_map(|a| &a.servers).find(|row| row.server.address == *address);
         match answer {
-            Ok(answer) => servers.push(Server::of(answer, address, leading)),
+            Ok(answer) => servers.push(Server::new(answer, address, leading)),
             Err(reason) => {
                 let name = row.map(|row| row.server.name.to_string());
-                // Where the cluster has no server none is missed: --servers names three unless it is given.
+                // An unreachable non-member is not a problem: the default `--servers` lists three addresses for any
+                // cluster size.
                 if name.is_some() || leader.is_none() {
-                    problems.push(format!("{} does not answer here: {reason}", name.as_deref().unwrap_or(address)));
+                    problems.push(format!("{} is unreachable: {reason}", name.as_deref().unwrap_or(address)));
                 }
                 servers.push(Server {
                     name,
                     address: address.clone(),
-                    incarnation: row.and_then(|row| row.incarnation),
+                    replica_id: row.and_then(|row| row.replica_id),
                     voter: row.map(|row| row.voter),
                     lag: row.and_then(|row| row.lag),
                     drained: row.is_some_and(|row| row.drained),
@@ -110,23 +108,25 @@ pub fn view(asked: &[Asked]) -> View {
         }
     }
     servers.sort_by(|one, other| (&one.name, &one.address).cmp(&(&other.name, &other.address)));
-    for answer in &answers {
-        // A server that has words for it has said more than its table does.
+    for answer in &statuses {
+        // Derive broken links from the member list only if the server reports no problems itself.
         if leader.is_none() && answer.problems.is_empty() {
             for row in answer.servers.iter().filter(|row| !row.reachable && row.server.name != answer.server) {
                 let reason = row.problem.as_ref().map_or(String::new(), |problem| format!(": {problem}"));
                 problems.push(format!("{} cannot reach {}{reason}", answer.server, row.server.name));
             }
         }
-        problems.extend(answer.problems.iter().map(|problem| format!("{} says: {problem}", answer.server)));
+        problems.extend(answer.problems.iter().map(|problem| format!("{} reports: {problem}", answer.server)));
     }
     if leader.is_none() {
         let voters = newest.map_or(0, |a| a.servers.iter().filter(|row| row.voter).count());
         if voters > 0 {
-            let live = answers.iter().filter(|a| a.role != "learner" && a.role != "joining").count();
+            let live = statuses.iter().filter(|a| a.role != "learner" && a.role != "joining").count();
             let needed = voters / 2 + 1;
-            problems
-                .push(format!("a leader needs {needed} of {voters} servers that reach each other; {live} answer here"));
+            problems.push(format!(
+                "electing a leader needs {needed} of {voters} servers connected to each other; {live} \
+                     reachable from here"
+            ));
         }
     }
     View {
@@ -134,32 +134,32 @@ pub fn view(asked: &[Asked]) -> View {
         leader: leader.map(|name| name.to_string()),
         term: newest.map_or(0, |a| a.term),
         clients: newest.map_or(0, |a| a.clients),
-        waiting: newest.map_or(0, |a| a.waiting),
+        backlog: newest.map_or(0, |a| a.backlog),
         servers,
         problems,
     }
 }
 
 impl Server {
-    fn of(answer: &Answer, address: &str, leading: Option<&Answer>) -> Self {
+    fn new(answer: &Answer, address: &str, leading: Option<&Answer>) -> Self {
         let own = |a: &Answer| a.servers.iter().find(|row| row.server.name == answer.server).cloned();
         let row = own(leading.unwrap_or(answer));
-        // The answers are of different moments: a leader that speaks of the disk that this server had before says nothing of the
-        // one that it has now.
-        let of_this_disk = row.clone().filter(|row| row.incarnation == answer.incarnation);
-        let lag = leading.map(|leading| match of_this_disk.as_ref().and_then(|row| row.lag) {
+        // The statuses are taken at different times. Ignore the leader's row if it still describes the server's
+        // previous replica.
+        let same_replica = row.clone().filter(|row| row.replica_id == answer.replica_id);
+        let lag = leading.map(|leading| match same_replica.as_ref().and_then(|row| row.lag) {
             Some(lag) => lag,
             None => leading.committed_index.saturating_sub(answer.applied_index),
         });
         Self {
             name: Some(answer.server.to_string()),
             address: address.to_owned(),
-            answers: true,
+            reachable: true,
             role: Some(answer.role.clone()),
             leader: answer.leader.as_ref().map(ToString::to_string),
             term: Some(answer.term),
-            incarnation: answer.incarnation,
-            voter: row.as_ref().map(|_| of_this_disk.is_some_and(|row| row.voter)),
+            replica_id: answer.replica_id,
+            voter: row.as_ref().map(|_| same_replica.is_some_and(|row| row.voter)),
             last_index: Some(answer.last_index),
             committed_index: Some(answer.committed_index),
             applied_index: Some(answer.applied_index),
@@ -168,31 +168,31 @@ impl Server {
             checkpoint_index: Some(answer.checkpoint_index),
             log_bytes: Some(answer.log_bytes),
             drained: row.is_some_and(|row| row.drained),
-            serves: Some(answer.serves),
+            serving: Some(answer.ready),
             sessions: Some(answer.sessions),
-            disk: answer.disk.as_ref().map(Disk::of),
+            disk: answer.disk.as_ref().map(Disk::new),
         }
     }
 }
 
 impl Disk {
-    fn of(disk: &DiskStatus) -> Self {
+    fn new(disk: &DiskStatus) -> Self {
         let damage = match &disk.condition {
             DiskCondition::Damaged(reason) => Some(reason.clone()),
             _ => None,
         };
-        let set_aside = disk.quarantine.iter().map(|it| SetAside {
-            directory: it.directory.clone(),
-            unix_ms: it.unix_ms,
-            reason: it.reason.clone(),
+        let quarantined = disk.quarantine.iter().map(|entry| Quarantined {
+            directory: entry.directory.clone(),
+            unix_ms: entry.unix_ms,
+            reason: entry.reason.clone(),
         });
         Self {
-            place: disk.place.clone(),
+            path: disk.path.clone(),
             condition: disk.condition.name(),
             damage,
             free_bytes: disk.free_bytes,
             checkpoint_bytes: disk.checkpoint_bytes,
-            quarantine: set_aside.collect(),
+            quarantine: quarantined.collect(),
         }
     }
 }
@@ -203,88 +203,93 @@ mod tests {
     use super::super::text::text;
     use super::*;
 
-    fn answered(server: &str, role: &str, leader: Option<&str>, reaches: &[&str]) -> Asked {
-        Asked { address: address(server), answer: Ok(status(server, role, leader, reaches)) }
+    fn responding(server: &str, role: &str, leader: Option<&str>, reaches: &[&str]) -> StatusResult {
+        StatusResult { address: address(server), status: Ok(status(server, role, leader, reaches)) }
     }
 
-    fn silent(server: &str) -> Asked {
-        Asked { address: address(server), answer: Err("connection refused".to_owned()) }
+    fn unreachable(server: &str) -> StatusResult {
+        StatusResult { address: address(server), status: Err("connection refused".to_owned()) }
     }
 
     #[test]
-    fn the_leader_is_the_newest_terms() {
-        let mut old = answered("a", "leader", Some("a"), &["a"]);
-        if let Ok(status) = &mut old.answer {
+    fn leader_comes_from_the_newest_term() {
+        let mut old = responding("a", "leader", Some("a"), &["a"]);
+        if let Ok(status) = &mut old.status {
             status.term = 2;
         }
         let all = ["a", "b", "c"];
-        let view = view(&[old, answered("b", "leader", Some("b"), &all), answered("c", "follower", Some("b"), &all)]);
+        let view =
+            view(&[old, responding("b", "leader", Some("b"), &all), responding("c", "follower", Some("b"), &all)]);
         assert_eq!(view.leader.as_deref(), Some("b"));
         assert_eq!(view.term, 3);
-        assert!(text(&view).starts_with("b leads, in term 3; 6 clients, 2 messages wait"), "{}", text(&view));
+        assert!(text(&view).starts_with("b is the leader in term 3; 6 clients, 2 pending messages"), "{}", text(&view));
     }
 
     #[test]
-    fn a_leader_that_hears_from_nobody_leads_nobody() {
-        let view = view(&[answered("a", "leader", None, &["a"]), silent("b"), silent("c")]);
+    fn isolated_leader_is_not_reported_as_leader() {
+        let view = view(&[responding("a", "leader", None, &["a"]), unreachable("b"), unreachable("c")]);
         assert_eq!(view.leader, None);
-        assert!(text(&view).contains("leader, cut off"), "{}", text(&view));
+        assert!(text(&view).contains("leader, isolated"), "{}", text(&view));
     }
 
     #[test]
-    fn without_a_leader_it_says_who_cannot_reach_whom() {
-        let view = view(&[answered("a", "candidate", None, &["a"]), silent("b"), silent("c")]);
+    fn without_a_leader_broken_links_are_listed() {
+        let view = view(&[responding("a", "candidate", None, &["a"]), unreachable("b"), unreachable("c")]);
         assert_eq!(view.leader, None);
         assert_eq!(
             view.problems,
             [
-                "b does not answer here: connection refused",
-                "c does not answer here: connection refused",
+                "b is unreachable: connection refused",
+                "c is unreachable: connection refused",
                 "a cannot reach b: connection refused",
                 "a cannot reach c: connection refused",
-                "a leader needs 2 of 3 servers that reach each other; 1 answer here",
+                "electing a leader needs 2 of 3 servers connected to each other; 1 reachable from here",
             ]
         );
-        assert_eq!(view.servers[1].name.as_deref(), Some("b"), "the others know the silent one's name");
-        assert!(!view.servers[1].answers);
+        assert_eq!(view.servers[1].name.as_deref(), Some("b"), "the name comes from a peer's member list");
+        assert!(!view.servers[1].reachable);
     }
 
     #[test]
-    fn with_a_leader_an_unreachable_server_is_told_once() {
-        let reach = ["a", "b"];
+    fn with_a_leader_unreachable_server_is_listed_once() {
+        let peers = ["a", "b"];
         let view = view(&[
-            answered("a", "leader", Some("a"), &reach),
-            answered("b", "follower", Some("a"), &reach),
-            silent("c"),
+            responding("a", "leader", Some("a"), &peers),
+            responding("b", "follower", Some("a"), &peers),
+            unreachable("c"),
         ]);
-        assert_eq!(view.problems, ["c does not answer here: connection refused"]);
+        assert_eq!(view.problems, ["c is unreachable: connection refused"]);
     }
 
     #[test]
-    fn nobody_is_missed_where_the_cluster_has_no_server() {
-        let nobody = || Asked { address: "127.0.0.1:9".to_owned(), answer: Err("connection refused".to_owned()) };
+    fn non_member_address_is_not_a_problem() {
+        let non_member =
+            || StatusResult { address: "127.0.0.1:9".to_owned(), status: Err("connection refused".to_owned()) };
         let with = |leader| {
-            let all = ["a", "b", "c"].map(|name| answered(name, "follower", leader, &["a", "b", "c"]));
-            view(&all.into_iter().chain([nobody()]).collect::<Vec<_>>())
+            let all = ["a", "b", "c"].map(|name| responding(name, "follower", leader, &["a", "b", "c"]));
+            view(&all.into_iter().chain([non_member()]).collect::<Vec<_>>())
         };
         assert_eq!((with(Some("a")).problems, with(Some("a")).servers.len()), (Vec::new(), 4));
-        assert!(with(None).problems[0].starts_with("127.0.0.1:9 does not answer here"), "who is there is not known");
+        assert!(
+            with(None).problems[0].starts_with("127.0.0.1:9 is unreachable"),
+            "membership is uncertain without a leader"
+        );
     }
 
     #[test]
-    fn what_the_leader_says_of_a_servers_disk_before_is_not_said_of_the_one_it_has_now() {
+    fn stale_replica_info_from_leader_is_ignored() {
         let all = ["a", "b", "c"];
         let new_disk = |leader_knows: bool| {
             let [mut a, mut b] =
-                [("a", "leader"), ("b", "learner")].map(|(name, role)| answered(name, role, Some("a"), &all));
-            if let (Ok(a), Ok(b)) = (&mut a.answer, &mut b.answer) {
-                a.servers.iter_mut().for_each(|row| (row.incarnation, row.voter, row.lag) = (Some(2), true, Some(0)));
-                b.incarnation = Some(if leader_knows { 2 } else { 77 });
+                [("a", "leader"), ("b", "learner")].map(|(name, role)| responding(name, role, Some("a"), &all));
+            if let (Ok(a), Ok(b)) = (&mut a.status, &mut b.status) {
+                a.servers.iter_mut().for_each(|row| (row.replica_id, row.voter, row.lag) = (Some(2), true, Some(0)));
+                b.replica_id = Some(if leader_knows { 2 } else { 77 });
                 (a.committed_index, b.applied_index) = (500, 20);
             }
-            let view = view(&[a, b, silent("c")]);
-            let b = view.server("b").expect("it answered");
-            (b.incarnation, b.voter, b.lag)
+            let view = view(&[a, b, unreachable("c")]);
+            let b = view.server("b").expect("b responded");
+            (b.replica_id, b.voter, b.lag)
         };
         assert_eq!(new_disk(true), (Some(2), Some(true), Some(0)));
         assert_eq!(new_disk(false), (Some(77), Some(false), Some(480)));

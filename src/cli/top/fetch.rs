@@ -1,4 +1,4 @@
-//! What the servers say of themselves, by HTTP.
+//! Fetches each server's status over HTTP.
 
 use std::time::Duration;
 
@@ -8,10 +8,9 @@ use serde::Deserialize;
 use super::super::http;
 use restante_runtime as runtime;
 
-/// Largest answer that is taken, in bytes.
-const ANSWER: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// What of a status is shown. See `/v1/docs` for the rest.
+/// The fields of `GET /v1/status` that `top` shows.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Status {
     pub server: String,
@@ -21,8 +20,8 @@ pub struct Status {
     pub term: u64,
     pub applied_index: u64,
     pub clients: u64,
-    pub waiting: u64,
-    pub waiting_bytes: u64,
+    pub backlog: u64,
+    pub backlog_bytes: u64,
     pub sessions: u64,
     pub log_bytes: u64,
     pub disk: Option<Disk>,
@@ -31,7 +30,6 @@ pub struct Status {
     pub counts: Counts,
 }
 
-/// See [`Status`].
 #[derive(Debug, Clone, Deserialize)]
 pub struct Disk {
     pub condition: String,
@@ -39,7 +37,6 @@ pub struct Disk {
     pub checkpoint_bytes: u64,
 }
 
-/// See [`Status`].
 #[derive(Debug, Clone, Deserialize)]
 pub struct Server {
     pub name: String,
@@ -48,36 +45,35 @@ pub struct Server {
     pub drained: bool,
 }
 
-/// See [`Status`].
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Counts {
     pub uptime_ms: u64,
     pub accepted: u64,
     pub delivered: u64,
-    pub acknowledged: u64,
+    pub acked: u64,
     pub received_bytes: u64,
     pub sent_bytes: u64,
 }
 
-/// What came of asking a server.
-pub type Answer = Result<Status, String>;
+/// A server's status, or the reason why the request failed.
+pub type FetchResult = Result<Status, String>;
 
-/// Asks all of them at once.
-pub async fn fetch_all(addresses: &[String], patience: Duration) -> Vec<(String, Answer)> {
+/// Queries all addresses concurrently.
+pub async fn fetch_all(addresses: &[String], timeout: Duration) -> Vec<(String, FetchResult)> {
     let each = addresses.iter().map(|address| async move {
-        let answer = match runtime::timeout(patience, fetch(address)).await {
+        let answer = match runtime::timeout(timeout, fetch(address)).await {
             Ok(answer) => answer,
-            Err(_) => Err("does not answer".to_owned()),
+            Err(_) => Err("timed out".to_owned()),
         };
         (address.clone(), answer)
     });
     join_all(each).await
 }
 
-async fn fetch(address: &str) -> Answer {
-    let (status, body) = http::get(address, "/v1/status", ANSWER).await?;
+async fn fetch(address: &str) -> FetchResult {
+    let (status, body) = http::get(address, "/v1/status", RESPONSE_BYTES_MAX).await?;
     if !status.is_success() {
-        return Err(format!("answers {status}"));
+        return Err(format!("returned {status}"));
     }
-    serde_json::from_slice(&body).map_err(|error| format!("is of another version: {error}"))
+    serde_json::from_slice(&body).map_err(|error| format!("invalid response, possibly from another version: {error}"))
 }

@@ -1,4 +1,4 @@
-//! `restante top`: the cluster at a glance, in a terminal.
+//! `restante top`: a live cluster dashboard in the terminal.
 
 mod draw;
 mod fetch;
@@ -16,68 +16,64 @@ use self::view::View;
 use super::failure::{Exit, Failure};
 use super::interrupt::Interrupt;
 use super::output;
-use super::reach::Reach;
+use super::reach::ConnectArgs;
 use restante_runtime as runtime;
 
-/// A server that is down must not make everybody wait for as long as a request may take.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Columns of a frame that is printed as text.
-const WIDTH: u16 = 140;
+/// Caps the per-server timeout, so one unresponsive server does not delay a refresh by the full `--timeout`.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Width in columns of the plain-text output.
+const TEXT_WIDTH: u16 = 140;
 
-/// Show the cluster at a glance, until q or Ctrl-C: what is accepted and delivered, who leads, who lags, what is wrong.
+/// Show a live dashboard: message rates, leader, replication lag and problems.
 ///
-/// It is the console, which every server has at its address, for a terminal. Rates are sums over the servers that
-/// answer.
+/// This is the terminal counterpart of the web console. Rates are summed over the reachable servers.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-Keys: q, Esc or Ctrl-C ends it.
+Press q, Esc or Ctrl-C to quit.
 
 Examples:
-  restante top
-  restante top --interval 5s
-  restante top --once                  one look, as text: the rates are those of one interval")]
+ restante top
+ restante top --interval 5s
+ restante top --once                  print one frame as text")]
 pub struct Top {
-    /// How often to look
+    /// Refresh interval
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = super::values::duration)]
     interval: Duration,
-    /// Look twice, print what is to be seen, and end
+    /// Measure rates over one interval, print them as text, and exit
     #[arg(long)]
     once: bool,
 }
 
 impl Top {
-    /// Shows the cluster until it is ended.
-    ///
-    /// # Errors
-    /// The terminal's; with `--once`, that no server answers.
-    pub async fn run(&self, reach: &Reach) -> Result<(), Failure> {
+    /// Runs the dashboard until the user quits. Prints a single frame with `--once`, or if stdout is not a terminal.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let interval = self.interval.max(Duration::from_millis(100));
-        let patience = reach.timeout.min(PATIENCE);
-        let mut view = View::new(reach.servers.0.clone());
+        let timeout = connection.timeout.min(STATUS_TIMEOUT);
+        let mut view = View::new(connection.servers.0.clone());
         if self.once || !io::stdout().is_terminal() {
-            self.look(&mut view, patience).await;
-            if view.answering() == 0 {
-                return Err(Failure::new(Exit::Unavailable, "no server answers")
-                    .hint("Is the cluster running? --servers names other servers."));
+            self.refresh(&mut view, timeout).await;
+            if view.reachable_count() == 0 {
+                return Err(Failure::new(Exit::Unavailable, "no server is reachable")
+                    .hint("Check that the cluster is running, or choose other servers with --servers."));
             }
             runtime::sleep(interval).await;
-            self.look(&mut view, patience).await;
+            self.refresh(&mut view, timeout).await;
             return output::print(&as_text(&view)?);
         }
         let mut interrupt = Interrupt::new()?;
-        let mut terminal = ratatui::try_init().map_err(|error| of_terminal(&error))?;
+        let mut terminal = ratatui::try_init().map_err(|error| terminal_failure(&error))?;
         let ended = tokio::select! {
             biased;
             _ = interrupt.next() => Ok(()),
-            ended = self.show(&mut terminal, &mut view, interval, patience) => ended,
+            ended = self.show(&mut terminal, &mut view, interval, timeout) => ended,
         };
         ratatui::restore();
         ended
     }
 
-    async fn look(&self, view: &mut View, patience: Duration) {
-        let answers = fetch::fetch_all(&view.addresses(), patience).await;
-        view.take(answers, runtime::now());
+    async fn refresh(&self, view: &mut View, timeout: Duration) {
+        let answers = fetch::fetch_all(&view.addresses(), timeout).await;
+        view.update(answers, runtime::now());
     }
 
     async fn show(
@@ -85,20 +81,20 @@ impl Top {
         terminal: &mut ratatui::DefaultTerminal,
         view: &mut View,
         interval: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Failure> {
         loop {
             let next = runtime::now() + interval;
-            self.look(view, patience).await;
-            terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| of_terminal(&error))?;
+            self.refresh(view, timeout).await;
+            terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| terminal_failure(&error))?;
             loop {
                 let left = next.saturating_duration_since(runtime::now());
-                // On a thread of its own, or a signal would not be noticed meanwhile.
+                // Poll on a blocking thread, so signals are still handled while waiting for a key.
                 let pressed = runtime::blocking(move || event::poll(left)).await;
-                if !pressed.map_err(|error| of_terminal(&error))? {
+                if !pressed.map_err(|error| terminal_failure(&error))? {
                     break;
                 }
-                match event::read().map_err(|error| of_terminal(&error))? {
+                match event::read().map_err(|error| terminal_failure(&error))? {
                     Event::Key(key) if key.kind == KeyEventKind::Press => {
                         let interrupted =
                             key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
@@ -107,7 +103,7 @@ impl Top {
                         }
                     }
                     Event::Resize(..) => {
-                        terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| of_terminal(&error))?;
+                        terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| terminal_failure(&error))?;
                     }
                     _ => {}
                 }
@@ -116,11 +112,11 @@ impl Top {
     }
 }
 
-/// One frame as text, for those who have no terminal.
+/// Renders one frame as plain text.
 fn as_text(view: &View) -> Result<String, Failure> {
-    let size = (WIDTH, draw::height(view));
-    let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).map_err(|_| unreachable_backend())?;
-    terminal.draw(|frame| draw::draw(frame, view)).map_err(|_| unreachable_backend())?;
+    let size = (TEXT_WIDTH, draw::height(view));
+    let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).map_err(|_| render_failure())?;
+    terminal.draw(|frame| draw::draw(frame, view)).map_err(|_| render_failure())?;
     let buffer = terminal.backend().buffer();
     let mut text = String::new();
     for row in buffer.content().chunks(usize::from(size.0)) {
@@ -131,11 +127,11 @@ fn as_text(view: &View) -> Result<String, Failure> {
     Ok(text)
 }
 
-fn unreachable_backend() -> Failure {
-    Failure::new(Exit::Failed, "a frame cannot be drawn")
+fn render_failure() -> Failure {
+    Failure::new(Exit::Failed, "cannot render the dashboard")
 }
 
-fn of_terminal(error: &io::Error) -> Failure {
+fn terminal_failure(error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot use the terminal: {error}"))
-        .hint("`restante top --once` needs none, and `restante status --watch` does with less.")
+        .hint("Use `restante top --once` or `restante status --watch` instead.")
 }

@@ -1,130 +1,130 @@
-//! The cluster as it is shown: put together from what its servers say, with rates out of two looks. Pure.
+//! The model behind `restante top`: merges server statuses and derives rates from consecutive samples. Does no I/O.
 
 use std::time::Duration;
 
 use restante_runtime::Instant;
 
-use super::fetch::{Answer, Counts, Status};
+use super::fetch::{Counts, FetchResult, Status};
 
-/// Looks that are remembered, for the line of the last minute.
-const HISTORY: usize = 120;
+/// Number of samples kept for the throughput graph.
+const HISTORY_SAMPLES: usize = 120;
 
-/// See the module.
+/// The known servers and the recent throughput.
 #[derive(Debug)]
 pub struct View {
     pub servers: Vec<Server>,
-    /// Messages accepted a second, the latest last.
+    /// Messages accepted per second, oldest sample first.
     pub history: Vec<u64>,
     last: Option<Instant>,
 }
 
-/// A server.
+/// A server's latest status and rates.
 #[derive(Debug)]
 pub struct Server {
     pub address: String,
     pub name: Option<String>,
-    pub answer: Answer,
+    pub status: FetchResult,
     pub rates: Rates,
-    before: Option<Counts>,
+    previous: Option<Counts>,
 }
 
-/// What is done a second.
+/// Rates per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Rates {
     pub accepted: f64,
     pub delivered: f64,
-    pub acknowledged: f64,
+    pub acked: f64,
     pub bytes: f64,
 }
 
 impl View {
-    /// Of servers that were not asked yet.
     pub fn new(addresses: Vec<String>) -> Self {
         Self { servers: addresses.into_iter().map(Server::new).collect(), history: Vec::new(), last: None }
     }
 
-    /// Whom to ask.
+    /// Returns the addresses to query next.
     pub fn addresses(&self) -> Vec<String> {
         self.servers.iter().map(|server| server.address.clone()).collect()
     }
 
-    /// How many answer.
-    pub fn answering(&self) -> usize {
-        self.servers.iter().filter(|server| server.answer.is_ok()).count()
+    pub fn reachable_count(&self) -> usize {
+        self.servers.iter().filter(|server| server.status.is_ok()).count()
     }
 
-    /// The status that knows best: the leader's, or else the newest.
+    /// Returns the most authoritative status: the leader's, or else the most recent.
     pub fn best(&self) -> Option<&Status> {
-        let answers = self.servers.iter().filter_map(|server| server.answer.as_ref().ok());
+        let answers = self.servers.iter().filter_map(|server| server.status.as_ref().ok());
         answers
             .max_by_key(|status| (status.term, status.role == "leader", status.leader.is_some(), status.applied_index))
     }
 
-    /// Takes what the servers said at this moment.
-    pub fn take(&mut self, answers: Vec<(String, Answer)>, now: Instant) {
-        let spent = self.last.replace(now).map(|last| now.saturating_duration_since(last));
+    /// Applies the results of one poll taken at `now`, and updates the server list from the reported membership.
+    pub fn update(&mut self, answers: Vec<(String, FetchResult)>, now: Instant) {
+        let elapsed = self.last.replace(now).map(|last| now.saturating_duration_since(last));
         for (address, answer) in answers {
             if let Some(server) = self.servers.iter_mut().find(|server| server.address == address) {
-                server.take(answer);
+                server.update(answer);
             }
         }
         let mut listed: Vec<(bool, String, String)> = self
             .servers
             .iter()
-            .filter_map(|server| server.answer.as_ref().ok())
+            .filter_map(|server| server.status.as_ref().ok())
             .flat_map(|status| {
-                let is_in_touch = status.leader.is_some();
-                status.servers.iter().map(move |row| (is_in_touch, row.name.clone(), row.address.clone()))
+                let knows_leader = status.leader.is_some();
+                status.servers.iter().map(move |row| (knows_leader, row.name.clone(), row.address.clone()))
             })
             .collect();
-        // Who is out of touch may not have heard that a server has moved: the others have the last word.
-        listed.sort_by_key(|(is_in_touch, ..)| *is_in_touch);
+        // Apply lists from servers that know a leader last, since the others may have outdated addresses.
+        listed.sort_by_key(|(knows_leader, ..)| *knows_leader);
         for (_, name, address) in listed {
             if let Some(server) = self.servers.iter_mut().find(|server| server.address == address) {
                 server.name = Some(name);
             } else if let Some(server) = self.servers.iter_mut().find(|server| server.name.as_ref() == Some(&name)) {
-                // One that answers was given by another of its addresses; one that does not may have moved.
-                if server.answer.is_err() {
+                // Keep an address that responds, as it is an alias. Otherwise assume that the server has moved.
+                if server.status.is_err() {
                     server.address = address;
                 }
             } else {
-                // It was not in the list that was given.
+                // A member that `--servers` did not list.
                 self.servers.push(Server { name: Some(name), ..Server::new(address) });
             }
         }
-        // One that was removed from the cluster has ended, and nobody misses it; nor one at an address that is no server's.
+        // Drop unreachable addresses that are not members, such as removed servers.
         if let Some(best) = self.best().filter(|best| best.leader.is_some()) {
             let members: Vec<String> = best.servers.iter().map(|row| row.name.clone()).collect();
             let is_member = |server: &Server| server.name.as_ref().is_some_and(|name| members.contains(name));
-            self.servers.retain(|server| server.answer.is_ok() || is_member(server));
+            self.servers.retain(|server| server.status.is_ok() || is_member(server));
         }
         self.servers.sort_by(|one, other| (&one.name, &one.address).cmp(&(&other.name, &other.address)));
-        if spent.is_some_and(|spent| spent > Duration::ZERO) {
+        if elapsed.is_some_and(|elapsed| elapsed > Duration::ZERO) {
             self.history.push(self.total().accepted.round() as u64);
-            let over = self.history.len().saturating_sub(HISTORY);
+            let over = self.history.len().saturating_sub(HISTORY_SAMPLES);
             self.history.drain(..over);
         }
     }
 
-    /// Sums over the servers that answer.
+    /// Sums the rates of the reachable servers.
     pub fn total(&self) -> Rates {
-        let answering = self.servers.iter().filter(|server| server.answer.is_ok());
-        answering.fold(Rates::default(), |sum, server| Rates {
+        let reachable = self.servers.iter().filter(|server| server.status.is_ok());
+        reachable.fold(Rates::default(), |sum, server| Rates {
             accepted: sum.accepted + server.rates.accepted,
             delivered: sum.delivered + server.rates.delivered,
-            acknowledged: sum.acknowledged + server.rates.acknowledged,
+            acked: sum.acked + server.rates.acked,
             bytes: sum.bytes + server.rates.bytes,
         })
     }
 
-    /// What is wrong, a sentence each.
+    /// Lists unreachable servers and the problems that servers report.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for server in &self.servers {
             let name = server.name.as_deref().unwrap_or(&server.address);
-            match &server.answer {
-                Err(why) => problems.push(format!("{name} at {}: {why}", server.address)),
-                Ok(status) => problems.extend(status.problems.iter().map(|problem| format!("{name} says: {problem}"))),
+            match &server.status {
+                Err(reason) => problems.push(format!("{name} at {}: {reason}", server.address)),
+                Ok(status) => {
+                    problems.extend(status.problems.iter().map(|problem| format!("{name} reports: {problem}")))
+                }
             }
         }
         problems
@@ -133,29 +133,29 @@ impl View {
 
 impl Server {
     fn new(address: String) -> Self {
-        let answer = Err("was not asked yet".to_owned());
-        Self { address, name: None, answer, rates: Rates::default(), before: None }
+        let answer = Err("not queried yet".to_owned());
+        Self { address, name: None, status: answer, rates: Rates::default(), previous: None }
     }
 
-    fn take(&mut self, answer: Answer) {
+    fn update(&mut self, answer: FetchResult) {
         self.rates = Rates::default();
         if let Ok(status) = &answer {
             self.name = Some(status.server.clone());
             let now = &status.counts;
-            // One that was started again counts from the beginning.
-            if let Some(before) = self.before.replace(now.clone())
+            // Counters reset on restart, so skip the sample unless the uptime increased.
+            if let Some(before) = self.previous.replace(now.clone())
                 && now.uptime_ms > before.uptime_ms
             {
                 let seconds = (now.uptime_ms - before.uptime_ms) as f64 / 1000.0;
-                let each = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
+                let per_second = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
                 self.rates = Rates {
-                    accepted: each(now.accepted, before.accepted),
-                    delivered: each(now.delivered, before.delivered),
-                    acknowledged: each(now.acknowledged, before.acknowledged),
-                    bytes: each(now.received_bytes + now.sent_bytes, before.received_bytes + before.sent_bytes),
+                    accepted: per_second(now.accepted, before.accepted),
+                    delivered: per_second(now.delivered, before.delivered),
+                    acked: per_second(now.acked, before.acked),
+                    bytes: per_second(now.received_bytes + now.sent_bytes, before.received_bytes + before.sent_bytes),
                 };
             }
         }
-        self.answer = answer;
+        self.status = answer;
     }
 }

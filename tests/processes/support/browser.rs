@@ -1,4 +1,4 @@
-//! A headless Chromium, driven over its own debugging protocol: pages of the console, seen and used as by a person.
+//! Drives a headless Chromium over the DevTools protocol.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -10,21 +10,21 @@ use tempfile::TempDir;
 use tungstenite::stream::MaybeTlsStream;
 use tungstenite::{Message, WebSocket};
 
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/// A browser with its profile in a temporary directory. It ends with this.
+/// A browser process with a temporary profile. Killed on drop.
 pub struct Browser {
     child: Child,
     socket: WebSocket<MaybeTlsStream<std::net::TcpStream>>,
-    last: u64,
-    /// What went wrong on the pages: exceptions, and what they logged as errors.
+    last_id: u64,
+    /// Exceptions and error logs from all pages.
     pub errors: Vec<String>,
     _profile: TempDir,
 }
 
-/// One page in it.
+/// A page in the browser.
 #[derive(Debug, Clone)]
 pub struct Page(String);
 
@@ -34,14 +34,15 @@ fn find() -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Starts one; `None` if the environment says that there is none.
+    /// Starts a browser, or returns `None` if `RESTANTE_NO_BROWSER=1`.
     pub fn start() -> Option<Self> {
         if std::env::var("RESTANTE_NO_BROWSER").is_ok_and(|value| value == "1") {
-            eprintln!("RESTANTE_NO_BROWSER=1: the console is not looked at");
+            eprintln!("RESTANTE_NO_BROWSER=1: skipping the browser test");
             return None;
         }
         let browser = find().expect(
-            "no browser is here: install one (Debian: apt-get install -y chromium), or go without: RESTANTE_NO_BROWSER=1",
+            "no browser found; install Chromium (Debian: apt-get install -y chromium) or set \
+                 RESTANTE_NO_BROWSER=1",
         );
         let profile = tempfile::Builder::new().prefix("restante-browser-").tempdir().expect("a temporary directory");
         let mut child = Command::new(browser)
@@ -53,53 +54,53 @@ impl Browser {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the browser runs");
-        let mut said = BufReader::new(child.stderr.take().expect("it is piped")).lines();
+        let mut message = BufReader::new(child.stderr.take().expect("it is piped")).lines();
         let address = loop {
-            let line = said.next().expect("it says where it listens").expect("it can be read");
+            let line = message.next().expect("the DevTools address").expect("read succeeds");
             if let Some(address) = line.strip_prefix("DevTools listening on ") {
                 break address.trim().to_owned();
             }
         };
-        // What it says besides is of no use, and must not stop it.
-        std::thread::spawn(move || said.for_each(drop));
-        let (socket, _) = tungstenite::connect(&address).expect("it lets itself be driven");
+        // Keep draining stderr, or the browser blocks on a full pipe.
+        std::thread::spawn(move || message.for_each(drop));
+        let (socket, _) = tungstenite::connect(&address).expect("a DevTools connection");
         if let MaybeTlsStream::Plain(stream) = socket.get_ref() {
-            stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+            stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         }
-        Some(Self { child, socket, last: 0, errors: Vec::new(), _profile: profile })
+        Some(Self { child, socket, last_id: 0, errors: Vec::new(), _profile: profile })
     }
 
-    /// Asks something, and waits for the answer.
+    /// Calls a DevTools method and returns its result.
     #[track_caller]
-    fn ask(&mut self, page: Option<&Page>, method: &str, parameters: Value) -> Value {
-        self.last += 1;
-        let mut question = json!({ "id": self.last, "method": method, "params": parameters });
+    fn call(&mut self, page: Option<&Page>, method: &str, parameters: Value) -> Value {
+        self.last_id += 1;
+        let mut request = json!({ "id": self.last_id, "method": method, "params": parameters });
         if let Some(Page(session)) = page {
-            question["sessionId"] = session.as_str().into();
+            request["sessionId"] = session.as_str().into();
         }
-        self.socket.send(Message::text(question.to_string())).expect("the browser lives");
+        self.socket.send(Message::text(request.to_string())).expect("a running browser");
         loop {
             let text = match self.socket.read().expect("the browser answers") {
                 Message::Text(text) => text,
                 _ => continue,
             };
-            let said: Value = serde_json::from_str(&text).expect("JSON");
-            self.note(&said);
-            if said["id"] == self.last {
-                assert!(said["error"].is_null(), "{method}: {}", said["error"]);
-                return said["result"].clone();
+            let message: Value = serde_json::from_str(&text).expect("JSON");
+            self.record_errors(&message);
+            if message["id"] == self.last_id {
+                assert!(message["error"].is_null(), "{method}: {}", message["error"]);
+                return message["result"].clone();
             }
         }
     }
 
-    fn note(&mut self, said: &Value) {
-        let parameters = &said["params"];
-        match said["method"].as_str() {
+    fn record_errors(&mut self, message: &Value) {
+        let parameters = &message["params"];
+        match message["method"].as_str() {
             Some("Runtime.exceptionThrown") => self.errors.push(parameters["exceptionDetails"].to_string()),
             Some("Runtime.consoleAPICalled") if parameters["type"] == "error" => {
                 self.errors.push(parameters["args"].to_string());
             }
-            // That a server is down is no fault of the page.
+            // Network errors are expected while a server is down.
             Some("Log.entryAdded")
                 if parameters["entry"]["level"] == "error" && parameters["entry"]["source"] != "network" =>
             {
@@ -109,32 +110,32 @@ impl Browser {
         }
     }
 
-    /// A window of its own, with nothing of the others in it.
+    /// Opens `url` in an isolated browser context.
     pub fn open(&mut self, url: &str, (width, height): (u32, u32), dark: bool) -> Page {
-        let context = self.ask(None, "Target.createBrowserContext", json!({}))["browserContextId"].clone();
+        let context = self.call(None, "Target.createBrowserContext", json!({}))["browserContextId"].clone();
         let target = json!({ "url": "about:blank", "browserContextId": context });
-        let target = self.ask(None, "Target.createTarget", target)["targetId"].clone();
-        let attached = self.ask(None, "Target.attachToTarget", json!({ "targetId": target, "flatten": true }));
+        let target = self.call(None, "Target.createTarget", target)["targetId"].clone();
+        let attached = self.call(None, "Target.attachToTarget", json!({ "targetId": target, "flatten": true }));
         let page = Page(attached["sessionId"].as_str().expect("a session").to_owned());
         for domain in ["Page.enable", "Runtime.enable", "Log.enable"] {
-            self.ask(Some(&page), domain, json!({}));
+            self.call(Some(&page), domain, json!({}));
         }
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 });
-        self.ask(Some(&page), "Emulation.setDeviceMetricsOverride", size);
+        self.call(Some(&page), "Emulation.setDeviceMetricsOverride", size);
         let scheme = if dark { "dark" } else { "light" };
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
-        self.ask(Some(&page), "Emulation.setEmulatedMedia", media);
-        // Several windows are looked at in turn, and each is to believe that it is seen.
-        self.ask(Some(&page), "Emulation.setFocusEmulationEnabled", json!({ "enabled": true }));
-        self.ask(Some(&page), "Page.navigate", json!({ "url": url }));
+        self.call(Some(&page), "Emulation.setEmulatedMedia", media);
+        // Tests switch between pages, and each must behave as if it had the focus.
+        self.call(Some(&page), "Emulation.setFocusEmulationEnabled", json!({ "enabled": true }));
+        self.call(Some(&page), "Page.navigate", json!({ "url": url }));
         page
     }
 
-    /// The value of an expression; what is promised is waited for.
+    /// Evaluates a JavaScript expression, awaiting it if it is a promise.
     #[track_caller]
-    pub fn value(&mut self, page: &Page, expression: &str) -> Value {
+    pub fn evaluate(&mut self, page: &Page, expression: &str) -> Value {
         let parameters = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
-        let result = self.ask(Some(page), "Runtime.evaluate", parameters);
+        let result = self.call(Some(page), "Runtime.evaluate", parameters);
         assert!(result["exceptionDetails"].is_null(), "{expression}: {}", result["exceptionDetails"]);
         result["result"]["value"].clone()
     }
@@ -142,30 +143,33 @@ impl Browser {
     /// Waits until an expression is true.
     #[track_caller]
     pub fn wait(&mut self, page: &Page, what: &str, expression: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            // A page that is not there yet has nothing of what is looked for.
+            // The expression may throw while the page is still loading.
             let asked = format!("(() => {{ try {{ return Boolean({expression}) }} catch {{ return false }} }})()");
-            if self.value(page, &asked) == true {
+            if self.evaluate(page, &asked) == true {
                 return;
             }
             if Instant::now() > deadline {
-                let text = self.value(page, "document.body.innerText");
-                panic!("waited {PATIENCE:?} in vain for {what}; errors: {:?}; the page says:\n{text:#}", self.errors);
+                let text = self.evaluate(page, "document.body.innerText");
+                panic!(
+                    "timed out after {TIMEOUT:?} waiting for {what}; errors: {:?}; page text:\n{text:#}",
+                    self.errors
+                );
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Gives a field the focus, and types into it as a keyboard does.
+    /// Focuses a field and replaces its text.
     #[track_caller]
     pub fn type_into(&mut self, page: &Page, selector: &str, text: &str) {
-        let found = self.value(
+        let found = self.evaluate(
             page,
             &format!("(() => {{ const f = document.querySelector('{selector}'); f?.focus(); f?.select?.(); return Boolean(f) }})()"),
         );
         assert_eq!(found, true, "there is no {selector}");
-        self.ask(Some(page), "Input.insertText", json!({ "text": text }));
+        self.call(Some(page), "Input.insertText", json!({ "text": text }));
     }
 
     /// Presses a key.
@@ -179,21 +183,21 @@ impl Browser {
         for kind in ["keyDown", "keyUp"] {
             let parameters =
                 json!({ "type": kind, "key": key, "code": key, "windowsVirtualKeyCode": code, "text": text });
-            self.ask(Some(page), "Input.dispatchKeyEvent", parameters);
+            self.call(Some(page), "Input.dispatchKeyEvent", parameters);
         }
     }
 
-    /// A picture of what is seen, or of all of the page.
-    pub fn picture(&mut self, page: &Page, whole: bool, file: &Path) {
+    /// Saves a PNG of the viewport, or of the whole page.
+    pub fn screenshot(&mut self, page: &Page, whole: bool, file: &Path) {
         use base64::Engine as _;
         let parameters = json!({ "format": "png", "captureBeyondViewport": whole });
         let mut parameters = parameters;
         if whole {
-            let height = self.value(page, "document.documentElement.scrollHeight");
-            let width = self.value(page, "innerWidth");
+            let height = self.evaluate(page, "document.documentElement.scrollHeight");
+            let width = self.evaluate(page, "innerWidth");
             parameters["clip"] = json!({ "x": 0, "y": 0, "width": width, "height": height, "scale": 1 });
         }
-        let picture = self.ask(Some(page), "Page.captureScreenshot", parameters);
+        let picture = self.call(Some(page), "Page.captureScreenshot", parameters);
         let bytes = base64::engine::general_purpose::STANDARD
             .decode(picture["data"].as_str().expect("a picture"))
             .expect("base64");

@@ -1,36 +1,33 @@
-//! A plain HTTP client, written by hand: it shares nothing with the servers' own code.
+//! A minimal HTTP client that shares no code with the server.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 
 use serde_json::Value;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
-/// One connection.
+/// An HTTP connection.
 pub struct Http {
     stream: TcpStream,
     buffer: Vec<u8>,
 }
 
-/// One answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Response {
-    /// Its status.
     pub status: u16,
-    /// Its headers, names in lower case.
+    /// Header names are in lower case.
     pub headers: Vec<(String, String)>,
-    /// Its body, as text.
     pub text: String,
 }
 
 impl Response {
-    /// A header's value.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// The body as JSON.
+    /// Asserts a JSON content type and parses the body.
     #[track_caller]
     pub fn json(&self) -> Value {
         assert_eq!(self.header("content-type"), Some("application/json"), "{self:?}");
@@ -39,33 +36,32 @@ impl Response {
 
     /// Asserts the status, and returns the body as JSON.
     #[track_caller]
-    pub fn is(&self, status: u16) -> Value {
+    pub fn expect_status(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{self:?}");
         self.json()
     }
 
-    /// Asserts status and message.
+    /// Asserts the status and the body's `message`.
     #[track_caller]
-    pub fn says(&self, status: u16, message: &str) {
-        assert_eq!(self.is(status)["message"], message, "{self:?}");
+    pub fn expect_message(&self, status: u16, message: &str) {
+        assert_eq!(self.expect_status(status)["message"], message, "{self:?}");
     }
 }
 
 impl Http {
-    /// Connects.
     pub fn connect(address: &str) -> Self {
         Self::try_connect(address).expect("the server listens")
     }
 
-    /// Connects, if somebody listens there.
+    /// Connects, or returns `None` if the connection fails.
     pub fn try_connect(address: &str) -> Option<Self> {
         let stream = TcpStream::connect(address).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         stream.set_nodelay(true).expect("no delay");
         Some(Self { stream, buffer: Vec::new() })
     }
 
-    /// Writes bytes as they are. A server that has closed the connection is no error here.
+    /// Writes raw bytes, ignoring a connection that the server has closed.
     pub fn write(&mut self, bytes: &[u8]) {
         if let Err(error) = self.stream.write_all(bytes) {
             let gone = matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
@@ -73,18 +69,18 @@ impl Http {
         }
     }
 
-    /// The connection, of which nothing was read yet.
+    /// Returns the socket. Nothing may be buffered.
     pub fn into_stream(self) -> TcpStream {
         assert!(self.buffer.is_empty(), "something was read");
         self.stream
     }
 
-    /// No more will be written.
+    /// Shuts down the write half.
     pub fn half_close(&self) {
         self.stream.shutdown(Shutdown::Write).expect("it can be closed");
     }
 
-    /// Sends a request with a JSON body, or none.
+    /// Sends a request with an optional JSON body.
     pub fn send(&mut self, method: &str, target: &str, body: Option<&str>) {
         let mut text = format!("{method} {target} HTTP/1.1\r\nHost: 127.0.0.1\r\n");
         if let Some(body) = body {
@@ -95,20 +91,19 @@ impl Http {
         self.write(text.as_bytes());
     }
 
-    /// Sends a request and reads the answer.
+    /// Sends a request and reads the response.
     #[track_caller]
     pub fn ask(&mut self, method: &str, target: &str, body: Option<&str>) -> Response {
         self.send(method, target, body);
-        self.read(method != "HEAD").expect("an answer")
+        self.read(method != "HEAD").expect("a response")
     }
 
-    /// Posts JSON.
     #[track_caller]
     pub fn post(&mut self, target: &str, body: &Value) -> Response {
         self.ask("POST", target, Some(&body.to_string()))
     }
 
-    /// The next answer; `None` if the server has closed the connection.
+    /// Reads the next response, or returns `None` if the server has closed the connection.
     #[track_caller]
     pub fn read(&mut self, has_body: bool) -> Option<Response> {
         let head = loop {
@@ -142,13 +137,13 @@ impl Http {
         Some(response)
     }
 
-    /// Whether the server has closed the connection, and sent nothing more.
+    /// Returns whether the server has closed the connection without sending more.
     #[track_caller]
     pub fn is_closed(&mut self) -> bool {
         self.buffer.is_empty() && !self.fill()
     }
 
-    /// Waits until something arrives, and leaves it there.
+    /// Blocks until data arrives, without consuming it.
     #[track_caller]
     pub fn wait(&self) {
         self.stream.peek(&mut [0]).expect("something arrives");
@@ -163,26 +158,26 @@ impl Http {
                 true
             }
             Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
-            Err(error) => panic!("waited {PATIENCE:?} in vain for an answer: {error}"),
+            Err(error) => panic!("no response within {TIMEOUT:?}: {error}"),
         }
     }
 }
 
-/// One request on a connection of its own.
+/// Makes one request on a new connection.
 #[track_caller]
 pub fn ask(address: &str, method: &str, target: &str, body: Option<&str>) -> Response {
     Http::connect(address).ask(method, target, body)
 }
 
-/// Posts JSON on a connection of its own.
+/// Posts JSON on a new connection.
 #[track_caller]
 pub fn post(address: &str, target: &str, body: &Value) -> Response {
     Http::connect(address).post(target, body)
 }
 
-/// How often a server has hit a limit, by its name in the metrics.
+/// Returns the server's `restante_limit_hits_total` for `limit`.
 #[track_caller]
-pub fn hits(address: &str, limit: &str) -> u64 {
+pub fn limit_hits(address: &str, limit: &str) -> u64 {
     let page = ask(address, "GET", "/metrics", None).text;
     let sample = format!("restante_limit_hits_total{{limit=\"{limit}\"}} ");
     let counted = page.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok());

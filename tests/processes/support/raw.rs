@@ -1,4 +1,4 @@
-//! A client's connection frame by frame, to say what the library would never say.
+//! A frame-level client, for sending what the client library never would.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -7,52 +7,54 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, Headers};
-use restante_proto::types::Refusal;
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, Epoch, Nonce, Number, Position, RegistrationId, StreamId, frame};
+use restante_proto::types::ErrorCode;
+use restante_proto::{
+    CLIENT_MAGIC, CLIENT_VERSION, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame,
+};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
-/// See the module.
+/// A blocking connection that speaks the native protocol.
 pub struct Raw {
     address: String,
-    stream: TcpStream,
+    socket: TcpStream,
     buffer: BytesMut,
-    nonce: Nonce,
+    request_id: RequestId,
 }
 
 impl Raw {
-    /// A connection on which nothing was said.
+    /// Connects without sending anything.
     pub fn silent(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("the server accepts connections");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a socket option");
         stream.set_nodelay(true).expect("a socket option");
         Self {
             address: address.to_owned(),
-            stream,
+            socket: stream,
             buffer: BytesMut::new(),
-            nonce: u128::from(rand::random::<u64>()) << 64,
+            request_id: u128::from(rand::random::<u64>()) << 64,
         }
     }
 
-    /// A connection that was welcomed, as soon as the server serves.
+    /// Connects and completes the handshake, retrying until the server is ready.
     #[track_caller]
     pub fn welcome(address: &str) -> Self {
         let mut raw = Self::silent(address);
-        // Between two leaders it serves nobody, and on a busy machine one may follow the other at any time.
-        if !raw.greet() {
-            raw.welcome_again();
+        // A server rejects clients during an election, which can happen at any time on a busy machine.
+        if !raw.handshake() {
+            raw.reconnect();
         }
         raw
     }
 
-    /// Another connection to the same server, as soon as it serves.
+    /// Reconnects to the same server, retrying until it is ready.
     #[track_caller]
-    fn welcome_again(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+    fn reconnect(&mut self) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             *self = Self::silent(&self.address);
-            if self.greet() {
+            if self.handshake() {
                 return;
             }
             assert!(Instant::now() < deadline, "{} does not serve", self.address);
@@ -60,54 +62,57 @@ impl Raw {
         }
     }
 
-    /// Says Hello, and whether that was welcome.
+    /// Sends `Hello` and returns whether the server accepted it.
     #[track_caller]
-    pub fn greet(&mut self) -> bool {
+    pub fn handshake(&mut self) -> bool {
         self.write(&CLIENT_MAGIC);
         self.request(&Request::Hello { version: CLIENT_VERSION, cluster: None, agent: "raw".to_owned() });
         matches!(self.reply(), Some((Reply::Welcome { cluster: Some(_), .. }, _)))
     }
 
-    /// Bytes as they are. The server may have closed the connection already.
+    /// Writes raw bytes, ignoring a connection that the server has already closed.
     pub fn write(&mut self, bytes: &[u8]) {
-        if let Err(error) = self.stream.write_all(bytes) {
+        if let Err(error) = self.socket.write_all(bytes) {
             let gone = matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
             assert!(gone, "cannot write: {error}");
         }
     }
 
-    /// A request.
+    /// Writes a request frame.
     pub fn request(&mut self, request: &Request) {
         let mut bytes = BytesMut::new();
         frame::put(&mut bytes, REQUEST_KIND, request, &[]);
         self.write(&bytes);
     }
 
-    /// A command, with a content behind it.
+    /// Writes a command frame followed by `content`.
     pub fn command(&mut self, command: &Command<'_>, content: &[u8]) {
         let mut bytes = BytesMut::new();
         frame::put(&mut bytes, command::KIND, command, content);
         self.write(&bytes);
     }
 
-    /// A send.
-    pub fn send(&mut self, stream: StreamId, number: u64, to: &str, body: &[u8]) {
-        let content = command::encode_content(&Headers::new(), body);
-        self.command(&Command::Send { stream, number: Number(number), confirmed: Number(0), to }, &content);
+    /// Writes a `Send` command.
+    pub fn send(&mut self, stream: ProducerId, sequence: u64, to: &str, payload: &[u8]) {
+        let content = command::encode_content(&Headers::new(), payload);
+        self.command(
+            &Command::Send { producer: stream, sequence: Sequence(sequence), confirmed: Sequence(0), to },
+            &content,
+        );
     }
 
-    /// A nonce of its own.
-    pub fn nonce(&mut self) -> Nonce {
-        self.nonce += 1;
-        self.nonce
+    /// Returns a new request id.
+    pub fn request_id(&mut self) -> RequestId {
+        self.request_id += 1;
+        self.request_id
     }
 
-    /// No more will be written.
+    /// Shuts down the write side.
     pub fn half_close(&self) {
-        self.stream.shutdown(Shutdown::Write).expect("it can be closed");
+        self.socket.shutdown(Shutdown::Write).expect("it can be closed");
     }
 
-    /// The next reply and what is behind it; `None` if the server has closed the connection.
+    /// Reads the next reply and its trailing bytes, or `None` if the server closed the connection.
     #[track_caller]
     pub fn reply(&mut self) -> Option<(Reply, Bytes)> {
         loop {
@@ -118,28 +123,31 @@ impl Raw {
                 return Some((reply, rest));
             }
             let mut bytes = [0; 64 << 10];
-            match self.stream.read(&mut bytes) {
+            match self.socket.read(&mut bytes) {
                 Ok(0) => return None,
                 Ok(read) => self.buffer.extend_from_slice(&bytes[..read]),
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return None,
-                Err(error) => panic!("waited {PATIENCE:?} in vain for a reply: {error}"),
+                Err(error) => panic!("no reply within {TIMEOUT:?}: {error}"),
             }
         }
     }
 
-    /// The next reply that `wanted` wants; others are skipped.
+    /// Skips replies until `wanted` returns a value.
     #[track_caller]
     pub fn until<T>(&mut self, what: &str, wanted: impl FnMut(&Reply, &Bytes) -> Option<T>) -> T {
-        match self.unless_moved(wanted) {
+        match self.until_or_closed(wanted) {
             Ok(found) => found,
             Err(last) => panic!("the server closed the connection before {what}; it said last {last:?}"),
         }
     }
 
-    /// The next reply that `wanted` wants, or the last one before the server closed the connection, as it does when it
-    /// sends its clients elsewhere.
+    /// Like [`Raw::until`], but returns the last reply as an error if the server closes the connection, as it does
+    /// after a redirect.
     #[track_caller]
-    pub fn unless_moved<T>(&mut self, mut wanted: impl FnMut(&Reply, &Bytes) -> Option<T>) -> Result<T, Option<Reply>> {
+    pub fn until_or_closed<T>(
+        &mut self,
+        mut wanted: impl FnMut(&Reply, &Bytes) -> Option<T>,
+    ) -> Result<T, Option<Reply>> {
         let mut last = None;
         while let Some((reply, rest)) = self.reply() {
             if let Some(found) = wanted(&reply, &rest) {
@@ -152,45 +160,44 @@ impl Raw {
 
     /// Registers a name.
     #[track_caller]
-    pub fn register(&mut self, name: &str, home: &str) -> RegistrationId {
-        let nonce = self.nonce();
-        self.answer("a registration", &Command::Register { nonce, name, home }, &[], |reply| match reply {
-            Reply::Registered { nonce: n, registration } if *n == nonce => Some(*registration),
+    pub fn register(&mut self, name: &str, server: &str) -> RegistrationId {
+        let request_id = self.request_id();
+        self.answer("a registration", &Command::Register { request_id, name, server }, &[], |reply| match reply {
+            Reply::Registered { request_id: n, registration } if *n == request_id => Some(*registration),
             _ => None,
         })
     }
 
-    /// Opens a stream.
+    /// Opens a producer.
     #[track_caller]
-    pub fn open_stream(&mut self, name: &str) -> StreamId {
-        let nonce = self.nonce();
-        self.answer("a stream", &Command::OpenStream { nonce, name }, &[], |reply| match reply {
-            Reply::StreamOpened { nonce: n, stream, .. } if *n == nonce => Some(*stream),
+    pub fn open_producer(&mut self, name: &str) -> ProducerId {
+        let request_id = self.request_id();
+        self.answer("a producer", &Command::OpenProducer { request_id, name }, &[], |reply| match reply {
+            Reply::ProducerOpened { request_id: n, producer: stream, .. } if *n == request_id => Some(*stream),
             _ => None,
         })
     }
 
-    /// Becomes the reader of an inbox.
+    /// Attaches a consumer to an inbox.
     #[track_caller]
     pub fn attach(
         &mut self,
         name: &str,
-        home: &str,
+        server: &str,
         expected: Epoch,
-        window: u32,
-    ) -> (RegistrationId, Epoch, Position) {
-        let nonce = self.nonce();
-        let command = Command::Attach { nonce, name, home, expected, resumes: None, window };
+        prefetch: u32,
+    ) -> (RegistrationId, Epoch, Offset) {
+        let request_id = self.request_id();
+        let command = Command::Attach { request_id, name, server, expected, resumes: None, prefetch };
         self.answer("an attachment", &command, &[], |reply| match reply {
-            Reply::Attached { nonce: n, registration, epoch, acknowledged } if *n == nonce => {
-                Some((*registration, *epoch, *acknowledged))
+            Reply::Attached { request_id: n, registration, epoch, acked } if *n == request_id => {
+                Some((*registration, *epoch, *acked))
             }
             _ => None,
         })
     }
 
-    /// The reply to a command that `wanted` wants. The command is given again, as it is, after the server has sent everybody
-    /// away, as it does between two leaders.
+    /// Sends a command and waits until `wanted` returns a value. Reconnects and resends after a `NoLeader` redirect.
     #[track_caller]
     pub fn answer<T>(
         &mut self,
@@ -201,9 +208,9 @@ impl Raw {
     ) -> T {
         loop {
             self.command(command, content);
-            match self.unless_moved(|reply, _| wanted(reply)) {
+            match self.until_or_closed(|reply, _| wanted(reply)) {
                 Ok(found) => return found,
-                Err(Some(Reply::Move { reason: Refusal::NoLeader })) => self.welcome_again(),
+                Err(Some(Reply::Redirect { reason: ErrorCode::NoLeader })) => self.reconnect(),
                 Err(last) => panic!("the server closed the connection before {what}; it said last {last:?}"),
             }
         }

@@ -1,4 +1,4 @@
-//! W4: messages wait for a recipient that is away, and then comes.
+//! W4: fills the inbox of an offline recipient, then drains it.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::super::traffic::Route;
 use super::super::{Bench, Cluster};
 use super::{Counts, extend, milliseconds, per_second, seconds, stop, tenths};
 
-/// Deliveries that the recipient holds unacknowledged at most while it drains its inbox.
-const DRAIN_WINDOW: u32 = 16 * limits::READER_WINDOW_DEFAULT;
+/// The consumer's prefetch while draining.
+const DRAIN_PREFETCH: u32 = 16 * limits::PREFETCH_DEFAULT;
 
 impl<C: Cluster> Bench<'_, C> {
     pub(in super::super) async fn backlog(&mut self) -> Result<Value, C::Error> {
@@ -27,15 +27,15 @@ impl<C: Cluster> Bench<'_, C> {
         let sent = self.closed_loops(senders, u64::MAX, plan.backlog).done().await;
         let fill_usage = filling.end();
         let client = self.connect(0).await?;
-        let stored = Self::waiting(&client, &to).await?;
+        let stored = Self::backlog_of(&client, &to).await?;
         client.close().await;
 
         self.progress.phase("w4 backlog: draining");
         let draining = Meter::begin(&self.cluster.pids());
         let drain_start = self.clock.now();
-        let recipients = self.attach(&to, plan.senders, DRAIN_WINDOW).await?;
-        let all_delivered = self.arrived(sent.iter().map(|sent| sent.accepted).sum()).await;
-        let empty = self.emptied(&to).await?;
+        let recipients = self.attach(&to, plan.senders, DRAIN_PREFETCH).await?;
+        let all_delivered = self.wait_for_deliveries(sent.iter().map(|sent| sent.accepted).sum()).await;
+        let empty = self.wait_until_empty(&to).await?;
         let usage = draining.end();
         let counts = Counts::of(&sent, &recipients);
         stop(recipients).await;
@@ -43,7 +43,7 @@ impl<C: Cluster> Bench<'_, C> {
         Ok(extend(
             counts.json("w4"),
             json!({
-                "fill_per_s": per_second(counts.accepted, fill_start, counts.receipts.last), "stored": stored,
+                "fill_per_s": per_second(counts.accepted, fill_start, counts.acks.last), "stored": stored,
                 "drained": counts.delivered, "all_delivered": all_delivered,
                 "drain_per_s": per_second(counts.delivered, drain_start, counts.deliveries.last),
                 "drain_s": seconds(drain_start, counts.deliveries.last),

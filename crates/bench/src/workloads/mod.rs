@@ -1,4 +1,4 @@
-//! The workloads, and what they have in common: who takes part, and what is counted at the end.
+//! The workloads, with their shared setup and accounting.
 
 mod backlog;
 mod latency;
@@ -20,55 +20,55 @@ use serde_json::{Value, json};
 
 use super::latency::Latency;
 use super::traffic::{Common, Gap, Recipient, Route, Sender, Sent};
-use super::{AT_ONCE, Bench, Cluster};
+use super::{Bench, CONCURRENCY, Cluster};
 
-/// How long everybody is left alone before it begins.
-const SETTLE: Duration = Duration::from_millis(500);
-/// How long nothing may arrive before what is missing is taken for lost.
-const IDLE: Duration = Duration::from_secs(10);
+/// Idle time between setup and measurement.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// Undelivered messages count as lost after this long without any delivery.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<C: Cluster> Bench<'_, C> {
     fn common(&self) -> Common {
         Common {
             clock: self.clock,
-            content: Arc::clone(&self.content),
+            generator: Arc::clone(&self.generator),
             progress: Arc::clone(&self.progress),
-            receipts: Arc::clone(&self.receipts),
+            acks: Arc::clone(&self.acks),
             arrived: Arc::clone(&self.arrived),
         }
     }
 
-    /// Attaches a recipient to each inbox.
-    async fn attach(&self, names: &[Name], senders: usize, window: u32) -> Result<Vec<Recipient>, client::Error> {
-        let attaching = names.iter().enumerate().map(async |(number, name)| {
-            // Not at the same server as the sender of the same number.
-            let client = self.connect(number + 1).await?;
-            Recipient::attach(client, name, window, senders, self.common()).await
+    /// Attaches a consumer to each inbox.
+    async fn attach(&self, names: &[Name], senders: usize, prefetch: u32) -> Result<Vec<Recipient>, client::Error> {
+        let attaching = names.iter().enumerate().map(async |(index, name)| {
+            // Connect to a different server than the sender with the same index.
+            let client = self.connect(index + 1).await?;
+            Recipient::attach(client, name, prefetch, senders, self.common()).await
         });
-        stream::iter(attaching).buffered(AT_ONCE).try_collect().await
+        stream::iter(attaching).buffered(CONCURRENCY).try_collect().await
     }
 
-    /// Opens a stream for each sender.
+    /// Opens a producer for each name.
     async fn open(&self, names: &[Name], route: impl Fn(usize) -> Route) -> Result<Vec<Sender>, client::Error> {
-        let opening = names.iter().enumerate().map(async |(number, name)| {
-            let client = self.connect(number).await?;
-            Sender::open(client, name, number, route(number), self.common()).await
+        let opening = names.iter().enumerate().map(async |(index, name)| {
+            let client = self.connect(index).await?;
+            Sender::open(client, name, index, route(index), self.common()).await
         });
         try_join_all(opening).await
     }
 
-    /// Lets all senders send as fast as it goes.
-    fn closed_loops(&self, senders: Vec<Sender>, until: u64, most: u64) -> Running {
+    /// Starts all senders in closed-loop mode, dividing `limit` among them.
+    fn closed_loops(&self, senders: Vec<Sender>, until: u64, limit: u64) -> Running {
         let all = senders.len() as u64;
-        let tasks = senders.into_iter().enumerate().map(|(number, sender)| {
-            let most = most / all + u64::from((number as u64) < most % all);
-            runtime::spawn(sender.closed_loop(self.plan.window, until, most))
+        let tasks = senders.into_iter().enumerate().map(|(index, sender)| {
+            let limit = limit / all + u64::from((index as u64) < limit % all);
+            runtime::spawn(sender.closed_loop(self.plan.max_in_flight, until, limit))
         });
         Running(tasks.collect())
     }
 
-    /// Waits until so many messages have arrived, or until nothing arrives any more. Says which.
-    async fn arrived(&self, messages: u64) -> bool {
+    /// Waits for `messages` deliveries. Returns `false` if deliveries stop for [`IDLE_TIMEOUT`] first.
+    async fn wait_for_deliveries(&self, messages: u64) -> bool {
         let mut before = (u64::MAX, self.clock.now());
         loop {
             let arrived = self.progress.deliveries.load(Relaxed);
@@ -78,7 +78,7 @@ impl<C: Cluster> Bench<'_, C> {
             if arrived != before.0 {
                 before = (arrived, self.clock.now());
             }
-            if self.clock.now() - before.1 > IDLE.as_nanos() as u64 {
+            if self.clock.now() - before.1 > IDLE_TIMEOUT.as_nanos() as u64 {
                 return false;
             }
             runtime::sleep(Duration::from_millis(2)).await;
@@ -86,24 +86,24 @@ impl<C: Cluster> Bench<'_, C> {
     }
 }
 
-/// Ends all of them.
+/// Stops all recipients.
 async fn stop(recipients: Vec<Recipient>) {
-    stream::iter(recipients).for_each_concurrent(AT_ONCE, Recipient::stop).await;
+    stream::iter(recipients).for_each_concurrent(CONCURRENCY, Recipient::stop).await;
 }
 
-/// Senders at work.
+/// Running sender tasks.
 struct Running(Vec<restante_runtime::JoinHandle<Sent>>);
 
 impl Running {
-    /// Whether all are done already.
+    /// Whether all senders have finished.
     fn are_done(&self) -> bool {
         self.0.iter().all(restante_runtime::JoinHandle::is_finished)
     }
 
-    /// Waits until all are done.
+    /// Waits for all senders and returns their statistics.
     async fn done(self) -> Vec<Sent> {
         let all = join_all(self.0).await;
-        // A task that panicked was told of on the standard error; its sends are missing from the counts.
+        // A panicked task counts as one error. Its sends are missing from the totals.
         all.into_iter().map(|sent| sent.unwrap_or_else(|error| panicked(&error))).collect()
     }
 }
@@ -112,7 +112,7 @@ fn panicked(error: &tokio::task::JoinError) -> Sent {
     Sent { errors: 1, first_error: Some(error.to_string()), ..Sent::default() }
 }
 
-/// What a workload came to.
+/// A workload's totals.
 #[derive(Default)]
 struct Counts {
     sent: u64,
@@ -121,14 +121,14 @@ struct Counts {
     first_error: Option<String>,
     delivered: u64,
     lost: u64,
-    doubled: u64,
-    disordered: u64,
+    duplicated: u64,
+    reordered: u64,
     altered: u64,
-    receipt: Latency,
-    delivery: Latency,
-    /// Of all receipts.
-    receipts: Gap,
-    /// Of all deliveries; `longest` is that of one recipient.
+    ack_latency: Latency,
+    delivery_latency: Latency,
+    /// Timing of all publish acks.
+    acks: Gap,
+    /// Timing of all deliveries. `longest` is the maximum over individual recipients.
     deliveries: Gap,
 }
 
@@ -140,47 +140,47 @@ impl Counts {
             counts.accepted += one.accepted;
             counts.errors += one.errors;
             counts.first_error = counts.first_error.or_else(|| one.first_error.clone());
-            counts.receipt.add(&one.latency);
-            counts.receipts = together(counts.receipts, one.gap);
+            counts.ack_latency.add(&one.latency);
+            counts.acks = merge_gaps(counts.acks, one.gap);
         }
-        for (number, recipient) in recipients.iter().enumerate() {
+        for (index, recipient) in recipients.iter().enumerate() {
             let received = recipient.received.lock();
             let ledger = &received.ledger;
             counts.delivered += ledger.delivered;
-            counts.doubled += ledger.doubled;
-            counts.disordered += ledger.disordered;
+            counts.duplicated += ledger.duplicated;
+            counts.reordered += ledger.reordered;
             counts.altered += ledger.altered;
             for (sender, one) in sent.iter().enumerate() {
-                let unreceipted = one.unreceipted.get(&number).cloned().unwrap_or_default();
-                counts.lost += ledger.lost(sender, one.to.get(&number).copied().unwrap_or(0), &unreceipted);
+                let unacked = one.unacked.get(&index).cloned().unwrap_or_default();
+                counts.lost += ledger.lost(sender, one.to.get(&index).copied().unwrap_or(0), &unacked);
             }
             if let Some(error) = &received.error {
                 counts.errors += 1;
                 counts.first_error = counts.first_error.or_else(|| Some(error.clone()));
             }
-            counts.delivery.add(&received.latency);
-            counts.deliveries = together(counts.deliveries, received.gap);
+            counts.delivery_latency.add(&received.latency);
+            counts.deliveries = merge_gaps(counts.deliveries, received.gap);
         }
         counts
     }
 
-    /// The members that every result has.
+    /// The fields common to all results.
     fn json(&self, workload: &str) -> Value {
         json!({
             "w": workload, "sent": self.sent, "confirmed": self.accepted, "errors": self.errors,
-            "first_err": self.first_error, "delivered": self.delivered, "lost": self.lost, "dups": self.doubled,
-            "disordered": self.disordered, "altered": self.altered,
+            "first_err": self.first_error, "delivered": self.delivered, "lost": self.lost, "dups": self.duplicated,
+            "disordered": self.reordered, "altered": self.altered,
         })
     }
 }
 
-/// From the first event of either to the last of either.
-fn together(one: Gap, other: Gap) -> Gap {
+/// Combines two trackers into one that spans both.
+fn merge_gaps(one: Gap, other: Gap) -> Gap {
     let first = [one.first, other.first].into_iter().filter(|first| *first > 0).min().unwrap_or(0);
     Gap { first, last: one.last.max(other.last), longest: one.longest.max(other.longest) }
 }
 
-/// Adds the members of `more` to those of `to`.
+/// Merges the JSON object `more` into `to`.
 fn extend(mut to: Value, more: Value) -> Value {
     if let (Value::Object(to), Value::Object(more)) = (&mut to, more) {
         to.extend(more);
@@ -188,12 +188,12 @@ fn extend(mut to: Value, more: Value) -> Value {
     to
 }
 
-/// `number` with one digit behind the point.
-fn tenths(number: f64) -> f64 {
-    (number * 10.0).round() / 10.0
+/// Rounds to one decimal place.
+fn tenths(index: f64) -> f64 {
+    (index * 10.0).round() / 10.0
 }
 
-/// How many a second, if `count` took from `from` to `to` (nanoseconds).
+/// The rate of `count` events between `from` and `to`, in nanoseconds.
 fn per_second(count: u64, from: u64, to: u64) -> f64 {
     let seconds = to.saturating_sub(from) as f64 / 1e9;
     if seconds > 0.0 { (count as f64 / seconds).round() } else { 0.0 }

@@ -1,4 +1,4 @@
-//! A million names: what registering them costs, what each takes, and how the servers start with them.
+//! Measures the CPU, memory and restart cost of many registrations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -8,27 +8,27 @@ use serde_json::{Value, json};
 use super::super::meter::{self, Meter};
 use super::super::traffic::{Route, Sender};
 use super::super::{Bench, Cluster};
-use super::{Counts, SETTLE, extend, milliseconds, per_second, stop, tenths};
+use super::{Counts, SETTLE_TIME, extend, milliseconds, per_second, stop, tenths};
 use restante_runtime as runtime;
 
-/// Messages that are sent alone, one after the other, before the names are registered.
-const ALONE: u64 = 1000;
+/// Messages sent before registering, to measure idle latency.
+const BASELINE_MESSAGES: u64 = 1000;
 
 impl<C: Cluster> Bench<'_, C> {
-    /// While the names are registered and a snapshot of them is taken, one more client sends and waits for its
-    /// receipt, again and again: neither that nor a checkpoint must make it wait.
+    /// A probe client keeps sending during the registrations and the snapshot, to show whether those or checkpoints
+    /// stall other clients.
     pub(in super::super) async fn names(&mut self) -> Result<Value, C::Error> {
         let names = self.plan.names;
-        self.progress.phase("names: registering the one that sends meanwhile");
+        self.progress.phase("names: registering the probe clients");
         let to = Arc::new(self.register("r", 1).await?);
         let from = self.register("s", 3).await?;
         let mut senders = self.open(&from, |_| Route::One(0, Arc::clone(&to))).await?;
         let (Some(mut after), Some(meanwhile), Some(mut alone)) = (senders.pop(), senders.pop(), senders.pop()) else {
-            unreachable!("one was opened for each of three names")
+            unreachable!("three senders were opened")
         };
-        // What this sends, nobody reads.
-        runtime::sleep(SETTLE).await;
-        for _ in 0..ALONE {
+        // The probe messages are only consumed at the end.
+        runtime::sleep(SETTLE_TIME).await;
+        for _ in 0..BASELINE_MESSAGES {
             alone.send_one().await?;
         }
         let alone = alone.finish().await;
@@ -37,37 +37,37 @@ impl<C: Cluster> Bench<'_, C> {
         let pids = self.cluster.pids();
         let before = meter::resident_mb(&pids);
         let metered = Meter::begin(&pids);
-        let over = Arc::new(AtomicBool::new(false));
-        let asking = runtime::spawn(send_until(meanwhile, Arc::clone(&over)));
+        let stopped = Arc::new(AtomicBool::new(false));
+        let probing = runtime::spawn(send_until(meanwhile, Arc::clone(&stopped)));
         let start = self.clock.now();
         let result = self.register("n", names).await;
         let end = self.clock.now();
         let usage = metered.end();
-        runtime::sleep(SETTLE).await;
+        runtime::sleep(SETTLE_TIME).await;
         let resident = meter::resident_mb(&pids);
 
-        self.progress.phase("names: a snapshot of them is taken");
+        self.progress.phase("names: downloading a snapshot");
         let snapshot = match result {
             Ok(_) => self.snapshot().await,
             Err(error) => Err(error),
         };
-        over.store(true, Relaxed);
-        let meanwhile = asking.await.unwrap_or_else(|error| super::panicked(&error));
+        stopped.store(true, Relaxed);
+        let meanwhile = probing.await.unwrap_or_else(|error| super::panicked(&error));
         let (snapshot_bytes, snapshot_ms) = snapshot?;
 
-        self.progress.phase("names: all servers start again");
+        self.progress.phase("names: restarting all servers");
         self.cluster.kill_all().await?;
         let killed = self.clock.now();
-        self.cluster.start_again()?;
+        self.cluster.restart_killed()?;
         after.send_one().await?;
         let served = self.clock.now();
         let after = after.finish().await;
 
         let per_name = (resident - before).max(0.0) * 1024.0 * 1024.0 / pids.len().max(1) as f64 / names.max(1) as f64;
         let million = names.max(1) as f64 / 1e6;
-        let recipients = self.attach(&to, from.len(), self.plan.reader_window).await?;
+        let recipients = self.attach(&to, from.len(), self.plan.prefetch).await?;
         let sent = [alone, meanwhile, after];
-        let all_delivered = self.arrived(sent.iter().map(|sent| sent.accepted).sum()).await;
+        let all_delivered = self.wait_for_deliveries(sent.iter().map(|sent| sent.accepted).sum()).await;
         let counts = Counts::of(&sent, &recipients);
         stop(recipients).await;
         Ok(extend(
@@ -78,13 +78,13 @@ impl<C: Cluster> Bench<'_, C> {
                 "resident_mb": tenths(resident), "peak_rss_mb": tenths(usage.peak_rss_mb),
                 "alone": sent[0].latency.json(), "meanwhile": sent[1].latency.json(),
                 "longest_wait_ms": milliseconds(sent[1].gap.longest),
-                "first_receipt_after_start_ms": milliseconds(served - killed), "usage": usage,
+                "first_ack_after_start_ms": milliseconds(served - killed), "usage": usage,
                 "snapshot_bytes": snapshot_bytes, "snapshot_ms": snapshot_ms,
             }),
         ))
     }
 
-    /// Reads the whole state as a backup. Gives its bytes, and the milliseconds that it took.
+    /// Downloads a backup, and returns its size in bytes and the time in milliseconds.
     async fn snapshot(&self) -> Result<(usize, f64), C::Error> {
         let client = self.connect(0).await?;
         let began = self.clock.now();
@@ -98,9 +98,9 @@ impl<C: Cluster> Bench<'_, C> {
     }
 }
 
-/// One message at a time.
-async fn send_until(mut sender: Sender, over: Arc<AtomicBool>) -> super::Sent {
-    while !over.load(Relaxed) {
+/// Sends one message at a time until `stopped` is set.
+async fn send_until(mut sender: Sender, stopped: Arc<AtomicBool>) -> super::Sent {
+    while !stopped.load(Relaxed) {
         if sender.send_one().await.is_err() {
             break;
         }

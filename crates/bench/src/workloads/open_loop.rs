@@ -1,4 +1,4 @@
-//! W3 and W5: a steady load in an open loop, and in W5 the leader dies under it.
+//! W3 and W5: a steady open-loop load. W5 kills the leader during it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use super::super::meter::{Meter, Usage};
 use super::super::traffic::{Recipient, Route, Sent};
 use super::super::{Bench, Cluster, pacer};
-use super::{Counts, Running, SETTLE, extend, milliseconds, per_second, stop};
+use super::{Counts, Running, SETTLE_TIME, extend, milliseconds, per_second, stop};
 use restante_runtime as runtime;
 
-/// Senders, and recipients, one for each.
+/// Number of sender and recipient pairs.
 const SENDERS: usize = 16;
-/// A client that waits for longer than this is counted.
+/// Senders that wait longer than this between acks are counted in the result.
 const LONG_GAP: Duration = Duration::from_millis(250);
-/// How long doubles may be late.
-const LATE: Duration = Duration::from_millis(1000);
+/// Time allowed for late duplicates to appear.
+const DUPLICATE_GRACE: Duration = Duration::from_millis(1000);
 
-/// What came of a steady load.
+/// The outcome of a steady load.
 struct Steady {
     sent: Vec<Sent>,
     recipients: Vec<Recipient>,
@@ -42,12 +42,12 @@ impl<C: Cluster> Bench<'_, C> {
         let kill_after = Duration::from_secs(self.plan.seconds) / 3;
         let steady = self.steady("w5", "failover", rate, Some(kill_after)).await?;
         let before = Counts::of(&steady.sent, &steady.recipients);
-        self.progress.phase("w5 failover: the killed server starts again");
-        self.cluster.start_again()?;
-        // What only the dead server had would come back now, and so would what it had delivered already.
-        runtime::sleep(LATE * 2).await;
+        self.progress.phase("w5 failover: restarting the killed server");
+        self.cluster.restart_killed()?;
+        // Wait for the restarted server, in case it brings back missing messages or duplicates.
+        runtime::sleep(DUPLICATE_GRACE * 2).await;
         if before.lost > 0 {
-            self.arrived(before.accepted).await;
+            self.wait_for_deliveries(before.accepted).await;
         }
         let after = Counts::of(&steady.sent, &steady.recipients);
         let longest = |gaps: &dyn Fn(&Sent) -> u64| steady.sent.iter().map(gaps).max().unwrap_or(0);
@@ -57,19 +57,19 @@ impl<C: Cluster> Bench<'_, C> {
             self.steady_json("w5", rate, &steady, &after),
             json!({
                 "killed": { "what": killed, "at_ms": at_ms },
-                "longest_gap_all_ms": milliseconds(self.receipts.lock().longest),
+                "longest_gap_all_ms": milliseconds(self.acks.lock().longest),
                 "longest_gap_worst_recipient_ms": milliseconds(longest(&|sent| sent.gap.longest)),
                 "recipients_with_gap_over_250ms": over,
                 "longest_delivery_gap_worst_recipient_ms": milliseconds(after.deliveries.longest),
                 "confirmed_never_delivered_2of3": before.lost,
-                "confirmed_never_delivered_after_revive": after.lost, "duplicates": after.doubled,
+                "confirmed_never_delivered_after_revive": after.lost, "duplicates": after.duplicated,
             }),
         );
         stop(steady.recipients).await;
         Ok(result)
     }
 
-    /// Sender `i` sends to recipient `i` when a message is due.
+    /// Runs the load, in which sender `i` sends to recipient `i`.
     async fn steady(
         &mut self,
         name: &str,
@@ -80,11 +80,11 @@ impl<C: Cluster> Bench<'_, C> {
         self.progress.phase(format!("{name} {title}: registering"));
         let to = Arc::new(self.register("r", SENDERS).await?);
         let from = self.register("s", SENDERS).await?;
-        let recipients = self.attach(&to, SENDERS, self.plan.reader_window).await?;
-        let senders = self.open(&from, |number| Route::One(number, Arc::clone(&to))).await?;
-        runtime::sleep(SETTLE).await;
+        let recipients = self.attach(&to, SENDERS, self.plan.prefetch).await?;
+        let senders = self.open(&from, |index| Route::One(index, Arc::clone(&to))).await?;
+        runtime::sleep(SETTLE_TIME).await;
 
-        self.progress.phase(format!("{name} {title}: {rate} messages a second"));
+        self.progress.phase(format!("{name} {title}: {rate} messages per second"));
         let meter = Meter::begin(&self.cluster.pids());
         let began = self.clock.now();
         let due = pacer::pace(self.clock, rate, self.plan.seconds, SENDERS);
@@ -97,7 +97,7 @@ impl<C: Cluster> Bench<'_, C> {
             killed = Some((what, (self.clock.now() - began) / 1_000_000));
         }
         let sent = running.done().await;
-        let all_delivered = self.arrived(sent.iter().map(|sent| sent.accepted).sum()).await;
+        let all_delivered = self.wait_for_deliveries(sent.iter().map(|sent| sent.accepted).sum()).await;
         let usage = meter.end();
         Ok(Steady { sent, recipients, all_delivered, began, usage, killed })
     }
@@ -108,8 +108,8 @@ impl<C: Cluster> Bench<'_, C> {
             json!({
                 "rate": rate, "scheduled": rate * self.plan.seconds, "all_delivered": steady.all_delivered,
                 "e2e_per_s": per_second(counts.delivered, steady.began, counts.deliveries.last),
-                "confirm": counts.receipt.json(), "e2e": counts.delivery.json(),
-                "send_done_ms": (counts.receipts.last.saturating_sub(steady.began)) / 1_000_000,
+                "confirm": counts.ack_latency.json(), "e2e": counts.delivery_latency.json(),
+                "send_done_ms": (counts.acks.last.saturating_sub(steady.began)) / 1_000_000,
                 "usage": &steady.usage,
             }),
         )

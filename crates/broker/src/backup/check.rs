@@ -1,37 +1,37 @@
-//! Reading a backup's file.
+//! Reads and verifies a backup file.
 
 use std::io;
 
 use bytes::Bytes;
 
-use super::BadBackup;
+use super::InvalidBackup;
 use super::format::{Parser, Part, Summary};
 use restante_runtime::File;
-use restante_state::{PostOffice, Totals};
+use restante_state::{StateMachine, Totals};
 
-/// How much is read at once, in bytes.
+/// Size of each read from the file.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a whole and consistent backup holds.
+/// The contents of a verified backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contents {
-    /// What the file says of itself.
+    /// The file's header and totals.
     pub summary: Summary,
-    /// What the state comes to.
+    /// Counts of clients, messages and other objects in the state.
     pub totals: Totals,
-    /// The digest of the state, as `status` shows it of a server at that index.
+    /// The state's digest. It equals the one that `status` shows for a server at the same log index.
     pub state_digest: u64,
 }
 
-/// Reads a backup to its end and puts its state together, in memory but for the bodies. Blocks.
+/// Verifies a whole backup and rebuilds its state in memory, without payloads. Blocks.
 ///
 /// # Errors
-/// [`BadBackup`].
-pub fn check(file: &dyn File) -> Result<Contents, BadBackup> {
-    let mut parts = Parts::new(file)?;
+/// [`InvalidBackup`] if the file is unreadable, damaged, truncated or inconsistent.
+pub fn check(file: &dyn File) -> Result<Contents, InvalidBackup> {
+    let mut parts = PartReader::new(file)?;
     let mut failed = None;
-    let mut records = Records { parts: &mut parts, waiting: Vec::new().into_iter() };
-    let office = PostOffice::load(std::iter::from_fn(|| match records.next_record() {
+    let mut records = Records { parts: &mut parts, buffered: Vec::new().into_iter() };
+    let state = StateMachine::load(std::iter::from_fn(|| match records.next_record() {
         Ok(record) => record,
         Err(error) => {
             failed = Some(error);
@@ -41,36 +41,36 @@ pub fn check(file: &dyn File) -> Result<Contents, BadBackup> {
     if let Some(error) = failed {
         return Err(error);
     }
-    let office = office.map_err(|error| BadBackup::State(Box::new(error)))?;
+    let state = state.map_err(|error| InvalidBackup::State(Box::new(error)))?;
     let summary = parts.summary()?;
-    if office.applied() > summary.header.applied {
-        let why = "its header is of an earlier moment than its records".to_owned();
-        return Err(BadBackup::Damaged { at: 0, why });
+    if state.applied() > summary.header.applied {
+        let reason = "the header's log index is older than the records".to_owned();
+        return Err(InvalidBackup::Damaged { at: 0, why: reason });
     }
-    Ok(Contents { summary, totals: office.totals(), state_digest: office.digest() })
+    Ok(Contents { summary, totals: state.totals(), state_digest: state.digest() })
 }
 
 struct Records<'a, 'b> {
-    parts: &'a mut Parts<'b>,
-    waiting: std::vec::IntoIter<(Bytes, Bytes)>,
+    parts: &'a mut PartReader<'b>,
+    buffered: std::vec::IntoIter<(Bytes, Bytes)>,
 }
 
 impl Records<'_, '_> {
-    fn next_record(&mut self) -> Result<Option<(Vec<u8>, Bytes)>, BadBackup> {
+    fn next_record(&mut self) -> Result<Option<(Vec<u8>, Bytes)>, InvalidBackup> {
         loop {
-            if let Some((key, value)) = self.waiting.next() {
+            if let Some((key, value)) = self.buffered.next() {
                 return Ok(Some((key.to_vec(), value)));
             }
             match self.parts.next_records()? {
-                Some(records) => self.waiting = records.into_iter(),
+                Some(records) => self.buffered = records.into_iter(),
                 None => return Ok(None),
             }
         }
     }
 }
 
-/// The parts of a file, one after the other.
-pub(super) struct Parts<'a> {
+/// Reads the parts of a backup file in order.
+pub(super) struct PartReader<'a> {
     file: &'a dyn File,
     length: u64,
     at: u64,
@@ -78,32 +78,32 @@ pub(super) struct Parts<'a> {
     summary: Option<Summary>,
 }
 
-impl<'a> Parts<'a> {
-    /// Reads the first part.
-    pub fn new(file: &'a dyn File) -> Result<Self, BadBackup> {
+impl<'a> PartReader<'a> {
+    /// Reads and verifies the header.
+    pub fn new(file: &'a dyn File) -> Result<Self, InvalidBackup> {
         let (length, mut at, mut parser) = (file.len()?, 0, Parser::default());
         loop {
             match parser.next_part()? {
                 Some(Part::Header(_)) => return Ok(Self { file, length, at, parser, summary: None }),
-                Some(_) => return Err(BadBackup::NotOne),
-                None if !read_on(file, length, &mut at, &mut parser)? => {
+                Some(_) => return Err(InvalidBackup::NotABackup),
+                None if !feed_parser(file, length, &mut at, &mut parser)? => {
                     parser.finish()?;
-                    return Err(BadBackup::NotOne);
+                    return Err(InvalidBackup::NotABackup);
                 }
                 None => {}
             }
         }
     }
 
-    /// The next records; `None` when the end was reached, and everything is right.
-    pub fn next_records(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, BadBackup> {
+    /// Returns the next block of records, or `None` once the trailer has been verified.
+    pub fn next_records(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, InvalidBackup> {
         loop {
             match self.parser.next_part()? {
                 Some(Part::Records(records)) => return Ok(Some(records)),
                 Some(Part::End(summary)) => self.summary = Some(summary),
                 Some(Part::Header(_)) => {}
                 None => {
-                    if !read_on(self.file, self.length, &mut self.at, &mut self.parser)? {
+                    if !feed_parser(self.file, self.length, &mut self.at, &mut self.parser)? {
                         self.parser.finish()?;
                         return Ok(None);
                     }
@@ -112,18 +112,20 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// What the whole file comes to, once the end was reached.
-    pub fn summary(&self) -> Result<Summary, BadBackup> {
-        self.summary.clone().ok_or(BadBackup::CutOff { bytes: self.at })
+    /// Returns the file's summary. Valid only after `next_records` returned `None`.
+    pub fn summary(&self) -> Result<Summary, InvalidBackup> {
+        self.summary.clone().ok_or(InvalidBackup::Truncated { bytes: self.at })
     }
 }
 
-/// Feeds the parser; false at the end of the file.
-fn read_on(file: &dyn File, length: u64, at: &mut u64, parser: &mut Parser) -> Result<bool, BadBackup> {
+/// Feeds the next bytes of the file to the parser. Returns `false` at the end of the file.
+fn feed_parser(file: &dyn File, length: u64, at: &mut u64, parser: &mut Parser) -> Result<bool, InvalidBackup> {
     let bytes = (length - *at).min(READ_BYTES as u64) as usize;
     let mut buffer = vec![0; bytes];
     match file.read_at(*at, &mut buffer) {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(BadBackup::CutOff { bytes: *at }),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            return Err(InvalidBackup::Truncated { bytes: *at });
+        }
         read => read?,
     }
     *at += bytes as u64;

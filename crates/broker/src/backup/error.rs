@@ -1,32 +1,32 @@
-//! Why a backup is of no use, or no directory could be made of it.
+//! Errors of writing, checking and restoring backups.
 
-use restante_proto::backup::BadBackup;
+use restante_proto::backup::InvalidBackup;
 
 use restante_state::BadRecord;
 use restante_storage::{OpenError, StorageError};
 
-/// Why no data directory came of a backup.
+/// An error while restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The file is of no use. Nothing was written.
-    #[error("the backup cannot be used: {0}")]
-    Backup(#[from] BadBackup),
-    /// The file is not what it was when it was checked a moment ago.
-    #[error("the backup changed while it was read: leave the file alone, empty the directory, and restore again")]
+    /// The backup is invalid. Nothing was written.
+    #[error("invalid backup: {0}")]
+    Backup(#[from] InvalidBackup),
+    /// The file changed between verification and restore.
+    #[error("the backup file changed during the restore; empty the directory and restore again")]
     Changed,
-    /// A record cannot be carried over.
-    #[error("a record of the backup cannot be carried over: {0}")]
+    /// A record could not be converted for the new cluster.
+    #[error("cannot restore a record: {0}")]
     Record(#[from] BadRecord),
-    /// Its log index leaves no room for another life.
-    #[error("the state was restored too often: log index {applied} leaves no room for the ids of another cluster")]
-    TooOften {
-        /// The backup's index.
+    /// The backup's log index is too high for another restore.
+    #[error("the state was restored too many times: log index {applied} leaves no id range for a new cluster")]
+    IndexExhausted {
+        /// The backup's log index.
         applied: u64,
     },
-    /// The directory cannot be taken.
+    /// The destination directory cannot be used.
     #[error(transparent)]
     Directory(#[from] OpenError),
-    /// The disk failed while the directory was written.
-    #[error("the directory could not be written: {0}; empty it and restore again")]
+    /// Writing the destination directory failed.
+    #[error("cannot write the data directory: {0}; empty it and restore again")]
     Disk(#[from] StorageError),
 }

@@ -1,71 +1,71 @@
-//! A founder's data directory out of a backup.
+//! Creates a data directory from a backup.
 //!
-//! The directory gets the state and no identity: the servers that are restored from one backup found the cluster
-//! together when all of them are started, as empty ones do ([`crate`]). So the cluster's id is a new one each
-//! time, and which disks belong to it is agreed upon, however often the file is restored.
+//! The directory gets the state but no identity. Servers restored from the same backup bootstrap a cluster once all of
+//! them have started, just as empty servers do. Each restore therefore yields a new cluster id and an agreed set of
+//! disks.
 //!
-//! What the old cluster was made of stays behind: its servers and disks, and how far their batches were applied. What its
-//! clients hold of it is good or is refused: the numbers of the sends that are in the backup have their outcomes; ids and
-//! epochs go on far above any that it can have given out after the backup was made, so that nothing from after it is taken
-//! for something of the new cluster's; and whatever waits counts as delivered before, since it may have been.
+//! The old cluster's servers, replica ids and batch sequences are dropped. Client state stays valid or is rejected:
+//!
+//! * Sends contained in the backup keep their outcomes.
+//! * Ids and epochs jump far past any that the old cluster could have issued after the backup, so they never collide.
+//! * Every pending message is marked as redelivered, because the old cluster may have delivered it.
 
 use std::sync::Arc;
 
-use super::check::{Contents, Parts, check};
-use super::{BadBackup, RestoreError};
+use super::check::{Contents, PartReader, check};
+use super::{InvalidBackup, RestoreError};
 use crate::raft::{CheckpointMeta, restored_at};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
 use restante_state::{Change, restored_record};
-use restante_storage::{Checkpoint, Restoring, Seed};
+use restante_storage::{Checkpoint, RestoreGuard, RestoreInfo};
 
-/// By how much the log index jumps. Ids are made of log indices, so this has to be more than the old cluster can have
-/// gone on for: at 10,000 entries a second, 20 days. There is room for 8,000 such jumps, and behind seven of them ids are still numbers
-/// that JavaScript has exactly (2^53).
-const ENTRIES_SKIPPED: u64 = 1 << 34;
-/// Ids leave 48 bits to the index.
+/// How far a restore advances the log index. Ids derive from log indexes, so the gap must exceed the old cluster's
+/// progress after the backup: this is 20 days at 10,000 entries per second. It allows 8,000 restores, and ids stay
+/// exact in JavaScript (below 2^53) for the first seven.
+const RESTORE_INDEX_GAP: u64 = 1 << 34;
+/// Limit on the index after a restore. An id has 48 bits for the log index.
 const INDEX_MAX: u64 = 1 << 47;
 
-/// What a directory was made of.
+/// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// What the backup holds.
+    /// The contents of the backup.
     pub contents: Contents,
-    /// The log index that the new cluster begins behind.
+    /// The log index after which the new cluster's log starts.
     pub applied: u64,
 }
 
-/// Makes the data directory of a founder. It must be empty. The file is checked whole before anything is written, and
-/// never written to. Blocks.
+/// Restores a backup into an empty data directory. The file is fully verified before anything is written, and is never
+/// modified. Blocks.
 ///
-/// When this fails or the process dies half-way, a server refuses the directory
-/// ([`restante_storage::OpenError::HalfRestored`]).
+/// If the restore fails or is killed partway, servers reject the directory with `OpenError::IncompleteRestore`.
 ///
 /// # Errors
-/// [`RestoreError`].
+/// See [`RestoreError`].
 pub fn restore(file: &dyn File, disk: Arc<dyn Disk>) -> Result<Restored, RestoreError> {
     let contents = check(file)?;
-    let before = contents.summary.header.applied;
-    let applied = before.saturating_add(ENTRIES_SKIPPED);
+    let backup_index = contents.summary.header.applied;
+    let applied = backup_index.saturating_add(RESTORE_INDEX_GAP);
     if applied >= INDEX_MAX {
-        return Err(RestoreError::TooOften { applied: before });
+        return Err(RestoreError::IndexExhausted { applied: backup_index });
     }
-    let restoring = Restoring::begin(disk.clone())?;
+    let restoring = RestoreGuard::begin(disk.clone())?;
     write_state(file, &contents, disk, applied)?;
-    let seed = Seed {
+    let info = RestoreInfo {
         backup: contents.summary.digest,
         from: contents.summary.header.cluster,
         applied,
         restored_unix_ms: runtime::unix_millis(),
     };
-    restoring.finish(seed).map_err(|error| RestoreError::Disk(error.into()))?;
+    restoring.finish(info).map_err(|error| RestoreError::Disk(error.into()))?;
     Ok(Restored { contents, applied })
 }
 
 fn write_state(file: &dyn File, contents: &Contents, disk: Arc<dyn Disk>, applied: u64) -> Result<(), RestoreError> {
     let checkpoint = Checkpoint::open(disk)?;
     let mut writer = checkpoint.snapshot_writer()?;
-    let mut parts = Parts::new(file)?;
+    let mut parts = PartReader::new(file)?;
     while let Some(records) = parts.next_records()? {
         let mut changes: Vec<Change> = Vec::with_capacity(records.len());
         for (key, value) in records {
@@ -85,6 +85,6 @@ fn write_state(file: &dyn File, contents: &Contents, disk: Arc<dyn Disk>, applie
 
 impl From<std::io::Error> for RestoreError {
     fn from(error: std::io::Error) -> Self {
-        Self::Backup(BadBackup::Io(error))
+        Self::Backup(InvalidBackup::Io(error))
     }
 }

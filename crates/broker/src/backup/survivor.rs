@@ -1,11 +1,11 @@
-//! The state in a server's data when there is no cluster any more that could be asked for it.
+//! Recovers the state from a stopped server's data after a majority of disks is lost.
 //!
-//! A majority of the disks is gone, and what is left is a log with a checkpoint. Which of its entries were committed
-//! nobody can tell now. All that got a receipt and came here is among them, so all of them are applied. Of the rest
-//! nobody was told what came of it: that it was accepted is an answer like any other.
+//! Without a quorum it is unknown which WAL entries were committed, so all of them are applied. That includes every
+//! acked send that reached this server. Clients never learned the outcome of the other entries, so accepting them is
+//! also correct.
 //!
-//! What this server never got cannot be there. Where the data of several servers is left, the one is taken that would win
-//! an election: its last entry is the latest. If they are a majority it has everything, for the same reason as there.
+//! Entries that never reached this server are lost. If the data of several servers survives, use the one with the
+//! greatest last log id, as an election would. If those servers form a majority, that one has every committed entry.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,103 +18,106 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use tokio::sync::oneshot;
 
 use super::format::Encoder;
-use crate::raft::{CheckpointMeta, Entry, Listener, LogId, LogStore, Office, StateMachine, TypeConfig, load};
+use crate::raft::{
+    ApplyListener, CheckpointMeta, Entry, LogId, LogStore, StateMachineHandle, StateStore, TypeConfig, load,
+};
 use restante_proto::limits;
-use restante_proto::{ClusterId, Incarnation, Name};
+use restante_proto::{ClusterId, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
-use restante_state::{Effect, PostOffice};
-use restante_storage::{Checkpoint, Log, LogSettings, StorageError, salvage};
+use restante_state::{Effect, StateMachine};
+use restante_storage::{Checkpoint, StorageError, Wal, WalSettings, salvage};
 
-/// Nobody waits for what applying brings.
-struct Nobody;
+/// Discards effects: recovery has no clients to notify.
+struct NoopListener;
 
-impl Listener for Nobody {
+impl ApplyListener for NoopListener {
     fn effect(&self, _: Effect<'_>) {}
-    fn applied(&self, _: &PostOffice, _: LogId) {}
-    fn installed(&self, _: &PostOffice, _: Option<LogId>) {}
+    fn applied(&self, _: &StateMachine, _: LogId) {}
+    fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
 }
 
-/// See the module. Making one writes to the disk, which should be an [`Untouched`](super::Untouched) one.
-pub struct Survivor {
-    office: Arc<Office>,
+/// The state recovered from a stopped server's checkpoint and WAL. Recovery writes to the disk, so open it on a
+/// [`CopyOnWriteDisk`](super::CopyOnWriteDisk).
+pub struct OfflineRecovery {
+    store: Arc<StateStore>,
 }
 
-impl Survivor {
-    /// What the checkpoint on `disk`, whose state is `post_office`, and the log come to together.
+impl OfflineRecovery {
+    /// Replays `log` on top of `checkpoint`, whose loaded state is `state_machine`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] for damage; [`io::ErrorKind::StorageFull`] if `disk` has no room for what the log
-    /// has behind the checkpoint; the disk's.
+    /// [`io::ErrorKind::InvalidData`] for damage, [`io::ErrorKind::StorageFull`] if `disk` has no space for the
+    /// replayed entries, or any other I/O error.
     pub async fn open(
         disk: Arc<dyn Disk>,
         checkpoint: Checkpoint,
-        post_office: PostOffice,
-        log: Log,
+        state_machine: StateMachine,
+        log: Wal,
     ) -> io::Result<Self> {
-        // Bodies may leave memory as soon as they are in the checkpoint.
-        let office = Arc::new(Office::open(checkpoint, post_office, disk, Arc::new(Nobody), 0)?);
-        apply(&office, log).await?;
-        Ok(Self { office })
+        // A payload cache of 0 evicts payloads as soon as they are checkpointed.
+        let store = Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), 0)?);
+        replay_wal(&store, log).await?;
+        Ok(Self { store })
     }
 
-    /// The same where the log on `disk` is damaged or gone: the checkpoint, and what can be read behind it up to the first
+    /// Like [`Self::open`], for a damaged or missing WAL. Replays the entries after the checkpoint up to the first
     /// damage.
     ///
     /// # Errors
-    /// As there; the checkpoint has to be whole, or not there at all.
+    /// As for [`Self::open`]. The checkpoint must be intact or absent.
     pub async fn open_damaged(disk: Arc<dyn Disk>) -> io::Result<Self> {
-        let here = disk.clone();
+        let task_disk = disk.clone();
         let read = runtime::blocking(move || {
-            let checkpoint = Checkpoint::open(here.clone())?;
-            let post_office = load(&checkpoint)?;
+            let checkpoint = Checkpoint::open(task_disk.clone())?;
+            let state_machine = load(&checkpoint)?;
             let meta = checkpoint.meta()?.map(|bytes| CheckpointMeta::decode(&bytes)).transpose()?;
             let next = meta.and_then(|meta| meta.applied).map_or(0, |id| id.index + 1);
-            let entries = salvage(&*here, 0, next)?;
-            for name in here.list("log")? {
-                here.remove(&format!("log/{name}"))?;
+            let entries = salvage(&*task_disk, 0, next)?;
+            for name in task_disk.list("log")? {
+                task_disk.remove(&format!("log/{name}"))?;
             }
-            Ok::<_, io::Error>((checkpoint, post_office, entries))
+            Ok::<_, io::Error>((checkpoint, state_machine, entries))
         });
-        let (checkpoint, post_office, entries) = read.await?;
-        // They get a log that is whole.
+        let (checkpoint, state_machine, entries) = read.await?;
+        // Write the salvaged entries to a fresh WAL.
         let segment_bytes = limits::SEGMENT_BYTES_DEFAULT;
-        let settings = LogSettings { segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
-        let log = Log::open(disk.clone(), settings).await?;
+        let settings = WalSettings { segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
+        let log = Wal::open(disk.clone(), settings).await?;
         for entry in entries {
             let (sender, written) = oneshot::channel();
             log.append(vec![entry], Box::new(move |result| drop(sender.send(result))));
             written.await.map_err(io::Error::other)??;
         }
-        Self::open(disk, checkpoint, post_office, log).await
+        Self::open(disk, checkpoint, state_machine, log).await
     }
 
-    /// The last entry that is in it; `None` if nothing ever came there. Of several, the one with the greatest is
-    /// to be taken.
-    pub fn last(&self) -> Option<LogId> {
-        self.office.applied().0
+    /// Returns the id of the last recovered entry, or `None` if there is none. Of several servers, use the one with the
+    /// greatest id.
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.store.applied().0
     }
 
-    /// The disks that vote, as far as is known there.
-    pub fn voters(&self) -> BTreeSet<Incarnation> {
-        let (_, membership) = self.office.applied();
+    /// Returns the voters of the last recovered membership.
+    pub fn voters(&self) -> BTreeSet<ReplicaId> {
+        let (_, membership) = self.store.applied();
         membership.membership().voter_ids().collect()
     }
 
-    /// Whether these disks are a majority of those that vote. If so, and if none of them has a later last entry,
-    /// everything that ever got a receipt is in it.
-    pub fn is_majority(&self, disks: &BTreeSet<Incarnation>) -> bool {
-        let (_, membership) = self.office.applied();
-        // There are two lists while the membership changes, and it takes a majority of each.
-        let lists = membership.membership().get_joint_config();
-        !lists.is_empty() && lists.iter().all(|voters| voters.intersection(disks).count() * 2 > voters.len())
+    /// Returns whether `disks` are a majority of the voters. If so, and none of them has a later last entry, the
+    /// recovered state contains every acked send.
+    pub fn is_majority(&self, disks: &BTreeSet<ReplicaId>) -> bool {
+        let (_, membership) = self.store.applied();
+        // A joint membership has two voter sets and needs a majority of each.
+        let configs = membership.membership().get_joint_config();
+        !configs.is_empty() && configs.iter().all(|voters| voters.intersection(disks).count() * 2 > voters.len())
     }
 
-    /// Writes it to an empty file, as the backup that `server` would have made of the cluster. `progress` is told the
-    /// bytes so far. Nothing is synced.
+    /// Writes the state to an empty `file` as a backup of `cluster` by `server`. Calls `progress` with the bytes
+    /// written so far. Does not sync.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on a damaged checkpoint or an I/O error.
     pub async fn write(
         &self,
         cluster: ClusterId,
@@ -122,14 +125,14 @@ impl Survivor {
         file: Arc<dyn File>,
         mut progress: impl FnMut(u64),
     ) -> io::Result<()> {
-        let checkpoint = self.office.checkpoint.clone();
+        let checkpoint = self.store.checkpoint.clone();
         let read = runtime::blocking(move || {
             let reader = checkpoint.snapshot()?;
             let header = crate::backup::read_header(&reader, cluster, server, runtime::unix_millis())?;
             Ok::<_, StorageError>((reader, header))
         });
         let (reader, header) = read.await?;
-        let header = header.ok_or_else(|| invalid("the state does not say where it stands"))?;
+        let header = header.ok_or_else(|| invalid("the checkpoint has no applied log index"))?;
         let (mut encoder, begin) = Encoder::begin(&header);
         let mut end = append(&file, 0, begin).await?;
         let mut after: Option<Vec<u8>> = None;
@@ -148,36 +151,36 @@ impl Survivor {
     }
 }
 
-/// Applies all entries behind the state, and writes what comes of them to the checkpoint.
-async fn apply(office: &Arc<Office>, log: Log) -> io::Result<()> {
-    let mut log = LogStore::new(log, office.trouble.clone())?;
-    let mut state_machine = StateMachine(office.clone());
+/// Applies every WAL entry after the checkpoint, and checkpoints the result.
+async fn replay_wal(store: &Arc<StateStore>, log: Wal) -> io::Result<()> {
+    let mut log = LogStore::new(log, store.failure.clone())?;
+    let mut handle = StateMachineHandle(store.clone());
     let last = RaftLogStorage::<TypeConfig>::get_log_state(&mut log).await?.last_log_id;
-    let (applied, _) = office.applied();
-    // A state that came from another server as a snapshot may be ahead of the log.
+    let (applied, _) = store.applied();
+    // A state installed from a snapshot can be ahead of the WAL.
     let Some(last) = last.filter(|last| applied.is_none_or(|applied| *last > applied)) else { return Ok(()) };
     let mut next = applied.map_or(0, |id| id.index + 1);
     while next <= last.index {
-        // A few at a time: there may be more than fits into memory.
+        // Read in limited batches: the WAL may not fit in memory.
         let entries = RaftLogReader::<TypeConfig>::limited_get_log_entries(&mut log, next, last.index + 1);
         let entries: Vec<Entry> = entries.await?;
         if entries.first().is_none_or(|entry| entry.log_id.index != next) {
-            return Err(invalid(format!("entry {next} is missing in the log")));
+            return Err(invalid(format!("entry {next} is missing from the WAL")));
         }
         next += entries.len() as u64;
         let entries = stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
-        RaftStateMachine::<TypeConfig>::apply(&mut state_machine, entries).await?;
-        // On a full disk a server would put it off.
-        office.clone().checkpoint().await?;
-        if office.stored() + 1 < next {
-            let text = format!("no room for what the log has behind the checkpoint, up to entry {}", last.index);
+        RaftStateMachine::<TypeConfig>::apply(&mut handle, entries).await?;
+        // `checkpoint` succeeds without writing on a full disk, so check that it advanced.
+        store.clone().checkpoint().await?;
+        if store.stored() + 1 < next {
+            let text = format!("not enough disk space to replay the WAL up to entry {}", last.index);
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
     }
     Ok(())
 }
 
-/// Writes `part` at `offset`, and says where it ends.
+/// Writes `part` at `offset` and returns the offset after it.
 async fn append(file: &Arc<dyn File>, offset: u64, part: Bytes) -> io::Result<u64> {
     let file = file.clone();
     runtime::blocking(move || file.write_at(offset, &part).map(|()| offset + part.len() as u64)).await

@@ -1,8 +1,8 @@
-//! A data directory that stays as it is, whatever is written to it.
+//! A copy-on-write view of a data directory.
 //!
-//! Opening a log or a checkpoint repairs it, counts another life and makes files ahead of need. Nothing of that may
-//! happen to a directory that is all that is left of a cluster. So what is written goes to a scratch file elsewhere,
-//! block by block, and is read back from there. All else is read from the original, and nothing has to be copied.
+//! Opening a WAL or checkpoint repairs it, increments the boot counter and preallocates files. None of that may touch
+//! the last surviving copy of a cluster's data. Writes therefore go block by block to a scratch file, and unmodified
+//! blocks are read from the original.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,16 +16,16 @@ use restante_runtime::{Disk, File, OpenMode};
 
 const BLOCK_BYTES: u64 = 4096;
 
-/// See the module.
+/// A [`Disk`] that reads from a directory and redirects all writes to a scratch file.
 #[derive(Debug)]
-pub struct Untouched {
+pub struct CopyOnWriteDisk {
     original: Arc<dyn Disk>,
     scratch: Arc<Scratch>,
-    /// Those that were opened, made or moved; `None`: nothing has that name any more.
-    files: Mutex<BTreeMap<String, Option<Arc<Layered>>>>,
+    /// Files that were opened, created or renamed. `None` marks a removed name.
+    files: Mutex<BTreeMap<String, Option<Arc<OverlayFile>>>>,
 }
 
-/// Where the blocks are that were written.
+/// Backing storage for modified blocks.
 #[derive(Debug)]
 struct Scratch {
     disk: Arc<dyn Disk>,
@@ -33,12 +33,12 @@ struct Scratch {
     end: AtomicU64,
 }
 
-impl Untouched {
-    /// The directory `original`, which is only read. What is written goes to a new file on the disk `scratch`. That has
-    /// its name for a moment only: it is gone with this value, and with the process, however that ends. Blocks.
+impl CopyOnWriteDisk {
+    /// Creates an overlay over `original`. The scratch file `name` is created on `scratch` and unlinked at once, so it
+    /// disappears however the process exits. Blocks.
     ///
     /// # Errors
-    /// [`io::ErrorKind::AlreadyExists`] if something has that name; the disk's.
+    /// [`io::ErrorKind::AlreadyExists`] if `name` exists, or any other I/O error.
     pub fn new(original: Arc<dyn Disk>, scratch: Arc<dyn Disk>, name: &str) -> io::Result<Self> {
         let file = scratch.open(name, OpenMode::CreateNew)?;
         scratch.remove(name)?;
@@ -46,14 +46,14 @@ impl Untouched {
         Ok(Self { original, scratch, files: Mutex::default() })
     }
 
-    fn find(&self, path: &str) -> io::Result<Option<Arc<Layered>>> {
+    fn find(&self, path: &str) -> io::Result<Option<Arc<OverlayFile>>> {
         let mut files = self.files.lock();
         if let Some(known) = files.get(path) {
             return Ok(known.clone());
         }
         match self.original.open(path, OpenMode::Existing) {
             Ok(original) => {
-                let file = Arc::new(Layered::new(Some(original), self.scratch.clone())?);
+                let file = Arc::new(OverlayFile::new(Some(original), self.scratch.clone())?);
                 files.insert(path.to_owned(), Some(file.clone()));
                 Ok(Some(file))
             }
@@ -62,19 +62,19 @@ impl Untouched {
         }
     }
 
-    fn existing(&self, path: &str) -> io::Result<Arc<Layered>> {
+    fn existing(&self, path: &str) -> io::Result<Arc<OverlayFile>> {
         self.find(path)?.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
-impl Disk for Untouched {
+impl Disk for CopyOnWriteDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         match (self.find(path)?, mode) {
             (Some(_), OpenMode::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
             (Some(file), _) => Ok(file),
             (None, OpenMode::Existing) => Err(io::ErrorKind::NotFound.into()),
             (None, _) => {
-                let file = Arc::new(Layered::new(None, self.scratch.clone())?);
+                let file = Arc::new(OverlayFile::new(None, self.scratch.clone())?);
                 self.files.lock().insert(path.to_owned(), Some(file.clone()));
                 Ok(file)
             }
@@ -83,9 +83,9 @@ impl Disk for Untouched {
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
         let mut names: BTreeSet<String> = self.original.list(path)?.into_iter().collect();
-        let above = if path.is_empty() { String::new() } else { format!("{path}/") };
+        let prefix = if path.is_empty() { String::new() } else { format!("{path}/") };
         for (name, file) in &*self.files.lock() {
-            let Some(name) = name.strip_prefix(&above) else { continue };
+            let Some(name) = name.strip_prefix(&prefix) else { continue };
             match (name.split_once('/'), file) {
                 (None, None) => drop(names.remove(name)),
                 (None, Some(_)) => drop(names.insert(name.to_owned())),
@@ -100,7 +100,7 @@ impl Disk for Untouched {
         Ok(())
     }
 
-    /// Moves a file. Directories stay where they are.
+    /// Renames a file. Directories are not supported.
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let file = self.existing(from)?;
         let mut files = self.files.lock();
@@ -139,55 +139,55 @@ impl Disk for Untouched {
     }
 }
 
-/// A file of which some blocks were written.
+/// A file whose modified blocks are stored in the scratch file.
 #[derive(Debug)]
-struct Layered {
+struct OverlayFile {
     original: Option<Arc<dyn File>>,
     scratch: Arc<Scratch>,
-    written: Mutex<Written>,
+    written: Mutex<Overlay>,
 }
 
 #[derive(Debug)]
-struct Written {
+struct Overlay {
     /// The file's length.
     bytes: u64,
-    /// So much of the original still counts: the rest was cut off once.
-    original: u64,
-    /// Blocks by their numbers, and where they are in the scratch file.
+    /// Length of the prefix of the original that is still visible after truncations.
+    original_bytes: u64,
+    /// Maps each modified block's number to its offset in the scratch file.
     blocks: BTreeMap<u64, u64>,
 }
 
-impl Layered {
+impl OverlayFile {
     fn new(original: Option<Arc<dyn File>>, scratch: Arc<Scratch>) -> io::Result<Self> {
         let bytes = match &original {
             Some(file) => file.len()?,
             None => 0,
         };
-        let written = Mutex::new(Written { bytes, original: bytes, blocks: BTreeMap::new() });
+        let written = Mutex::new(Overlay { bytes, original_bytes: bytes, blocks: BTreeMap::new() });
         Ok(Self { original, scratch, written })
     }
 
-    /// Reads what is there; where nothing is, zeros.
-    fn read(&self, written: &Written, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let there = written.original.saturating_sub(offset).min(buffer.len() as u64) as usize;
+    /// Reads a range, filling unwritten parts with zeros.
+    fn read(&self, written: &Overlay, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let there = written.original_bytes.saturating_sub(offset).min(buffer.len() as u64) as usize;
         if let Some(original) = self.original.as_ref().filter(|_| there > 0) {
-            read_readable(&**original, offset, &mut buffer[..there]);
+            read_lossy(&**original, offset, &mut buffer[..there]);
         }
         buffer[there..].fill(0);
         let end = offset + buffer.len() as u64;
-        for (number, place) in written.blocks.range(offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)) {
+        for (number, scratch_offset) in written.blocks.range(offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)) {
             let start = number * BLOCK_BYTES;
             let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES));
             let part = &mut buffer[(from - offset) as usize..(to - offset) as usize];
-            self.scratch.file.read_at(place + (from - start), part)?;
+            self.scratch.file.read_at(scratch_offset + (from - start), part)?;
         }
         Ok(())
     }
 }
 
-/// Reads a file. What the disk does not give back reads as something that nobody wrote: checksums then say that it is damaged,
-/// and where, and all around it can be used.
-fn read_readable(file: &dyn File, offset: u64, buffer: &mut [u8]) {
+/// Reads a range, filling unreadable blocks with `0xff`. Checksums then flag just those blocks, and the rest stays
+/// usable.
+fn read_lossy(file: &dyn File, offset: u64, buffer: &mut [u8]) {
     if file.read_at(offset, buffer).is_ok() {
         return;
     }
@@ -203,7 +203,7 @@ fn read_readable(file: &dyn File, offset: u64, buffer: &mut [u8]) {
     }
 }
 
-impl File for Layered {
+impl File for OverlayFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.written.lock().bytes)
     }
@@ -216,9 +216,9 @@ impl File for Layered {
         self.read(&written, offset, buffer)
     }
 
-    fn forget(&self, offset: u64, bytes: u64) {
+    fn evict_cache(&self, offset: u64, bytes: u64) {
         if let Some(original) = &self.original {
-            original.forget(offset, bytes);
+            original.evict_cache(offset, bytes);
         }
     }
 
@@ -243,18 +243,18 @@ impl File for Layered {
             }
             block[(from - start) as usize..(to - start) as usize]
                 .copy_from_slice(&bytes[(from - offset) as usize..(to - offset) as usize]);
-            let place = match written.blocks.get(&number) {
-                Some(place) => *place,
+            let scratch_offset = match written.blocks.get(&number) {
+                Some(scratch_offset) => *scratch_offset,
                 None => self.scratch.end.fetch_add(BLOCK_BYTES, Ordering::Relaxed),
             };
-            self.scratch.file.write_at(place, &block)?;
-            written.blocks.insert(number, place);
+            self.scratch.file.write_at(scratch_offset, &block)?;
+            written.blocks.insert(number, scratch_offset);
         }
         written.bytes = written.bytes.max(end);
         Ok(())
     }
 
-    /// Takes no room: zeros that nobody wrote are nowhere.
+    /// Only extends the length: unwritten zeros need no storage.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         let mut written = self.written.lock();
         written.bytes = written.bytes.max(bytes);
@@ -264,13 +264,13 @@ impl File for Layered {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let mut written = self.written.lock();
         if bytes < written.bytes {
-            // What is cut off and grown again is zeros.
-            written.original = written.original.min(bytes);
+            // A truncated range must read as zeros if the file grows again.
+            written.original_bytes = written.original_bytes.min(bytes);
             drop(written.blocks.split_off(&bytes.div_ceil(BLOCK_BYTES)));
-            if let Some(place) = written.blocks.get(&(bytes / BLOCK_BYTES)) {
+            if let Some(scratch_offset) = written.blocks.get(&(bytes / BLOCK_BYTES)) {
                 let within = bytes % BLOCK_BYTES;
                 let zeros = [0; BLOCK_BYTES as usize];
-                self.scratch.file.write_at(place + within, &zeros[within as usize..])?;
+                self.scratch.file.write_at(scratch_offset + within, &zeros[within as usize..])?;
             }
         }
         written.bytes = bytes;
@@ -285,16 +285,16 @@ impl File for Layered {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_storage::testing::{Dice, FaultDisk};
+    use restante_storage::testing::{FaultDisk, SplitMix64};
 
-    /// A file of which the disk does not give back all sectors.
+    /// A file with an unreadable range.
     #[derive(Debug)]
-    struct Worn {
+    struct BadSectorFile {
         file: Arc<dyn File>,
         unreadable: std::ops::Range<u64>,
     }
 
-    impl File for Worn {
+    impl File for BadSectorFile {
         fn len(&self) -> io::Result<u64> {
             self.file.len()
         }
@@ -307,59 +307,59 @@ mod tests {
         }
 
         fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
-            panic!("it is only read")
+            panic!("the original is read-only")
         }
 
         fn set_len(&self, _: u64) -> io::Result<()> {
-            panic!("it is only read")
+            panic!("the original is read-only")
         }
 
         fn sync(&self) -> io::Result<()> {
-            panic!("it is only read")
+            panic!("the original is read-only")
         }
     }
 
     #[test]
-    fn an_unreadable_sector_costs_its_block_and_nothing_around_it() {
+    fn unreadable_sector_affects_only_its_block() {
         let disk = FaultDisk::new();
         let (file, scratch) = (disk.open("a", OpenMode::Create).unwrap(), disk.open("b", OpenMode::Create).unwrap());
         file.write_at(0, &[7; 20_000]).unwrap();
         let scratch = Scratch { disk: Arc::new(disk), file: scratch, end: AtomicU64::new(0) };
-        let worn = Arc::new(Worn { file, unreadable: 9216..9728 });
-        let layered = Layered::new(Some(worn), Arc::new(scratch)).unwrap();
+        let faulty = Arc::new(BadSectorFile { file, unreadable: 9216..9728 });
+        let overlay = OverlayFile::new(Some(faulty), Arc::new(scratch)).unwrap();
         let mut expected = vec![7; 20_000];
         expected[8192..12_288].fill(0xff);
         let mut read = vec![0; 20_000];
-        layered.read_at(0, &mut read).unwrap();
+        overlay.read_at(0, &mut read).unwrap();
         assert!(read == expected);
-        layered.read_at(9000, &mut read[..5000]).unwrap();
+        overlay.read_at(9000, &mut read[..5000]).unwrap();
         assert!(read[..5000] == expected[9000..14_000]);
-        // Once it is written to, it can be read.
-        layered.write_at(8192, &[1; 4096]).unwrap();
+        // Overwriting the block makes it readable.
+        overlay.write_at(8192, &[1; 4096]).unwrap();
         expected[8192..12_288].fill(1);
-        layered.read_at(0, &mut read).unwrap();
+        overlay.read_at(0, &mut read).unwrap();
         assert!(read == expected);
     }
 
-    /// What an operation comes to, however it is called.
-    type Came = Result<(Vec<u8>, Vec<String>), io::ErrorKind>;
+    /// An operation's comparable result: bytes read and directory listings.
+    type OpResult = Result<(Vec<u8>, Vec<String>), io::ErrorKind>;
 
     #[test]
-    fn it_is_as_a_copy_would_be_and_the_original_stays_as_it_was() {
+    fn overlay_behaves_like_a_copy_and_preserves_original() {
         let bytes = |length: usize| (0..length).map(|at| at as u8 | 1).collect::<Vec<u8>>();
         let files = [("a", bytes(10_000)), ("log/b", bytes(4096)), ("log/c", bytes(1))];
         let files: BTreeMap<String, Vec<u8>> =
             files.into_iter().map(|(name, bytes)| (name.to_owned(), bytes)).collect();
-        let (original, elsewhere) = (FaultDisk::with(&files), FaultDisk::new());
-        let disk = Untouched::new(Arc::new(original.clone()), Arc::new(elsewhere.clone()), "scratch").unwrap();
-        assert!(elsewhere.files().is_empty(), "nothing can be left of it");
+        let (original, scratch_disk) = (FaultDisk::with(&files), FaultDisk::new());
+        let disk = CopyOnWriteDisk::new(Arc::new(original.clone()), Arc::new(scratch_disk.clone()), "scratch").unwrap();
+        assert!(scratch_disk.files().is_empty(), "the scratch file is unlinked");
         let copy = FaultDisk::with(&files);
-        let mut dice = Dice(11);
-        let mut went_well = 0;
+        let mut rng = SplitMix64(11);
+        let mut successes = 0;
         for step in 0..3000 {
             let names = ["a", "log/b", "log/c", "d", "log/e"];
-            let (name, to) = (names[dice.below(5) as usize], names[dice.below(5) as usize]);
-            let (offset, length, kind) = (dice.below(15_000), 1 + dice.below(9000), dice.below(12));
+            let (name, to) = (names[rng.below(5) as usize], names[rng.below(5) as usize]);
+            let (offset, length, kind) = (rng.below(15_000), 1 + rng.below(9000), rng.below(12));
             let run = |disk: &dyn Disk| -> io::Result<(Vec<u8>, Vec<String>)> {
                 let mut read = Vec::new();
                 match kind {
@@ -377,11 +377,12 @@ mod tests {
                 }
                 Ok((read, [disk.list("")?, disk.list("log")?].concat()))
             };
-            let [here, there]: [Came; 2] = [run(&disk), run(&copy)].map(|came| came.map_err(|error| error.kind()));
-            went_well += usize::from(here.is_ok());
-            assert_eq!(here, there, "step {step}, kind {kind}: {name}, {to}, {offset}, {length}");
+            let [actual, there]: [OpResult; 2] =
+                [run(&disk), run(&copy)].map(|result| result.map_err(|error| error.kind()));
+            successes += usize::from(actual.is_ok());
+            assert_eq!(actual, there, "step {step}, kind {kind}: {name}, {to}, {offset}, {length}");
         }
-        assert!(went_well > 1000, "{went_well}");
+        assert!(successes > 1000, "{successes}");
         for (name, bytes) in copy.files() {
             let file = disk.open(&name, OpenMode::Existing).unwrap();
             let mut read = vec![0; file.len().unwrap() as usize];

@@ -1,110 +1,108 @@
-//! What applying brought, on its way to the sessions that wait for it.
+//! Routes the effects of applied entries to waiting sessions.
 
-use super::reader::Reader;
-use super::{Books, Route};
-use crate::outbox::OUTBOX_STOP;
+use super::reader::LocalConsumer;
+use super::{RegistryState, Route};
+use crate::outbox::OUTBOX_PAUSE_BYTES;
 use restante_proto::client::Reply;
 use restante_state::Effect;
 
-impl Books {
-    /// One effect of an entry.
+impl RegistryState {
     pub(super) fn effect(&mut self, effect: &Effect<'_>) {
         match effect {
-            Effect::Batch { origin, sequence, verdict } => {
-                if *origin == self.batches.origin {
-                    self.batch_applied(*sequence, verdict);
+            Effect::Batch { origin, sequence: index, outcome: verdict } => {
+                if *origin == self.batcher.origin {
+                    self.on_batch_applied(*index, verdict);
                 }
             }
-            Effect::Sent { origin, stream, number, result, .. } => {
-                let ours = *origin == self.batches.origin;
+            Effect::Sent { origin, producer, sequence, result, .. } => {
+                let ours = *origin == self.batcher.origin;
                 if ours {
-                    self.sent_apart(*stream, *number, result);
+                    self.on_sessionless_sent(*producer, *sequence, result);
                 }
-                // An outcome is every copy's. A failure is of one copy: one that came through another server, perhaps
-                // long ago, is that one's to tell. Ours follows.
+                // An outcome holds for every copy of a send, but a failure only for the copy that failed. Ignore
+                // failures of copies from other servers: ours is still to come.
                 if (ours || result.is_ok())
-                    && let Some(Route { session: id, .. }) = self.streams.get(stream).copied()
+                    && let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
                 {
-                    self.sent(id, *stream, *number, result);
+                    self.on_sent(id, *producer, *sequence, result);
                 }
             }
-            Effect::Answered { origin, nonce, answer } => {
-                // A copy that came through another server is that one's to answer: an attachment is here only once the
-                // copy that names this home was applied. Ours follows.
-                if *origin == self.batches.origin {
-                    self.answered(*nonce, answer);
+            Effect::Responded { origin, request_id, response: answer } => {
+                // Answer only this server's copy. An attach takes effect here only once the copy that names this server
+                // is applied.
+                if *origin == self.batcher.origin {
+                    self.on_answered(*request_id, answer);
                 }
             }
-            Effect::Arrived { registration, .. } => {
-                if self.readers.contains_key(registration) {
+            Effect::Appended { registration, .. } => {
+                if self.consumers.contains_key(registration) {
                     self.ready.push(*registration);
                 }
-                self.apart.wake(*registration);
+                self.sessionless.wake(*registration);
             }
-            Effect::Acknowledged { registration, epoch, up_to } => {
-                // A reader without a session waits for room in its window, too.
-                self.apart.wake(*registration);
-                if let Some(reader) = self.readers.get(registration)
-                    && reader.epoch == *epoch
+            Effect::Acked { registration, epoch, up_to } => {
+                // A sessionless consumer may be waiting for prefetch credit.
+                self.sessionless.wake(*registration);
+                if let Some(consumer) = self.consumers.get(registration)
+                    && consumer.epoch == *epoch
                 {
-                    let id = reader.session;
+                    let id = consumer.session;
                     self.ready.push(*registration);
                     let (registration, epoch, up_to) = (*registration, *epoch, *up_to);
-                    self.reply(id, &Reply::Acknowledged { registration, epoch, up_to });
+                    self.reply(id, &Reply::Acked { registration, epoch, up_to });
                 }
             }
             Effect::Fenced { registration, epoch, by } => {
-                self.apart.wake(*registration);
-                if let Some(reader) = self.readers.get(registration)
-                    && reader.epoch == *epoch
+                self.sessionless.wake(*registration);
+                if let Some(consumer) = self.consumers.get(registration)
+                    && consumer.epoch == *epoch
                 {
-                    let id = reader.session;
-                    self.remove_reader(*registration);
+                    let id = consumer.session;
+                    self.remove_consumer(*registration);
                     self.reply(id, &Reply::Fenced { registration: *registration, epoch: *epoch, by: *by });
                 }
             }
-            Effect::Left { registration, epoch, home } => {
-                if *home == self.home {
-                    self.left(*registration, *epoch);
+            Effect::ConsumerLost { registration, epoch, server } => {
+                if *server == self.server_name {
+                    self.on_consumer_left(*registration, *epoch);
                 }
             }
-            Effect::Withdrawn { registration, position, .. } => {
-                // What was delivered of it leaves the reader's window, which makes room for another one.
-                if let Some(Reader { session: id, epoch, next, .. }) = self.readers.get(registration) {
-                    let (id, epoch, was_delivered) = (*id, *epoch, position < next);
+            Effect::Withdrawn { registration, offset, .. } => {
+                // Withdrawing a delivered message frees prefetch credit.
+                if let Some(LocalConsumer { session: id, epoch, next, .. }) = self.consumers.get(registration) {
+                    let (id, epoch, was_delivered) = (*id, *epoch, offset < next);
                     self.ready.push(*registration);
                     if was_delivered {
-                        let (registration, position) = (*registration, *position);
-                        self.reply(id, &Reply::Withdrawn { registration, epoch, position });
+                        let (registration, offset) = (*registration, *offset);
+                        self.reply(id, &Reply::Withdrawn { registration, epoch, offset });
                     }
                 }
-                self.apart.wake(*registration);
+                self.sessionless.wake(*registration);
             }
-            Effect::Delivered { stream, sequence, number, fate } => {
-                // Whoever sends on it is told, and others when they ask for it. Not so a client that does not read what
-                // it has: told again each time that it asks, all of it would pile up. It asks again as long as somebody
-                // waits.
-                self.apart.wake(*stream);
-                if let Some(Route { session: id, .. }) = self.streams.get(stream).copied()
-                    && self.sessions.get(&id).is_some_and(|session| session.out.len() < OUTBOX_STOP)
+            Effect::DeliveryReceipt { producer, receipt_index: index, sequence, outcome } => {
+                // Push the receipt to the producer's session unless its outbox is backed up. The client polls again
+                // while it waits, so pushing on every poll would grow the outbox without bound.
+                self.sessionless.wake(*producer);
+                if let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
+                    && self.sessions.get(&id).is_some_and(|session| session.out.len() < OUTBOX_PAUSE_BYTES)
                 {
-                    let (stream, sequence, number, fate) = (*stream, *sequence, *number, *fate);
-                    self.reply(id, &Reply::Delivered { stream, sequence, number, fate });
+                    let (producer, index, sequence, outcome) = (*producer, *index, *sequence, *outcome);
+                    self.reply(id, &Reply::DeliveryReceipt { producer, receipt_index: index, sequence, outcome });
                 }
             }
-            Effect::Presence(event) => self.journal.note(event),
+            Effect::Presence(event) => self.journal.record(event),
             Effect::Skipped { origin, reason } => {
-                // Sessions check commands before they are forwarded: this is a fault of ours.
-                tracing::error!(?origin, reason, "a malformed command was skipped");
+                // Commands are validated before they are forwarded, so this is a bug.
+                tracing::error!(?origin, reason, "skipped a malformed command");
             }
-            Effect::StreamClosed { stream } => {
-                // Sends that are on their way have yet to be told.
-                if self.streams.contains_key(stream) {
-                    self.closed.insert(*stream);
+            Effect::ProducerClosed { producer } => {
+                // Keep the route until the sends in flight have been answered.
+                if self.producers.contains_key(producer) {
+                    self.closed.insert(*producer);
                 }
-                self.apart.streams.dropped(*stream);
-                // Whoever waits for delivered receipts of it waits in vain.
-                self.apart.wake(*stream);
+                self.sessionless.producers.remove(*producer);
+                // No more delivery receipts will arrive for this producer.
+                self.sessionless.wake(*producer);
             }
         }
     }

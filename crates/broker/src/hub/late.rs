@@ -1,27 +1,27 @@
-//! What must not come late.
+//! Cancels abandoned commands so that a partitioned server cannot replay them later.
 //!
-//! A home that is cut off keeps what its clients asked for until it is back, however long that is. They have asked
-//! again elsewhere by then, and may have ended what came of it, or have given it up. So the home takes back what would
-//! make that anew, or take something from others for nobody (`batches::comes_back`).
+//! A partitioned server keeps its clients' commands until it reconnects. By then the clients have retried elsewhere and
+//! may have undone the result, which a replay-unsafe command would bring back.
 
-use super::{Books, Hub, Waiter};
-use restante_proto::Nonce;
+use super::{RegistryState, SessionRegistry, Waiter};
+use restante_proto::RequestId;
 
-impl Hub {
-    /// Whoever asked with this nonce waits no more.
-    pub fn take_back(&self, nonce: Nonce) {
-        let mut books = self.lock();
-        if !books.batches.take_back(|asked| asked == nonce).is_empty() {
-            books.nonces.remove(&nonce);
+impl SessionRegistry {
+    /// Cancels the request if it is replay-unsafe and still unapplied.
+    pub fn cancel(&self, request_id: RequestId) {
+        let mut registry = self.lock();
+        if !registry.batcher.cancel(|id| id == request_id).is_empty() {
+            registry.waiters.remove(&request_id);
         }
     }
 }
 
-impl Books {
-    /// All sessions are sent elsewhere, and ask again there. Whoever waits without one may still be answered in time.
-    pub(super) fn take_back_from_sessions(&mut self) {
-        let Self { batches, nonces, .. } = self;
-        let taken = batches.take_back(|nonce| !matches!(nonces.get(&nonce), Some(Waiter::Server(_))));
-        taken.iter().for_each(|nonce| drop(nonces.remove(nonce)));
+impl RegistryState {
+    /// Cancels the commands of sessions, which are being redirected and will retry elsewhere. Sessionless requests keep
+    /// waiting.
+    pub(super) fn cancel_session_commands(&mut self) {
+        let Self { batcher: batches, waiters: request_ids, .. } = self;
+        let cancelled = batches.cancel(|request_id| !matches!(request_ids.get(&request_id), Some(Waiter::Server(_))));
+        cancelled.iter().for_each(|request_id| drop(request_ids.remove(request_id)));
     }
 }

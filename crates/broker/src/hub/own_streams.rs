@@ -1,173 +1,173 @@
-//! The send streams that this server opens itself, one for each sender that sends by HTTP without a stream of its own.
+//! The pool of producers that this server opens for senders that do not manage their own.
 //!
-//! A number is given and its send pushed under one lock, so that numbers are on their way in their order. What was
-//! answered is confirmed by the next send. There are at most so many streams: an idle one makes room for another.
+//! A sequence number is assigned and its send is batched under one lock, so sends are in order. Each send confirms the
+//! earlier ones that were answered. When the pool is full, an idle producer is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::oneshot;
 
-use restante_proto::{Name, Nonce, Number, Refusal, StreamId};
+use restante_proto::{ErrorCode, Name, ProducerId, RequestId, Sequence};
 
-/// See the module.
+/// One producer per sender, up to `capacity`.
 #[derive(Debug)]
-pub(crate) struct OwnStreams {
-    senders: BTreeMap<Name, OwnStream>,
-    ids: BTreeMap<StreamId, Name>,
-    most: usize,
-    /// Counts uses, to tell which stream was used least recently.
+pub(crate) struct ProducerPool {
+    senders: BTreeMap<Name, PooledProducer>,
+    ids: BTreeMap<ProducerId, Name>,
+    capacity: usize,
+    /// A logical clock for least-recently-used eviction.
     uses: u64,
 }
 
 #[derive(Debug)]
-struct OwnStream {
-    nonce: Nonce,
+struct PooledProducer {
+    request_id: RequestId,
     used: u64,
     state: State,
 }
 
 #[derive(Debug)]
 enum State {
-    /// It is being opened, and these wait for it.
-    Opening(Vec<oneshot::Sender<Result<(), Refusal>>>),
+    /// The open command is in flight, and these callers wait for it.
+    Opening(Vec<oneshot::Sender<Result<(), ErrorCode>>>),
     Open(Open),
 }
 
 #[derive(Debug)]
 struct Open {
-    stream: StreamId,
-    /// The last number that was given.
+    producer: ProducerId,
+    /// The last sequence number assigned.
     last: u64,
-    /// All numbers up to here were answered, and these above it.
+    /// All sequences up to `answered` have been answered, as have those in `above`.
     answered: u64,
     above: BTreeSet<u64>,
 }
 
-/// What a sender gets.
+/// The result of [`ProducerPool::reserve`].
 #[derive(Debug)]
-pub(crate) enum Begin {
-    /// A number, to be used at once.
-    Number { stream: StreamId, number: Number, confirmed: Number },
-    /// The stream has to be opened first, by this nonce, and another one closed to make room for it.
-    Open { nonce: Nonce, instead_of: Option<StreamId>, opened: oneshot::Receiver<Result<(), Refusal>> },
-    /// The stream is being opened.
-    Opening(oneshot::Receiver<Result<(), Refusal>>),
-    /// As many sends as may be, or as many streams, have no answer yet.
+pub(crate) enum Reservation {
+    /// A sequence number, which must be used before the lock is released.
+    Sequence { producer: ProducerId, sequence: Sequence, confirmed: Sequence },
+    /// The caller must close `evicted`, if any, and open a producer with this request id.
+    Open { request_id: RequestId, evicted: Option<ProducerId>, opened: oneshot::Receiver<Result<(), ErrorCode>> },
+    /// Another caller is already opening the producer.
+    Opening(oneshot::Receiver<Result<(), ErrorCode>>),
+    /// The producer has too many sends in flight, or the pool has no idle producer to evict.
     Full,
 }
 
-impl OwnStreams {
-    /// At most `most` of them.
-    pub fn new(most: usize) -> Self {
-        Self { senders: BTreeMap::new(), ids: BTreeMap::new(), most: most.max(1), uses: 0 }
+impl ProducerPool {
+    pub fn new(capacity: usize) -> Self {
+        Self { senders: BTreeMap::new(), ids: BTreeMap::new(), capacity: capacity.max(1), uses: 0 }
     }
 
-    /// The next number of a sender's stream, of whose numbers `window` may be without an answer. `nonce` is used if it
-    /// has to be opened.
-    pub fn begin(&mut self, sender: &Name, window: u64, nonce: Nonce) -> Begin {
+    /// Reserves the next sequence number for `sender`. `request_id` is used if a producer must be opened.
+    pub fn reserve(&mut self, sender: &Name, max_in_flight: u64, request_id: RequestId) -> Reservation {
         self.uses += 1;
         let uses = self.uses;
-        if let Some(known) = self.senders.get_mut(sender) {
-            known.used = uses;
-            return match &mut known.state {
-                State::Opening(waiting) => {
-                    let (tell, opened) = oneshot::channel();
-                    waiting.push(tell);
-                    Begin::Opening(opened)
+        if let Some(entry) = self.senders.get_mut(sender) {
+            entry.used = uses;
+            return match &mut entry.state {
+                State::Opening(waiters) => {
+                    let (tx, opened) = oneshot::channel();
+                    waiters.push(tx);
+                    Reservation::Opening(opened)
                 }
-                State::Open(open) if open.last - open.answered >= window => Begin::Full,
+                State::Open(open) if open.last - open.answered >= max_in_flight => Reservation::Full,
                 State::Open(open) => {
                     open.last += 1;
-                    Begin::Number { stream: open.stream, number: Number(open.last), confirmed: Number(open.answered) }
+                    Reservation::Sequence {
+                        producer: open.producer,
+                        sequence: Sequence(open.last),
+                        confirmed: Sequence(open.answered),
+                    }
                 }
             };
         }
-        let mut instead_of = None;
-        if self.senders.len() >= self.most {
-            let Some(idlest) = self.idlest() else { return Begin::Full };
-            self.dropped(idlest);
-            instead_of = Some(idlest);
+        let mut evicted = None;
+        if self.senders.len() >= self.capacity {
+            let Some(oldest) = self.least_recently_used() else { return Reservation::Full };
+            self.remove(oldest);
+            evicted = Some(oldest);
         }
-        let (tell, opened) = oneshot::channel();
-        self.senders.insert(sender.clone(), OwnStream { nonce, used: uses, state: State::Opening(vec![tell]) });
-        Begin::Open { nonce, instead_of, opened }
+        let (tx, opened) = oneshot::channel();
+        self.senders.insert(sender.clone(), PooledProducer { request_id, used: uses, state: State::Opening(vec![tx]) });
+        Reservation::Open { request_id, evicted, opened }
     }
 
-    /// The stream that was used least recently, of those with nothing on the way.
-    fn idlest(&self) -> Option<StreamId> {
-        let idle = self.senders.values().filter_map(|known| match &known.state {
-            State::Open(open) if open.last == open.answered => Some((known.used, open.stream)),
+    /// The least recently used producer with no sends in flight.
+    fn least_recently_used(&self) -> Option<ProducerId> {
+        let idle = self.senders.values().filter_map(|entry| match &entry.state {
+            State::Open(open) if open.last == open.answered => Some((entry.used, open.producer)),
             _ => None,
         });
-        idle.min().map(|(_, stream)| stream)
+        idle.min().map(|(_, producer)| producer)
     }
 
-    /// A sender's stream was opened, or not.
-    pub fn opened(&mut self, sender: &Name, nonce: Nonce, result: Result<StreamId, Refusal>) {
-        let Some(known) = self.senders.get_mut(sender).filter(|known| known.nonce == nonce) else { return };
-        let State::Opening(waiting) = &mut known.state else { return };
-        let waiting = std::mem::take(waiting);
-        let told = match result {
-            Ok(stream) => {
-                known.state = State::Open(Open { stream, last: 0, answered: 0, above: BTreeSet::new() });
-                self.ids.insert(stream, sender.clone());
+    /// Reports the result of opening a sender's producer to its waiters.
+    pub fn opened(&mut self, sender: &Name, request_id: RequestId, result: Result<ProducerId, ErrorCode>) {
+        let Some(entry) = self.senders.get_mut(sender).filter(|entry| entry.request_id == request_id) else { return };
+        let State::Opening(waiters) = &mut entry.state else { return };
+        let waiters = std::mem::take(waiters);
+        let outcome = match result {
+            Ok(producer) => {
+                entry.state = State::Open(Open { producer, last: 0, answered: 0, above: BTreeSet::new() });
+                self.ids.insert(producer, sender.clone());
                 Ok(())
             }
-            Err(refusal) => {
+            Err(code) => {
                 self.senders.remove(sender);
-                Err(refusal)
+                Err(code)
             }
         };
-        for tell in waiting {
-            // Whoever asked may have given up.
-            let _ = tell.send(told.clone());
+        for tx in waiters {
+            // The caller may have timed out.
+            let _ = tx.send(outcome.clone());
         }
     }
 
-    /// A number was answered.
-    pub fn answered(&mut self, stream: StreamId, number: Number) {
-        let Some(open) = self.open(stream) else { return };
-        if number.0 > open.answered {
-            open.above.insert(number.0);
+    /// Records that a sequence was answered.
+    pub fn answered(&mut self, producer: ProducerId, sequence: Sequence) {
+        let Some(open) = self.open(producer) else { return };
+        if sequence.0 > open.answered {
+            open.above.insert(sequence.0);
         }
         while open.above.remove(&(open.answered + 1)) {
             open.answered += 1;
         }
     }
 
-    /// A stream is closed, or of no use any more: the next send opens another one. Gives the nonce that it was opened by, which nobody
-    /// uses any more.
-    pub fn dropped(&mut self, stream: StreamId) -> Option<Nonce> {
-        let sender = self.ids.remove(&stream)?;
-        self.senders.remove(&sender).map(|known| known.nonce)
+    /// Removes a closed or unusable producer. Returns the request id that opened it, which is free for reuse.
+    pub fn remove(&mut self, producer: ProducerId) -> Option<RequestId> {
+        let sender = self.ids.remove(&producer)?;
+        self.senders.remove(&sender).map(|entry| entry.request_id)
     }
 
-    /// Those that are open.
-    pub fn ids(&self) -> impl Iterator<Item = StreamId> {
+    pub fn ids(&self) -> impl Iterator<Item = ProducerId> {
         self.ids.keys().copied()
     }
 
-    /// Those that are being opened, by which nonce.
-    pub fn opening(&self) -> Vec<(Name, Nonce)> {
-        let opening = self.senders.iter().filter(|(_, known)| matches!(known.state, State::Opening(_)));
-        opening.map(|(name, known)| (name.clone(), known.nonce)).collect()
+    /// The sender and request id of each producer being opened.
+    pub fn opening(&self) -> Vec<(Name, RequestId)> {
+        let opening = self.senders.iter().filter(|(_, entry)| matches!(entry.state, State::Opening(_)));
+        opening.map(|(name, entry)| (name.clone(), entry.request_id)).collect()
     }
 
-    /// Streams with numbers that have no answer, and those numbers.
-    pub fn unanswered(&self) -> Vec<(StreamId, Vec<Number>)> {
-        let open = self.senders.values().filter_map(|known| match &known.state {
+    /// The unanswered sequences of each open producer.
+    pub fn unanswered(&self) -> Vec<(ProducerId, Vec<Sequence>)> {
+        let open = self.senders.values().filter_map(|entry| match &entry.state {
             State::Open(open) => Some(open),
             State::Opening(_) => None,
         });
         open.map(|open| {
-            let numbers = (open.answered + 1..=open.last).filter(|number| !open.above.contains(number));
-            (open.stream, numbers.map(Number).collect())
+            let sequences = (open.answered + 1..=open.last).filter(|sequence| !open.above.contains(sequence));
+            (open.producer, sequences.map(Sequence).collect())
         })
         .collect()
     }
 
-    fn open(&mut self, stream: StreamId) -> Option<&mut Open> {
-        match &mut self.senders.get_mut(self.ids.get(&stream)?)?.state {
+    fn open(&mut self, producer: ProducerId) -> Option<&mut Open> {
+        match &mut self.senders.get_mut(self.ids.get(&producer)?)?.state {
             State::Open(open) => Some(open),
             State::Opening(_) => None,
         }
@@ -183,60 +183,65 @@ mod tests {
         Name::new(text).expect("a name")
     }
 
-    fn number(begin: Begin) -> (u64, u64, u64) {
-        match begin {
-            Begin::Number { stream, number, confirmed } => (stream.0, number.0, confirmed.0),
-            other => panic!("no number: {other:?}"),
+    fn sequence(reservation: Reservation) -> (u64, u64, u64) {
+        match reservation {
+            Reservation::Sequence { producer, sequence, confirmed } => (producer.0, sequence.0, confirmed.0),
+            other => panic!("expected a sequence: {other:?}"),
         }
     }
 
-    fn opened(streams: &mut OwnStreams, sender: &str, id: u64) {
-        let begin = streams.begin(&name(sender), 2, u128::from(id));
-        assert!(matches!(begin, Begin::Open { .. }), "{begin:?}");
-        streams.opened(&name(sender), u128::from(id), Ok(Id(id)));
+    fn opened(pool: &mut ProducerPool, sender: &str, id: u64) {
+        let reservation = pool.reserve(&name(sender), 2, u128::from(id));
+        assert!(matches!(reservation, Reservation::Open { .. }), "{reservation:?}");
+        pool.opened(&name(sender), u128::from(id), Ok(Id(id)));
     }
 
     #[test]
-    fn numbers_count_up_and_the_answered_ones_are_confirmed() {
-        let mut streams = OwnStreams::new(4);
-        opened(&mut streams, "a", 7);
-        assert_eq!(number(streams.begin(&name("a"), 2, 0)), (7, 1, 0));
-        assert_eq!(number(streams.begin(&name("a"), 2, 0)), (7, 2, 0));
-        assert!(matches!(streams.begin(&name("a"), 2, 0), Begin::Full));
-        streams.answered(Id(7), Number(2));
-        assert!(matches!(streams.begin(&name("a"), 2, 0), Begin::Full), "the first one has no answer");
-        assert_eq!(streams.unanswered(), [(Id(7), vec![Number(1)])]);
-        streams.answered(Id(7), Number(1));
-        streams.answered(Id(7), Number(1));
-        assert_eq!(number(streams.begin(&name("a"), 2, 0)), (7, 3, 2));
+    fn sequences_increase_and_answered_ones_are_confirmed() {
+        let mut pool = ProducerPool::new(4);
+        opened(&mut pool, "a", 7);
+        assert_eq!(sequence(pool.reserve(&name("a"), 2, 0)), (7, 1, 0));
+        assert_eq!(sequence(pool.reserve(&name("a"), 2, 0)), (7, 2, 0));
+        assert!(matches!(pool.reserve(&name("a"), 2, 0), Reservation::Full));
+        pool.answered(Id(7), Sequence(2));
+        assert!(matches!(pool.reserve(&name("a"), 2, 0), Reservation::Full), "sequence 1 is unanswered");
+        assert_eq!(pool.unanswered(), [(Id(7), vec![Sequence(1)])]);
+        pool.answered(Id(7), Sequence(1));
+        pool.answered(Id(7), Sequence(1));
+        assert_eq!(sequence(pool.reserve(&name("a"), 2, 0)), (7, 3, 2));
     }
 
     #[test]
-    fn those_that_wait_for_a_stream_are_told_of_it_or_why_not() {
-        let mut streams = OwnStreams::new(4);
-        let Begin::Open { nonce: 1, opened: mut first, .. } = streams.begin(&name("a"), 2, 1) else { panic!("opened") };
-        let Begin::Opening(mut second) = streams.begin(&name("a"), 2, 2) else { panic!("it is on its way") };
-        streams.opened(&name("a"), 9, Ok(Id(1)));
-        assert_eq!(streams.opening(), [(name("a"), 1)], "that was the answer to another request");
-        streams.opened(&name("a"), 1, Err(Refusal::NotRegistered));
-        assert_eq!(first.try_recv(), Ok(Err(Refusal::NotRegistered)));
-        assert_eq!(second.try_recv(), Ok(Err(Refusal::NotRegistered)));
-        opened(&mut streams, "a", 3);
+    fn waiters_receive_the_result_of_opening() {
+        let mut pool = ProducerPool::new(4);
+        let Reservation::Open { request_id: 1, opened: mut first, .. } = pool.reserve(&name("a"), 2, 1) else {
+            panic!("opened")
+        };
+        let Reservation::Opening(mut second) = pool.reserve(&name("a"), 2, 2) else { panic!("expected Opening") };
+        pool.opened(&name("a"), 9, Ok(Id(1)));
+        assert_eq!(pool.opening(), [(name("a"), 1)], "the answer belongs to another request");
+        pool.opened(&name("a"), 1, Err(ErrorCode::NotRegistered));
+        assert_eq!(first.try_recv(), Ok(Err(ErrorCode::NotRegistered)));
+        assert_eq!(second.try_recv(), Ok(Err(ErrorCode::NotRegistered)));
+        opened(&mut pool, "a", 3);
     }
 
     #[test]
-    fn an_idle_stream_makes_room_and_a_busy_one_does_not() {
-        let mut streams = OwnStreams::new(2);
-        opened(&mut streams, "a", 1);
-        opened(&mut streams, "b", 2);
-        assert_eq!(number(streams.begin(&name("a"), 2, 0)), (1, 1, 0));
-        let Begin::Open { instead_of, .. } = streams.begin(&name("c"), 2, 3) else { panic!("b makes room") };
-        assert_eq!(instead_of, Some(Id(2)));
-        assert!(matches!(streams.begin(&name("d"), 2, 4), Begin::Full), "one is busy and one being opened");
-        streams.answered(Id(1), Number(1));
-        let Begin::Open { instead_of, .. } = streams.begin(&name("d"), 2, 4) else { panic!("a makes room") };
-        assert_eq!(instead_of, Some(Id(1)));
-        streams.answered(Id(1), Number(1));
-        assert_eq!(streams.dropped(Id(1)), None, "it is none of these any more");
+    fn only_idle_producers_are_evicted() {
+        let mut pool = ProducerPool::new(2);
+        opened(&mut pool, "a", 1);
+        opened(&mut pool, "b", 2);
+        assert_eq!(sequence(pool.reserve(&name("a"), 2, 0)), (1, 1, 0));
+        let Reservation::Open { evicted, .. } = pool.reserve(&name("c"), 2, 3) else { panic!("b should be evicted") };
+        assert_eq!(evicted, Some(Id(2)));
+        assert!(
+            matches!(pool.reserve(&name("d"), 2, 4), Reservation::Full),
+            "one producer is busy and the other is opening"
+        );
+        pool.answered(Id(1), Sequence(1));
+        let Reservation::Open { evicted, .. } = pool.reserve(&name("d"), 2, 4) else { panic!("a should be evicted") };
+        assert_eq!(evicted, Some(Id(1)));
+        pool.answered(Id(1), Sequence(1));
+        assert_eq!(pool.remove(Id(1)), None, "already evicted");
     }
 }

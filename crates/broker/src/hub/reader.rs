@@ -1,46 +1,46 @@
-//! A reader, as its home server's books have it.
+//! The delivery state of a consumer attached to this server.
 
-use super::{Books, Portions, SessionId};
-use restante_proto::{Epoch, Position};
+use super::{BatchLimits, RegistryState, SessionId};
+use restante_proto::{Epoch, Offset};
 
-/// A reader attached through one of this server's sessions.
+/// A consumer attached through one of this server's sessions.
 #[derive(Debug)]
-pub(in super::super) struct Reader {
+pub(in super::super) struct LocalConsumer {
     pub session: SessionId,
     pub epoch: Epoch,
-    /// The next position to deliver.
-    pub next: Position,
-    /// Contents are being read from disk for it.
+    /// The next offset to deliver.
+    pub next: Offset,
+    /// Whether a fetch is in progress for it.
     pub fetching: bool,
-    /// Its window is full: it gets nothing more until it acknowledges.
+    /// Whether its prefetch limit is reached.
     pub full: bool,
-    /// The first and the last position of what was delivered to it and whose sender is to be told when it is acknowledged.
-    pub asked: Option<(Position, Position)>,
+    /// The first and last delivered offsets whose senders requested a delivery receipt.
+    pub receipt_range: Option<(Offset, Offset)>,
 }
 
-impl Reader {
-    /// The sender of what is delivered at that position is to be told when it is acknowledged. Positions ascend.
-    pub fn ask(&mut self, position: Position) {
-        let first = self.asked.map_or(position, |(first, _)| first);
-        self.asked = Some((first, position));
+impl LocalConsumer {
+    /// Records that the message at `offset` requests a delivery receipt. Offsets must ascend.
+    pub fn note_receipt_requested(&mut self, offset: Offset) {
+        let first = self.receipt_range.map_or(offset, |(first, _)| first);
+        self.receipt_range = Some((first, offset));
     }
 
-    /// Whether somebody waits for an acknowledgement: the reader, or a sender. What is not cumulative may be what was
-    /// asked for.
-    pub fn is_waited_for(&mut self, up_to: Position, ranges: bool) -> bool {
-        let Some((first, last)) = self.asked else { return self.full };
-        let asked = first <= up_to || ranges;
+    /// Whether an ack should skip lingering, because it unblocks the consumer or triggers a delivery receipt. An ack
+    /// with `ranges` is assumed to trigger one if any is outstanding.
+    pub fn is_ack_urgent(&mut self, up_to: Offset, ranges: bool) -> bool {
+        let Some((first, last)) = self.receipt_range else { return self.full };
+        let receipt_due = first <= up_to || ranges;
         if first <= up_to {
-            self.asked = (up_to < last).then_some((Position(up_to.0 + 1), last));
+            self.receipt_range = (up_to < last).then_some((Offset(up_to.0 + 1), last));
         }
-        self.full || asked
+        self.full || receipt_due
     }
 }
 
-impl Books {
-    /// How much is delivered to a reader at once: less where there are many sessions.
-    pub(in super::super) fn shares(&self) -> Portions {
-        self.portions.among(self.sessions.len())
+impl RegistryState {
+    /// The delivery limits for one session, which shrink as sessions grow in number.
+    pub(in super::super) fn session_limits(&self) -> BatchLimits {
+        self.batch_limits.per_session(self.sessions.len())
     }
 }
 
@@ -49,18 +49,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_acknowledgement_is_waited_for_by_a_full_reader_and_by_whoever_asked() {
-        let mut reader =
-            Reader { session: 1, epoch: Epoch(1), next: Position(1), fetching: false, full: false, asked: None };
-        assert!(!reader.is_waited_for(Position(9), true), "nobody asked");
-        reader.ask(Position(11));
-        reader.ask(Position(14));
-        assert!(!reader.is_waited_for(Position(10), false), "what was asked for comes later");
-        assert!(reader.is_waited_for(Position(10), true), "a range may have it");
-        assert!(reader.is_waited_for(Position(12), false));
-        assert!(reader.is_waited_for(Position(14), false), "the last one that was asked for");
-        assert!(!reader.is_waited_for(Position(15), false), "everybody was told");
-        reader.full = true;
-        assert!(reader.is_waited_for(Position(16), false));
+    fn ack_is_urgent_when_prefetch_is_full_or_a_receipt_is_due() {
+        let mut consumer = LocalConsumer {
+            session: 1,
+            epoch: Epoch(1),
+            next: Offset(1),
+            fetching: false,
+            full: false,
+            receipt_range: None,
+        };
+        assert!(!consumer.is_ack_urgent(Offset(9), true), "no receipt requested");
+        consumer.note_receipt_requested(Offset(11));
+        consumer.note_receipt_requested(Offset(14));
+        assert!(!consumer.is_ack_urgent(Offset(10), false), "the receipts are for later offsets");
+        assert!(consumer.is_ack_urgent(Offset(10), true), "a range may cover a receipt");
+        assert!(consumer.is_ack_urgent(Offset(12), false));
+        assert!(consumer.is_ack_urgent(Offset(14), false), "the last offset with a receipt");
+        assert!(!consumer.is_ack_urgent(Offset(15), false), "all receipts were triggered");
+        consumer.full = true;
+        assert!(consumer.is_ack_urgent(Offset(16), false));
     }
 }

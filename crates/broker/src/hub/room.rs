@@ -1,58 +1,57 @@
-//! Whether there is room for more commands of clients.
+//! Backpressure on incoming commands.
 
-use super::{Books, Hub, SessionId};
-use crate::outbox::OUTBOX_STOP;
+use super::{RegistryState, SessionId, SessionRegistry};
+use crate::outbox::OUTBOX_PAUSE_BYTES;
 use crate::portions;
 
-impl Hub {
-    /// Whether a client reads what it is sent. As long as too much of that waits, nothing is read of it.
-    pub fn reads(&self, session: SessionId) -> bool {
-        let mut books = self.lock();
-        // Deliveries stop at a quarter of that, apart from a large message: whoever reads one slowly goes on sending.
-        let stop = OUTBOX_STOP.min(4 * portions::share(books.sessions.len()));
-        let session = books.sessions.get_mut(&session);
-        let stopped = session.filter(|session| session.out.len() >= stop + session.large());
+impl SessionRegistry {
+    /// Whether the client is draining its outbox. If not, marks its reads as paused.
+    pub fn is_keeping_up(&self, session: SessionId) -> bool {
+        let mut registry = self.lock();
+        // Deliveries stop at a quarter of this, not counting one large message, so a slow consumer can still send.
+        let stop = OUTBOX_PAUSE_BYTES.min(4 * portions::share(registry.sessions.len()));
+        let session = registry.sessions.get_mut(&session);
+        let stopped = session.filter(|session| session.out.len() >= stop + session.reserved_bytes());
         stopped.is_none_or(|session| {
-            session.stopped = true;
+            session.reads_paused = true;
             false
         })
     }
 
-    /// Whether the pending commands leave room for more, and nobody waits for it.
-    pub fn has_room(&self) -> bool {
-        self.line.try_lock().is_ok() && self.lock().has_room()
+    /// Whether the pending bytes are below their limit and no session is queued for capacity.
+    pub fn has_capacity(&self) -> bool {
+        self.capacity_queue.try_lock().is_ok() && self.lock().has_capacity()
     }
 
-    /// Waits for room for another command of a session. Who came first goes first, or the luck of others could keep
-    /// somebody waiting for ever. Only that one is woken by each entry: thousands may stand behind it.
+    /// Waits for capacity in FIFO order, so that no session starves and each applied entry wakes only one of them.
     ///
-    /// Whoever waits here has to be polled until it is done, for it holds up those behind it.
-    pub async fn room(&self) {
-        let _first = self.line.lock().await;
-        self.room_apart().await;
+    /// The future must be polled to completion or dropped, because it blocks the waiters behind it.
+    pub async fn wait_for_capacity(&self) {
+        let _first = self.capacity_queue.lock().await;
+        self.wait_for_capacity_unordered().await;
     }
 
-    /// Waits for room for a request by HTTP. It stands in no line: a WebSocket leaves its look into the inbox as it is
-    /// while it answers its client, and nobody may wait for that.
-    pub async fn room_apart(&self) {
+    /// Waits for capacity without joining the queue. For callers that may stop polling, such as a WebSocket that
+    /// suspends a peek while it writes.
+    pub async fn wait_for_capacity_unordered(&self) {
         loop {
-            let made_room = self.made_room.notified();
-            if self.lock().has_room() {
+            let freed = self.capacity_freed.notified();
+            if self.lock().has_capacity() {
                 return;
             }
-            made_room.await;
+            freed.await;
         }
     }
 
-    /// There may be room now.
-    pub fn makes_room(&self) {
-        self.made_room.notify_waiters();
+    /// Wakes the tasks that wait for capacity.
+    pub fn notify_capacity(&self) {
+        self.capacity_freed.notify_waiters();
     }
 }
 
-impl Books {
-    fn has_room(&self) -> bool {
-        self.batches.bytes() < self.pending_bytes_max
+impl RegistryState {
+    fn has_capacity(&self) -> bool {
+        self.batcher.bytes() < self.pending_bytes_max
     }
 }
 
@@ -61,75 +60,76 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::portions::Portions;
+    use crate::portions::BatchLimits;
     use restante_proto::client::Reply;
     use restante_proto::command::Command;
     use restante_proto::limits;
     use restante_proto::{ClusterId, Name, Origin};
-    use restante_state::{BatchVerdict, Effect};
+    use restante_state::{BatchOutcome, Effect};
 
     #[test]
-    fn nothing_more_is_read_of_who_reads_nothing_until_that_is_sent() {
-        let origin = Origin { incarnation: 1, boot: 1 };
-        let hub = Hub::new(origin, Name::new("a").unwrap(), 1 << 20, 1, Portions::default());
-        let (session, _) = hub.open_session(ClusterId(1)).unwrap();
-        assert!(hub.reads(session));
-        hub.reply(session, &Reply::Pong(0), &vec![0; OUTBOX_STOP]);
-        assert!(!hub.reads(session));
-        assert!(hub.outgoing(session, BytesMut::new()).stopped);
-        assert!(hub.reads(session));
+    fn reads_pause_until_a_full_outbox_drains() {
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, 1, BatchLimits::default());
+        let (session, _) = registry.open_session(ClusterId(1)).unwrap();
+        assert!(registry.is_keeping_up(session));
+        registry.reply(session, &Reply::Pong(0), &vec![0; OUTBOX_PAUSE_BYTES]);
+        assert!(!registry.is_keeping_up(session));
+        assert!(registry.take_outgoing(session, BytesMut::new()).reads_paused);
+        assert!(registry.is_keeping_up(session));
     }
 
     #[test]
-    fn one_large_message_that_waits_for_its_reader_stops_nobody_among_many() {
-        let origin = Origin { incarnation: 1, boot: 1 };
-        let hub = Hub::new(origin, Name::new("a").unwrap(), 1 << 20, 1, Portions::default());
-        let (session, _) = hub.open_session(ClusterId(1)).unwrap();
-        (0..2000).for_each(|_| drop(hub.open_session(ClusterId(1))));
+    fn one_large_message_does_not_pause_reads() {
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, 1, BatchLimits::default());
+        let (session, _) = registry.open_session(ClusterId(1)).unwrap();
+        (0..2000).for_each(|_| drop(registry.open_session(ClusterId(1))));
         let answer = || {
-            let room = hub.lock().outboxes.clone().try_acquire_many_owned(limits::CONTENT_BYTES_MAX as u32).ok();
-            hub.reply_within(room, session, &Reply::Pong(0), &vec![0; limits::BODY_BYTES_MAX]);
-            hub.reads(session)
+            let permit =
+                registry.lock().outbox_budget.clone().try_acquire_many_owned(limits::CONTENT_BYTES_MAX as u32).ok();
+            registry.reply_reserved(permit, session, &Reply::Pong(0), &vec![0; limits::PAYLOAD_BYTES_MAX]);
+            registry.is_keeping_up(session)
         };
         assert_eq!([answer(), answer()], [true, false]);
     }
 
-    /// One that has room for two ticks, and has them, each in a batch of its own.
-    fn full() -> (Hub, Origin) {
+    /// A registry at its limit of two ticks, each in its own batch.
+    fn full() -> (SessionRegistry, Origin) {
         let mut tick = BytesMut::new();
         Command::Tick.put(&mut tick, &[]);
-        let origin = Origin { incarnation: 1, boot: 1 };
-        let hub = Hub::new(origin, Name::new("a").unwrap(), 2 * tick.len(), 1, Portions::default());
-        (0..2).for_each(|_| hub.tell(&Command::Tick));
-        (hub, origin)
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 2 * tick.len(), 1, BatchLimits::default());
+        (0..2).for_each(|_| registry.propose_and_forget(&Command::Tick));
+        (registry, origin)
     }
 
     #[tokio::test]
-    async fn who_waits_for_room_first_gets_it_first() {
-        let (hub, origin) = full();
-        let [mut first, mut second] = [(); 2].map(|()| Box::pin(hub.room()));
+    async fn capacity_is_granted_in_fifo_order() {
+        let (registry, origin) = full();
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(registry.wait_for_capacity()));
         assert!(futures::poll!(&mut first).is_pending());
         assert!(futures::poll!(&mut second).is_pending());
-        hub.effect(&Effect::Batch { origin, sequence: 1, verdict: BatchVerdict::Applied });
-        hub.makes_room();
-        assert!(!hub.has_room(), "others wait for it");
+        registry.effect(&Effect::Batch { origin, sequence: 1, outcome: BatchOutcome::Applied });
+        registry.notify_capacity();
+        assert!(!registry.has_capacity(), "other sessions are queued");
         assert!(futures::poll!(&mut second).is_pending());
         assert!(futures::poll!(&mut first).is_ready());
         drop(first);
         assert!(futures::poll!(&mut second).is_ready());
         drop(second);
-        assert!(hub.has_room());
+        assert!(registry.has_capacity());
     }
 
     #[tokio::test]
-    async fn a_look_that_is_left_half_way_holds_up_nobody() {
-        let (hub, origin) = full();
-        let mut by_http = Box::pin(hub.room_apart());
-        let mut session = Box::pin(hub.room());
+    async fn unpolled_unordered_waiter_does_not_block_others() {
+        let (registry, origin) = full();
+        let mut by_http = Box::pin(registry.wait_for_capacity_unordered());
+        let mut session = Box::pin(registry.wait_for_capacity());
         assert!(futures::poll!(&mut by_http).is_pending());
         assert!(futures::poll!(&mut session).is_pending());
-        hub.effect(&Effect::Batch { origin, sequence: 1, verdict: BatchVerdict::Applied });
-        hub.makes_room();
+        registry.effect(&Effect::Batch { origin, sequence: 1, outcome: BatchOutcome::Applied });
+        registry.notify_capacity();
         assert!(futures::poll!(&mut session).is_ready());
     }
 }

@@ -1,58 +1,60 @@
-//! What the books hold for clients: nothing once all of them have left. What stays then grows for as long as the server runs.
+//! Resource accounting for leak checks: every count must return to zero once all clients have left.
 
-use super::{Books, Hub};
-use restante_proto::client::ClientRow;
+use super::{RegistryState, SessionRegistry};
+use restante_proto::client::ClientInfo;
 use restante_proto::command::Command;
 use restante_proto::{Epoch, RegistrationId};
-use restante_state::PostOffice;
+use restante_state::StateMachine;
 
-impl Hub {
-    /// How much there is of each kind, as `kind=count`, space between; `sessions` and `requests` are what the others are held for.
-    pub fn under_way(&self, office: &PostOffice) -> String {
-        let books = self.lock();
-        let is_alone = books.sessions.is_empty() && books.apart.requests == 0;
-        let unanswered: usize = books.apart.streams.unanswered().iter().map(|(_, numbers)| numbers.len()).sum();
+impl SessionRegistry {
+    /// Formats the resource counts as space-separated `kind=count` pairs.
+    pub fn resource_counts(&self, state: &StateMachine) -> String {
+        let registry = self.lock();
+        let is_idle = registry.sessions.is_empty() && registry.sessionless.requests == 0;
+        let unanswered: usize =
+            registry.sessionless.producers.unanswered().iter().map(|(_, sequences)| sequences.len()).sum();
         let counts = [
-            ("sessions", books.sessions.len()),
-            ("requests", books.apart.requests),
-            ("routes", books.streams.len()),
-            ("closed", books.closed.len()),
-            ("questions", books.nonces.len() + books.apart.abandoned.len()),
-            ("readers", books.readers.len()),
-            ("barriers", books.barriers.len()),
-            ("sends", books.apart.waiting_sends()),
-            ("watched", books.apart.watched()),
-            ("opening", books.apart.streams.opening().len()),
+            ("sessions", registry.sessions.len()),
+            ("requests", registry.sessionless.requests),
+            ("routes", registry.producers.len()),
+            ("closed", registry.closed.len()),
+            ("questions", registry.waiters.len() + registry.sessionless.abandoned.len()),
+            ("readers", registry.consumers.len()),
+            ("barriers", registry.barriers.len()),
+            ("sends", registry.sessionless.pending_sends()),
+            ("watched", registry.sessionless.watched()),
+            ("opening", registry.sessionless.producers.opening().len()),
             ("unanswered", unanswered),
-            ("ghosts", if is_alone { books.ghosts(office) } else { 0 }),
-            // Clients at home at a server that is none of the cluster's: nobody serves them there.
-            ("strays", office.homes().filter(|home| office.server(home).is_none()).count()),
+            ("ghosts", if is_idle { registry.stale_consumers(state) } else { 0 }),
+            // Clients assigned to a server that is not in the cluster.
+            ("strays", state.assigned_servers().filter(|home| state.server(home).is_none()).count()),
         ];
         counts.map(|(kind, count)| format!("{kind}={count}")).join(" ")
     }
 
-    /// The streams that this server has open for senders that have none, by their ids, space between.
-    pub fn own_streams(&self) -> String {
-        let ids: Vec<String> = self.lock().apart.streams.ids().map(|id| id.0.to_string()).collect();
+    /// Formats the ids of the pooled producers, separated by spaces.
+    pub fn pooled_producer_ids(&self) -> String {
+        let ids: Vec<String> = self.lock().sessionless.producers.ids().map(|id| id.0.to_string()).collect();
         ids.join(" ")
     }
 
-    /// Has those detached whom everybody takes for attached here and who are not, and says whether there were any. `last`
-    /// is as for [`Self::tell_again`].
-    pub fn end_ghosts(&self, last: &mut u64, attached: &[(RegistrationId, Epoch)]) -> bool {
-        let mut books = self.lock();
-        let Books { readers, batches, home, .. } = &mut *books;
+    /// Reports as lost those of `attached` that have no session here, and returns whether there were any. `last` works
+    /// as in [`Self::propose_unless_pending`].
+    pub fn detach_stale_consumers(&self, last: &mut u64, attached: &[(RegistrationId, Epoch)]) -> bool {
+        let mut registry = self.lock();
+        let RegistryState { consumers, batcher: batches, server_name: home, .. } = &mut *registry;
         if !batches.is_applied(*last) {
             return false;
         }
         let mut found = false;
         for (registration, epoch) in attached {
-            if !readers.contains_key(registration) {
-                *last = batches.push(&Command::Vanished { registration: *registration, epoch: *epoch, home });
+            if !consumers.contains_key(registration) {
+                *last =
+                    batches.push(&Command::ConsumerLost { registration: *registration, epoch: *epoch, server: home });
                 found = true;
             }
         }
-        drop(books);
+        drop(registry);
         if found {
             self.forward.notify_one();
         }
@@ -60,14 +62,14 @@ impl Hub {
     }
 }
 
-impl Books {
-    /// Clients that everybody takes for attached here, or at a server that is none, and who are not.
-    fn ghosts(&self, office: &PostOffice) -> usize {
-        let (clients, _) = office.who(None, usize::MAX);
-        let is_ghost = |row: &&ClientRow| {
-            let is_elsewhere = row.home != self.home && office.server(&row.home).is_some();
-            row.online && !is_elsewhere && !self.readers.contains_key(&row.registration)
+impl RegistryState {
+    /// Counts clients that are online in the state, at this server or an unknown one, but have no session here.
+    fn stale_consumers(&self, state: &StateMachine) -> usize {
+        let (clients, _) = state.list_clients(None, usize::MAX);
+        let is_stale = |client: &&ClientInfo| {
+            let is_elsewhere = client.server != self.server_name && state.server(&client.server).is_some();
+            client.online && !is_elsewhere && !self.consumers.contains_key(&client.registration)
         };
-        clients.iter().filter(is_ghost).count()
+        clients.iter().filter(is_stale).count()
     }
 }

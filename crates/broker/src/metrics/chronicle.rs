@@ -1,4 +1,4 @@
-//! The last things that happened to a server, numbered, as text for people: elections, moves, damage, slow disks.
+//! A bounded log of a server's recent notable events, such as elections, reassignments, damage and slow disks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,65 +8,66 @@ use serde::Serialize;
 use tokio::sync::Notify;
 use utoipa::ToSchema;
 
-/// How many are kept.
-const KEPT: usize = 256;
+/// The number of events retained.
+const CAPACITY: usize = 256;
 
-/// Something that happened.
+/// A notable event on a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-#[schema(as = Happening)]
-pub struct Happening {
-    /// Counts them, from the time of the first one (as in `unix_ms`): those of the server's next run are higher.
-    pub number: u64,
-    /// When, by the server's own clock: milliseconds since 1970.
+#[schema(as = ServerEvent)]
+pub struct ServerEvent {
+    /// Increasing event id. The first id of a run is its Unix time in milliseconds, so ids keep increasing across
+    /// restarts.
+    pub id: u64,
+    /// Time of the event by the server's clock, in Unix milliseconds.
     pub unix_ms: u64,
-    /// What kind of thing: `election`, `service`, `servers`, `disk`, `damage`, `clients`, `start`.
+    /// The category: `election`, `service`, `servers`, `disk`, `damage`, `clients` or `start`.
     #[schema(value_type = String)]
     pub kind: &'static str,
-    /// Whether somebody should look at it.
+    /// Whether the event needs an operator's attention.
     pub serious: bool,
-    /// What happened, a sentence.
+    /// A one-sentence description.
     pub text: String,
 }
 
-/// See the module.
+/// A server's most recent events.
 #[derive(Debug, Default)]
-pub struct Chronicle {
-    kept: Mutex<Kept>,
-    grew: Arc<Notify>,
+pub struct EventLog {
+    ring: Mutex<Ring>,
+    changed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
-    last: u64,
-    happenings: VecDeque<Happening>,
+struct Ring {
+    last_id: u64,
+    events: VecDeque<ServerEvent>,
 }
 
-impl Chronicle {
-    /// Something happened at this moment.
-    pub fn note(&self, unix_ms: u64, kind: &'static str, serious: bool, text: impl Into<String>) {
-        let mut kept = self.kept.lock();
-        // Whoever has seen some of an earlier run is to miss nothing of this one.
-        let number = if kept.last == 0 { unix_ms.max(1) } else { kept.last + 1 };
-        kept.last = number;
-        kept.happenings.push_back(Happening { number, unix_ms, kind, serious, text: text.into() });
-        if kept.happenings.len() > KEPT {
-            kept.happenings.pop_front();
+impl EventLog {
+    /// Records an event and wakes waiting readers.
+    pub fn record(&self, unix_ms: u64, kind: &'static str, serious: bool, text: impl Into<String>) {
+        let mut ring = self.ring.lock();
+        // Start ids at the current time so that a reader holding an id from an earlier run misses nothing.
+        let id = if ring.last_id == 0 { unix_ms.max(1) } else { ring.last_id + 1 };
+        ring.last_id = id;
+        ring.events.push_back(ServerEvent { id, unix_ms, kind, serious, text: text.into() });
+        if ring.events.len() > CAPACITY {
+            ring.events.pop_front();
         }
-        drop(kept);
-        self.grew.notify_waiters();
+        drop(ring);
+        self.changed.notify_waiters();
     }
 
-    /// What happened after the one of that number, of what is kept. Whoever has seen more than there was yet saw
-    /// another server, or an earlier run whose clock was ahead, and gets all of this one.
-    pub fn after(&self, number: u64) -> Vec<Happening> {
-        let kept = self.kept.lock();
-        let number = if number > kept.last { 0 } else { number };
-        kept.happenings.iter().filter(|happening| happening.number > number).cloned().collect()
+    /// Returns the retained events after `id`. An id newer than the last event came from another server or from a run
+    /// with a faster clock, and returns all events.
+    pub fn after(&self, id: u64) -> Vec<ServerEvent> {
+        let ring = self.ring.lock();
+        let id = if id > ring.last_id { 0 } else { id };
+        ring.events.iter().filter(|event| event.id > id).cloned().collect()
     }
 
-    /// Wakes whoever waits when something happens.
-    pub fn grew(&self) -> &Arc<Notify> {
-        &self.grew
+    /// Returns a notifier that fires after each new event.
+    pub fn changed(&self) -> &Arc<Notify> {
+        &self.changed
     }
 }
 
@@ -75,18 +76,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_things_are_kept_and_numbered() {
-        let chronicle = Chronicle::default();
-        for n in 1..=KEPT as u64 + 5 {
-            chronicle.note(n, "start", false, format!("{n}"));
+    fn keeps_latest_events_with_increasing_ids() {
+        let log = EventLog::default();
+        for n in 1..=CAPACITY as u64 + 5 {
+            log.record(n, "start", false, format!("{n}"));
         }
-        let all = chronicle.after(0);
-        assert_eq!((all.len(), all[0].number, all[KEPT - 1].number), (KEPT, 6, KEPT as u64 + 5));
-        assert_eq!(chronicle.after(KEPT as u64 + 4).len(), 1);
-        assert_eq!(chronicle.after(10_000).len(), KEPT, "that was another run of the server");
-        let next_run = Chronicle::default();
-        next_run.note(1_000, "start", false, "1");
-        next_run.note(1_000, "election", false, "2");
-        assert_eq!(next_run.after(KEPT as u64 + 5).len(), 2, "its numbers are higher");
+        let all = log.after(0);
+        assert_eq!((all.len(), all[0].id, all[CAPACITY - 1].id), (CAPACITY, 6, CAPACITY as u64 + 5));
+        assert_eq!(log.after(CAPACITY as u64 + 4).len(), 1);
+        assert_eq!(log.after(10_000).len(), CAPACITY, "an id from another run returns everything");
+        let next_run = EventLog::default();
+        next_run.record(1_000, "start", false, "1");
+        next_run.record(1_000, "election", false, "2");
+        assert_eq!(next_run.after(CAPACITY as u64 + 5).len(), 2, "a later run has higher ids");
     }
 }

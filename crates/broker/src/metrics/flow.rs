@@ -1,86 +1,86 @@
-//! A few of the messages that pass, for those who watch a cluster. While nobody does, nothing is kept.
+//! Samples messages sent through this server for live monitoring. Callers skip sampling while there are no readers.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use restante_proto::{Name, StreamId};
+use restante_proto::{Name, ProducerId};
 
-/// How many are kept: more a second is more than anybody sees.
-const KEPT: usize = 64;
+/// The number of samples retained, which is more than a display can show per second.
+const CAPACITY: usize = 64;
 
-/// Who sent a message.
+/// The sender of a sampled message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sender {
-    /// Whoever sends on that stream.
-    Stream(StreamId),
-    /// That client.
+    /// The client that owns this producer.
+    Producer(ProducerId),
+    /// A named client.
     Client(Name),
 }
 
-/// A message that was sent through this server. Whether it was accepted is not known yet.
+/// A send that arrived at this server. It may still be rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Passed {
-    /// Who sent it.
+pub struct Sample {
+    /// The sender.
     pub from: Sender,
-    /// To whom.
+    /// The destination.
     pub to: String,
-    /// Bytes, about.
+    /// Approximate size in bytes.
     pub bytes: usize,
 }
 
-/// See the module.
+/// A ring buffer of recent sends.
 #[derive(Debug, Default)]
-pub struct Flow {
+pub struct Sampler {
     watchers: AtomicUsize,
-    kept: Mutex<(u64, VecDeque<Passed>)>,
+    samples: Mutex<(u64, VecDeque<Sample>)>,
 }
 
-/// Somebody who watches, as long as it lives.
+/// Reads from a [`Sampler`]. Sampling is active while a reader exists.
 #[derive(Debug)]
-pub struct Watching {
+pub struct SampleReader {
     metrics: std::sync::Arc<super::Metrics>,
     seen: u64,
 }
 
-impl Flow {
-    /// Whether anybody watches.
+impl Sampler {
+    /// Returns whether any reader exists.
     pub fn is_watched(&self) -> bool {
         self.watchers.load(Ordering::Relaxed) > 0
     }
 
-    /// A message passes.
-    pub fn note(&self, from: Sender, to: &str, bytes: usize) {
-        let mut kept = self.kept.lock();
-        kept.0 += 1;
-        kept.1.push_back(Passed { from, to: to.to_owned(), bytes });
-        if kept.1.len() > KEPT {
-            kept.1.pop_front();
+    /// Records a send.
+    pub fn record(&self, from: Sender, to: &str, bytes: usize) {
+        let mut samples = self.samples.lock();
+        samples.0 += 1;
+        samples.1.push_back(Sample { from, to: to.to_owned(), bytes });
+        if samples.1.len() > CAPACITY {
+            samples.1.pop_front();
         }
     }
 }
 
-impl Watching {
-    /// Begins to watch what a server with these metrics passes on.
+impl SampleReader {
+    /// Starts reading the samples of the server that owns `metrics`.
     pub fn new(metrics: std::sync::Arc<super::Metrics>) -> Self {
-        metrics.flow.watchers.fetch_add(1, Ordering::Relaxed);
-        let seen = metrics.flow.kept.lock().0;
+        metrics.sampler.watchers.fetch_add(1, Ordering::Relaxed);
+        let seen = metrics.sampler.samples.lock().0;
         Self { metrics, seen }
     }
 
-    /// What passed since the last look, of what is kept.
-    pub fn look(&mut self) -> Vec<Passed> {
-        let kept = self.metrics.flow.kept.lock();
-        let new = usize::try_from(kept.0 - self.seen).unwrap_or(usize::MAX).min(kept.1.len());
-        self.seen = kept.0;
-        kept.1.iter().skip(kept.1.len() - new).cloned().collect()
+    /// Returns the retained samples recorded since the last call.
+    pub fn read_new(&mut self) -> Vec<Sample> {
+        let samples = self.metrics.sampler.samples.lock();
+        let new = usize::try_from(samples.0 - self.seen).unwrap_or(usize::MAX).min(samples.1.len());
+        self.seen = samples.0;
+        samples.1.iter().skip(samples.1.len() - new).cloned().collect()
     }
 }
 
-impl Drop for Watching {
+impl Drop for SampleReader {
     fn drop(&mut self) {
-        self.metrics.flow.watchers.fetch_sub(1, Ordering::Relaxed);
+        self.metrics.sampler.watchers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -93,20 +93,20 @@ mod tests {
     use restante_proto::Id;
 
     #[test]
-    fn each_watcher_sees_what_passed_since_it_looked() {
+    fn reader_sees_only_new_samples() {
         let metrics = Arc::new(Metrics::default());
-        assert!(!metrics.flow.is_watched());
-        let note = |n: usize| metrics.flow.note(Sender::Stream(Id(1)), "bob", n);
-        note(1);
-        let mut watching = Watching::new(metrics.clone());
-        assert!(metrics.flow.is_watched());
-        assert_eq!(watching.look(), []);
-        note(2);
-        note(3);
-        assert_eq!(watching.look().iter().map(|passed| passed.bytes).collect::<Vec<_>>(), [2, 3]);
-        (0..KEPT + 9).for_each(note);
-        assert_eq!(watching.look().len(), KEPT);
-        drop(watching);
-        assert!(!metrics.flow.is_watched());
+        assert!(!metrics.sampler.is_watched());
+        let record = |n: usize| metrics.sampler.record(Sender::Producer(Id(1)), "bob", n);
+        record(1);
+        let mut reader = SampleReader::new(metrics.clone());
+        assert!(metrics.sampler.is_watched());
+        assert_eq!(reader.read_new(), []);
+        record(2);
+        record(3);
+        assert_eq!(reader.read_new().iter().map(|sample| sample.bytes).collect::<Vec<_>>(), [2, 3]);
+        (0..CAPACITY + 9).for_each(record);
+        assert_eq!(reader.read_new().len(), CAPACITY);
+        drop(reader);
+        assert!(!metrics.sampler.is_watched());
     }
 }

@@ -1,125 +1,124 @@
-//! Limits, and how often each was hit.
+//! Counts how often each resource limit was hit.
 
 use prometheus_client::metrics::counter::Counter;
 
-/// A limit that a server may meet. Each has a default in [`restante_proto::limits`] or a quota, and a typed error.
+/// A resource limit. Each has a default or a quota, and a typed error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// Connections: one was refused.
+    /// Open connections. A hit rejects a connection.
     Connections,
-    /// Commands that are held for clients: nothing more was read from one of them until there was room.
+    /// Bytes of uncommitted commands. A hit pauses reading from a client.
     Pending,
-    /// What waits for a client that does not read, or for all of them: deliveries stopped until some was read.
+    /// Bytes queued for one client or for all. A hit pauses deliveries.
     Outbox,
-    /// Messages or bytes in an inbox: a send was refused.
+    /// Messages or bytes in an inbox. A hit rejects a send.
     Inbox,
-    /// Unconfirmed sends of a stream: a send was not taken.
-    StreamWindow,
-    /// Open streams of a client: one was not opened.
-    Streams,
-    /// Registered clients: one was refused.
+    /// Unconfirmed sends of a producer. A hit rejects a send.
+    ProducerMaxInFlight,
+    /// Open producers per client. A hit rejects a new producer.
+    Producers,
+    /// Registered clients. A hit rejects a registration.
     Clients,
-    /// Servers of the cluster: one was not added.
+    /// Servers in the cluster. A hit rejects a new server.
     Servers,
-    /// Backups at a time: one was refused.
+    /// Concurrent backups. A hit rejects a backup.
     Backups,
-    /// Free space on the disk: a send was refused.
+    /// The free disk space reserve. A hit rejects a send.
     Disk,
-    /// Bytes of HTTP bodies that are held: a body was refused.
+    /// Total bytes of buffered HTTP bodies. A hit rejects a request.
     HttpBodies,
-    /// Bytes of one HTTP body, or of the message in it.
+    /// Size of one HTTP body or of the message in it.
     HttpBody,
-    /// Streams that are kept for HTTP senders, or sends of theirs on their way: one had to wait.
-    HttpStreams,
-    /// Idempotency keys of one sender: a keyed send was refused.
+    /// Pooled producers for HTTP senders, or their in-flight sends. A hit delays a send.
+    HttpProducers,
+    /// Idempotency keys per sender. A hit rejects a keyed send.
     Keys,
-    /// Feeds (server-sent events, WebSockets) that are open: one was refused.
-    Feeds,
-    /// A frame or a message larger than allowed, or malformed: its connection was ended.
+    /// Open server-sent event and WebSocket connections. A hit rejects a connection.
+    PushConnections,
+    /// An oversized or malformed frame or message. A hit closes the connection.
     Frames,
-    /// Inboxes that one message, or one log entry, goes to: a send was refused or had to wait, or a client could not join
-    /// a channel.
+    /// Inboxes reached by one message or log entry. A hit rejects or delays a send, or rejects a topic subscription.
     Fanout,
-    /// Channels: one was not created.
-    Channels,
-    /// Channels and patterns of one client: it could not join or subscribe.
-    Enlistments,
-    /// Messages of one sender that wait for their time: a send was refused.
-    Scheduled,
-    /// Bodies in memory: a send had to wait, since checkpoints were written too slowly.
-    Bodies,
+    /// Topics. A hit rejects a new topic.
+    Topics,
+    /// Topic and filter subscriptions per client. A hit rejects a subscription.
+    Subscriptions,
+    /// Delayed messages per sender. A hit rejects a send.
+    Delayed,
+    /// Payload bytes in memory. A hit delays a send until checkpoints catch up.
+    PayloadCache,
 }
 
 impl Limit {
-    /// All of them.
+    /// Every limit, in declaration order.
     pub const ALL: [Self; 21] = [
         Self::Connections,
         Self::Pending,
         Self::Outbox,
         Self::Inbox,
-        Self::StreamWindow,
-        Self::Streams,
+        Self::ProducerMaxInFlight,
+        Self::Producers,
         Self::Clients,
         Self::Servers,
         Self::Backups,
         Self::Disk,
         Self::HttpBodies,
         Self::HttpBody,
-        Self::HttpStreams,
+        Self::HttpProducers,
         Self::Keys,
-        Self::Feeds,
+        Self::PushConnections,
         Self::Frames,
         Self::Fanout,
-        Self::Channels,
-        Self::Enlistments,
-        Self::Scheduled,
-        Self::Bodies,
+        Self::Topics,
+        Self::Subscriptions,
+        Self::Delayed,
+        Self::PayloadCache,
     ];
 
-    /// Its name, as in `limit="…"`.
+    /// Returns the value of the `limit` label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Connections => "connections",
             Self::Pending => "pending_bytes",
             Self::Outbox => "outbox_bytes",
             Self::Inbox => "inbox",
-            Self::StreamWindow => "stream_window",
-            Self::Streams => "streams_per_client",
+            Self::ProducerMaxInFlight => "producer_max_in_flight",
+            Self::Producers => "producers_per_client",
             Self::Clients => "clients",
             Self::Servers => "servers",
             Self::Backups => "backups",
             Self::Disk => "disk_reserve",
             Self::HttpBodies => "http_bodies_bytes",
             Self::HttpBody => "http_body_bytes",
-            Self::HttpStreams => "http_streams",
+            Self::HttpProducers => "http_producers",
             Self::Keys => "idempotency_keys",
-            Self::Feeds => "feeds",
+            Self::PushConnections => "push_connections",
             Self::Frames => "frames",
             Self::Fanout => "fanout",
-            Self::Channels => "channels",
-            Self::Enlistments => "enlistments",
-            Self::Scheduled => "scheduled",
-            Self::Bodies => "body_memory",
+            Self::Topics => "topics",
+            Self::Subscriptions => "subscriptions",
+            Self::Delayed => "delayed",
+            Self::PayloadCache => "payload_cache",
         }
     }
 }
 
-/// How often each limit was hit.
+/// One hit counter per [`Limit`].
 #[derive(Debug, Default)]
 pub struct Limits([Counter; Limit::ALL.len()]);
 
 impl Limits {
-    /// A limit was hit.
+    /// Counts one hit.
     pub fn hit(&self, limit: Limit) {
         self.0[limit as usize].inc();
     }
 
-    /// A limit was hit so often.
+    /// Counts `times` hits.
     pub fn hit_by(&self, limit: Limit, times: u64) {
         self.0[limit as usize].inc_by(times);
     }
 
-    /// How often it was hit.
+    /// Returns the number of hits since the server started.
     pub fn hits(&self, limit: Limit) -> u64 {
         self.0[limit as usize].get()
     }
@@ -130,15 +129,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_limit_has_a_counter_and_a_name_of_its_own() {
-        for (place, limit) in Limit::ALL.into_iter().enumerate() {
-            assert_eq!(limit as usize, place);
-            assert!(Limit::ALL[..place].iter().all(|other| other.name() != limit.name()));
+    fn each_limit_has_unique_counter_and_name() {
+        for (index, limit) in Limit::ALL.into_iter().enumerate() {
+            assert_eq!(limit as usize, index);
+            assert!(Limit::ALL[..index].iter().all(|other| other.name() != limit.name()));
         }
     }
 
     #[test]
-    fn the_page_of_the_metrics_lists_each_limit() {
+    fn metrics_reference_lists_every_limit() {
         let page = include_str!("../../../../docs/metrics.md");
         for name in Limit::ALL.map(Limit::name) {
             assert!(page.lines().any(|line| line.starts_with(&format!("| `{name}` |"))), "{name}");

@@ -1,15 +1,8 @@
-//! What a server counts, for whoever watches it: `/metrics`, the console, `restante top`.
+//! Server metrics, as shown by `/metrics`, the console and `restante top`.
 //!
-//! Counters belong to one server of one process, never to the process: several servers in one share nothing. What is
-//! counted once a message is a plain addition by the one task that applies entries ([`Tally`]); everything else is once a
-//! batch, a frame or a connection. Nothing here reads a clock or draws a number: moments come from whoever calls.
-//!
-//! * [`limits`]: which limit was hit how often; one counter each, since every limit has one (P7).
-//! * [`tally`]: what applying an entry brought, counted.
-//! * [`traffic`]: bytes of connections, by who is at their other end.
-//! * [`chronicle`]: the last things that happened, as text.
-//! * [`flow`]: a few of the messages that pass, while somebody looks.
-//! * [`page`]: Prometheus' text format.
+//! Metrics belong to a server, not to the process, so several servers can run in one process. Per-message counts are
+//! plain additions by the apply task; everything else is updated per batch, frame or connection. Callers pass in the
+//! time: nothing here reads a clock or a random number generator.
 
 pub mod chronicle;
 pub mod flow;
@@ -26,177 +19,177 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use self::chronicle::Chronicle;
-use self::flow::Flow;
+use self::chronicle::EventLog;
+use self::flow::Sampler;
 use self::limits::{Limit, Limits};
 use self::traffic::Traffic;
 use restante_proto::Time;
 use restante_runtime::Instant;
 
-/// Frames whose latency waits to be noted, at most.
-const HANDED_MAX: usize = 256;
+/// Maximum number of delivery latency samples buffered between flushes.
+const LATENCY_SAMPLES_MAX: usize = 256;
 
-/// What one server counts, from its start on.
+/// One server's metrics since it started.
 #[derive(Debug)]
 pub struct Metrics {
-    /// Sends that came in here and were accepted, each once.
+    /// Sends received by this server and accepted, excluding duplicates.
     pub accepted: Counter,
-    /// Sends that came in here and got the outcome that they had before.
-    pub repeated: Counter,
-    /// Sends that came in here and were refused for a reason of business, or not taken.
-    pub refused: Counter,
-    /// Messages handed to readers here, repeats included.
+    /// Duplicate sends received by this server and answered with their original outcome.
+    pub duplicates: Counter,
+    /// Sends received by this server that were rejected or failed.
+    pub rejected: Counter,
+    /// Messages delivered to local consumers, including redeliveries.
     pub delivered: Counter,
-    /// Messages whose reader here acknowledged them.
-    pub acknowledged: Counter,
-    /// Seconds from a batch of commands being begun to its being applied here: what a receipt takes.
-    pub receipt_latency: Histogram,
-    /// Seconds from a message being accepted to its being handed to its reader here; of each frame its newest message.
+    /// Messages acked by local consumers.
+    pub acked: Counter,
+    /// Seconds from a batch's first command until this server applies the batch.
+    pub publish_ack_latency: Histogram,
+    /// Seconds from accepting a message to delivering it, sampled for the newest message of each frame.
     pub delivery_latency: Histogram,
-    /// Requests by HTTP that were answered, by the first digit of their status: 1 to 5.
+    /// HTTP responses by status class, 1xx to 5xx.
     pub requests: [Counter; 5],
-    /// Elections that this server has seen decided.
+    /// Completed elections seen by this server.
     pub elections: Counter,
-    /// Elections that it has won.
+    /// Elections won by this server.
     pub elections_won: Counter,
-    /// Limits that were hit.
+    /// Hits per resource limit.
     pub limits: Limits,
-    /// Bytes of connections.
+    /// Bytes sent and received.
     pub traffic: Arc<Traffic>,
-    /// What happened lately.
-    pub chronicle: Chronicle,
-    /// Messages that pass.
-    pub flow: Flow,
-    /// Batches that are on their way.
-    stopwatch: Mutex<VecDeque<(u64, Instant)>>,
+    /// Recent notable events.
+    pub events: EventLog,
+    /// Samples of recent sends.
+    pub sampler: Sampler,
+    /// Sequence and start time of each batch that is not applied yet.
+    batch_starts: Mutex<VecDeque<(u64, Instant)>>,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        // From a tenth of a millisecond to almost a minute.
+        // Buckets from 0.1 ms to 26 s.
         let latency = || Histogram::new(exponential_buckets(0.000_1, 2.0, 19));
         Self {
             accepted: Counter::default(),
-            repeated: Counter::default(),
-            refused: Counter::default(),
+            duplicates: Counter::default(),
+            rejected: Counter::default(),
             delivered: Counter::default(),
-            acknowledged: Counter::default(),
-            receipt_latency: latency(),
+            acked: Counter::default(),
+            publish_ack_latency: latency(),
             delivery_latency: latency(),
             requests: std::array::from_fn(|_| Counter::default()),
             elections: Counter::default(),
             elections_won: Counter::default(),
             limits: Limits::default(),
             traffic: Arc::default(),
-            chronicle: Chronicle::default(),
-            flow: Flow::default(),
-            stopwatch: Mutex::default(),
+            events: EventLog::default(),
+            sampler: Sampler::default(),
+            batch_starts: Mutex::default(),
         }
     }
 }
 
 impl Metrics {
-    /// A limit was hit.
+    /// Counts one hit of `limit`.
     pub fn hit(&self, limit: Limit) {
         self.limits.hit(limit);
     }
 
-    /// Commands were put into this server's batch of that sequence. Only the first ones begin it.
-    pub fn batch_begun(&self, sequence: u64, now: Instant) {
-        let mut batches = self.stopwatch.lock();
+    /// Starts timing this server's batch `sequence`. Later calls for the same batch are ignored.
+    pub fn batch_started(&self, sequence: u64, now: Instant) {
+        let mut batches = self.batch_starts.lock();
         if batches.back().is_none_or(|(last, _)| *last < sequence) {
             batches.push_back((sequence, now));
         }
     }
 
-    /// That batch of this server's was applied here.
+    /// Records the publish ack latency of this server's batch `sequence`.
     pub fn batch_applied(&self, sequence: u64, now: Instant) {
-        let mut batches = self.stopwatch.lock();
-        while let Some((at, begun)) = batches.front().copied()
+        let mut batches = self.batch_starts.lock();
+        while let Some((at, started)) = batches.front().copied()
             && at <= sequence
         {
             batches.pop_front();
             if at == sequence {
-                self.receipt_latency.observe(now.saturating_duration_since(begun).as_secs_f64());
+                self.publish_ack_latency.observe(now.saturating_duration_since(started).as_secs_f64());
             }
         }
     }
 
-    /// Forgets the batches that are on their way: another run of the server numbers its own from 1.
+    /// Discards all batch timers. Call it when batch sequences restart at 1.
     pub fn forget_batches(&self) {
-        self.stopwatch.lock().clear();
+        self.batch_starts.lock().clear();
     }
 
-    /// Takes note of what was handed to readers, at this moment of the cluster's time.
-    pub fn note_handed(&self, handed: &mut Handed, now: Time) {
-        if handed.starved > 0 {
-            self.limits.hit_by(Limit::Outbox, std::mem::take(&mut handed.starved));
+    /// Flushes `stats` into the delivery metrics. `now` is cluster time.
+    pub fn record_deliveries(&self, stats: &mut DeliveryStats, now: Time) {
+        if stats.stalls > 0 {
+            self.limits.hit_by(Limit::Outbox, std::mem::take(&mut stats.stalls));
         }
-        if handed.messages > 0 {
-            self.delivered.inc_by(std::mem::take(&mut handed.messages));
-            for time in handed.newest.drain(..) {
+        if stats.messages > 0 {
+            self.delivered.inc_by(std::mem::take(&mut stats.messages));
+            for time in stats.newest.drain(..) {
                 let waited = Duration::from_millis(now.0.saturating_sub(time.0));
                 self.delivery_latency.observe(waited.as_secs_f64());
             }
         }
     }
 
-    /// A request by HTTP was answered.
-    pub fn answered(&self, status: u16) {
+    /// Counts an HTTP response.
+    pub fn record_http_response(&self, status: u16) {
         if let Some(counter) = self.requests.get(usize::from(status / 100).wrapping_sub(1)) {
             counter.inc();
         }
     }
 }
 
-/// Messages that were handed to readers and are yet to be counted. It is where the deliveries are, which know no clock.
+/// Delivery counts buffered by the delivery code, which has no clock, until [`Metrics::record_deliveries`] is called.
 #[derive(Debug, Default)]
-pub struct Handed {
+pub struct DeliveryStats {
     messages: u64,
-    starved: u64,
+    stalls: u64,
     newest: Vec<Time>,
 }
 
-impl Handed {
-    /// A frame of so many messages was handed over, the newest of which waits since `time`.
-    pub fn note(&mut self, messages: usize, time: Option<Time>) {
+impl DeliveryStats {
+    /// Records a delivery frame with `messages` messages, the newest of which became available at `time`.
+    pub fn record(&mut self, messages: usize, time: Option<Time>) {
         self.messages += messages as u64;
-        if self.newest.len() < HANDED_MAX {
+        if self.newest.len() < LATENCY_SAMPLES_MAX {
             self.newest.extend(time);
         }
     }
 
-    /// A reader has to wait until its client has read what is there.
-    pub fn starve(&mut self) {
-        self.starved += 1;
+    /// Records that deliveries paused because a connection's outbox is full.
+    pub fn record_stall(&mut self) {
+        self.stalls += 1;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::page::Page;
+    use super::page::MetricsPage;
     use super::*;
 
-    fn counted(histogram: &Histogram) -> String {
-        let mut page = Page::default();
+    fn render(histogram: &Histogram) -> String {
+        let mut page = MetricsPage::default();
         page.histogram("x", "x", histogram);
         page.text()
     }
 
     #[test]
-    fn a_batch_is_timed_once_from_its_first_command() {
+    fn batch_latency_is_measured_once_from_first_command() {
         let metrics = Metrics::default();
         let begin = restante_runtime::now();
         let after = |millis| begin + Duration::from_millis(millis);
-        metrics.batch_begun(1, begin);
-        metrics.batch_begun(1, after(5));
-        metrics.batch_begun(2, after(5));
+        metrics.batch_started(1, begin);
+        metrics.batch_started(1, after(5));
+        metrics.batch_started(2, after(5));
         metrics.batch_applied(1, after(10));
         metrics.batch_applied(1, after(20));
-        metrics.batch_begun(1, after(30));
-        // The second one was not told of: nothing is known of how long it took.
+        metrics.batch_started(1, after(30));
+        // Batch 2 was never reported as applied, so it yields no sample.
         metrics.batch_applied(3, after(40));
-        let text = counted(&metrics.receipt_latency);
+        let text = render(&metrics.publish_ack_latency);
         assert!(
             text.contains("restante_x_seconds_count 1\n") && text.contains("restante_x_seconds_sum 0.01\n"),
             "{text}"
@@ -204,20 +197,20 @@ mod tests {
     }
 
     #[test]
-    fn deliveries_are_counted_each_and_timed_by_frame() {
+    fn deliveries_are_counted_per_message_and_timed_per_frame() {
         let metrics = Metrics::default();
-        let mut handed = Handed::default();
-        handed.note(3, Some(Time(1000)));
-        handed.note(1, Some(Time(1500)));
-        metrics.note_handed(&mut handed, Time(2000));
-        metrics.note_handed(&mut handed, Time(9000));
+        let mut stats = DeliveryStats::default();
+        stats.record(3, Some(Time(1000)));
+        stats.record(1, Some(Time(1500)));
+        metrics.record_deliveries(&mut stats, Time(2000));
+        metrics.record_deliveries(&mut stats, Time(9000));
         assert_eq!(metrics.delivered.get(), 4);
-        let text = counted(&metrics.delivery_latency);
+        let text = render(&metrics.delivery_latency);
         assert!(text.contains("_count 2\n") && text.contains("_sum 1.5\n"), "{text}");
     }
 
     #[test]
-    fn servers_in_one_process_share_no_counter() {
+    fn servers_in_one_process_have_separate_counters() {
         let (one, other) = (Metrics::default(), Metrics::default());
         one.accepted.inc();
         one.hit(Limit::Inbox);

@@ -1,4 +1,4 @@
-//! A page in Prometheus' text format.
+//! Renders metrics in the Prometheus text format.
 
 use std::fmt;
 
@@ -10,15 +10,15 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
-/// The `Content-Type` of a page.
+/// The `Content-Type` of the rendered page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Names and values.
+/// Label names and values.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// A page that is put together for one look. Names get `restante_` in front, and their unit behind.
+/// The metrics of one scrape. Names get the prefix `restante_` and their unit as a suffix.
 #[derive(Debug, Default)]
-pub struct Page {
+pub struct MetricsPage {
     families: Vec<Family>,
 }
 
@@ -47,13 +47,13 @@ impl Value {
     }
 }
 
-impl Page {
-    /// A counter; `_total` is added to its name.
+impl MetricsPage {
+    /// Adds a counter. Its name gets the suffix `_total`.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
         self.put(name, help, None, vec![(Vec::new(), Value::Counter(value))]);
     }
 
-    /// Counters that differ in labels.
+    /// Adds a counter with one value per label set.
     pub fn counters(
         &mut self,
         name: &'static str,
@@ -65,12 +65,12 @@ impl Page {
         self.put(name, help, unit, values.collect());
     }
 
-    /// A gauge.
+    /// Adds a gauge.
     pub fn gauge(&mut self, name: &'static str, help: &'static str, unit: Option<Unit>, value: u64) {
         self.put(name, help, unit, vec![(Vec::new(), Value::Gauge(value as f64))]);
     }
 
-    /// Gauges that differ in labels.
+    /// Adds a gauge with one value per label set.
     pub fn gauges(
         &mut self,
         name: &'static str,
@@ -82,7 +82,7 @@ impl Page {
         self.put(name, help, unit, values.collect());
     }
 
-    /// A histogram of seconds.
+    /// Adds a histogram of seconds.
     pub fn histogram(&mut self, name: &'static str, help: &'static str, histogram: &Histogram) {
         let values = vec![(Vec::new(), Value::Histogram(histogram.clone()))];
         self.put(name, help, Some(Unit::Seconds), values);
@@ -92,20 +92,20 @@ impl Page {
         self.families.push(Family { name, help, unit, values });
     }
 
-    /// The page as text.
+    /// Renders the page.
     pub fn text(self) -> String {
         let mut registry = Registry::with_prefix("restante");
         registry.register_collector(Box::new(self));
         let mut text = String::new();
-        // Writing to a text fails only where a value cannot be written in this format, which none of ours is.
+        // Encoding fails only for value types that the text format lacks, and none are used here.
         if let Err(fmt::Error) = prometheus_text::encode(&mut text, &registry) {
-            tracing::error!("the metrics cannot be written in Prometheus' format");
+            tracing::error!("cannot encode metrics in the Prometheus text format");
         }
         text
     }
 }
 
-impl Collector for Page {
+impl Collector for MetricsPage {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         for Family { name, help, unit, values } in &self.families {
             let Some((_, first)) = values.first() else { continue };
@@ -128,8 +128,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_has_names_units_types_and_labels_as_prometheus_wants_them() {
-        let mut page = Page::default();
+    fn page_follows_prometheus_text_format() {
+        let mut page = MetricsPage::default();
         page.counter("messages_accepted", "Messages.", 7);
         page.gauge("log", "Size.", Some(Unit::Bytes), 1 << 40);
         page.gauges("role", "Role.", None, [(vec![("role", "a\"b".to_owned())], 1)]);

@@ -1,7 +1,7 @@
-//! What applying an entry brought, counted by the task that applies and told once an entry.
+//! Derives message counters from the effects of applied entries.
 //!
-//! A cluster's every server applies every entry. What comes in through a server, and what its readers acknowledge, is that
-//! server's to count, so that the sum over the servers is the cluster's.
+//! Every server applies every entry, but counts only the sends it received and the acks of its own consumers. Summing
+//! over servers gives the cluster's totals.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,53 +11,56 @@ use rustc_hash::FxHashMap;
 use super::Metrics;
 use super::limits::Limit;
 use restante_proto::client::{PresenceChange, SendFailure};
-use restante_proto::{Origin, Position, Refusal, RegistrationId, SendOutcome, SendRefusal};
-use restante_state::{Answer, Effect};
+use restante_proto::{ErrorCode, Offset, Origin, RegistrationId, SendOutcome, SendRejection};
+use restante_state::{Effect, Response};
 
-/// See the module. Only the task that applies entries calls it, so that its counters need no exchange between cores.
+/// Per-entry counts, flushed to [`Metrics`] after each entry. Only the apply task writes them, so they need no atomic
+/// read-modify-write.
 #[derive(Debug)]
-pub struct Tally {
-    /// Whose batches are this server's.
+pub struct Counters {
+    /// The origin of this server's batches.
     origin: Origin,
     accepted: AtomicU64,
-    repeated: AtomicU64,
-    refused: AtomicU64,
-    acknowledged: AtomicU64,
-    /// Readers that attached here, and how far each had acknowledged.
-    readers: Mutex<FxHashMap<RegistrationId, Position>>,
+    duplicates: AtomicU64,
+    rejected: AtomicU64,
+    acked: AtomicU64,
+    /// The ack floor of each consumer attached to this server.
+    consumers: Mutex<FxHashMap<RegistrationId, Offset>>,
 }
 
-impl Tally {
-    /// Of the server whose batches have that origin.
+impl Counters {
+    /// Creates counters for the server whose batches carry `origin`.
     pub fn new(origin: Origin) -> Self {
         Self {
             origin,
             accepted: AtomicU64::new(0),
-            repeated: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
-            acknowledged: AtomicU64::new(0),
-            readers: Mutex::default(),
+            duplicates: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
+            acked: AtomicU64::new(0),
+            consumers: Mutex::default(),
         }
     }
 
-    /// One effect of an entry, in their order.
+    /// Counts one effect. Effects must be passed in order.
     pub fn effect(&self, metrics: &Metrics, effect: &Effect<'_>) {
         match effect {
-            Effect::Sent { origin, repeated: true, .. } if *origin == self.origin => add(&self.repeated, 1),
+            Effect::Sent { origin, duplicate: true, .. } if *origin == self.origin => add(&self.duplicates, 1),
             Effect::Sent { origin, result, .. } if *origin == self.origin => self.sent(metrics, result),
-            Effect::Answered { origin, answer, .. } if *origin == self.origin => self.answered(metrics, answer),
-            Effect::Acknowledged { registration, up_to, .. } => {
-                if let Some(known) = self.readers.lock().get_mut(registration) {
-                    add(&self.acknowledged, up_to.0.saturating_sub(known.0));
+            Effect::Responded { origin, response: answer, .. } if *origin == self.origin => {
+                self.answered(metrics, answer)
+            }
+            Effect::Acked { registration, up_to, .. } => {
+                if let Some(known) = self.consumers.lock().get_mut(registration) {
+                    add(&self.acked, up_to.0.saturating_sub(known.0));
                     *known = (*known).max(*up_to);
                 }
             }
-            Effect::Fenced { registration, .. } | Effect::Left { registration, .. } => {
-                self.readers.lock().remove(registration);
+            Effect::Fenced { registration, .. } | Effect::ConsumerLost { registration, .. } => {
+                self.consumers.lock().remove(registration);
             }
-            // Its reader has detached. What is acknowledged from now on is somebody else's, and counted where it comes in.
+            // The consumer detached. Later acks belong to another consumer and are counted by its server.
             Effect::Presence(event) if event.change == PresenceChange::Offline => {
-                self.readers.lock().remove(&event.client.registration);
+                self.consumers.lock().remove(&event.client.registration);
             }
             _ => {}
         }
@@ -68,34 +71,34 @@ impl Tally {
             Ok(SendOutcome::Accepted(_) | SendOutcome::Reached { .. } | SendOutcome::Scheduled(_)) => {
                 add(&self.accepted, 1);
             }
-            Ok(SendOutcome::Refused(refusal)) => {
-                add(&self.refused, 1);
-                match refusal {
-                    SendRefusal::InboxFull | SendRefusal::NoRoomForReceipt => metrics.hit(Limit::Inbox),
-                    SendRefusal::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
-                    SendRefusal::TooManyScheduled { .. } => metrics.hit(Limit::Scheduled),
-                    SendRefusal::TooManyInboxes { .. } => metrics.hit(Limit::Fanout),
-                    SendRefusal::NoSuchClient | SendRefusal::NoSuchChannel | SendRefusal::Recipients(_) => {}
+            Ok(SendOutcome::Rejected(reason)) => {
+                add(&self.rejected, 1);
+                match reason {
+                    SendRejection::InboxFull | SendRejection::NoCapacityForReceipt => metrics.hit(Limit::Inbox),
+                    SendRejection::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
+                    SendRejection::TooManyScheduled { .. } => metrics.hit(Limit::Delayed),
+                    SendRejection::TooManyInboxes { .. } => metrics.hit(Limit::Fanout),
+                    SendRejection::NoSuchClient | SendRejection::NoSuchTopic | SendRejection::Recipients(_) => {}
                 }
             }
             Err(failure) => {
-                add(&self.refused, 1);
+                add(&self.rejected, 1);
                 match failure {
-                    SendFailure::WindowFull { .. } => metrics.hit(Limit::StreamWindow),
-                    SendFailure::Unavailable(Refusal::Busy) => metrics.hit(Limit::Fanout),
+                    SendFailure::TooManyInFlight { .. } => metrics.hit(Limit::ProducerMaxInFlight),
+                    SendFailure::Unavailable(ErrorCode::Busy) => metrics.hit(Limit::Fanout),
                     _ => {}
                 }
             }
         }
     }
 
-    fn answered(&self, metrics: &Metrics, answer: &Answer) {
+    fn answered(&self, metrics: &Metrics, answer: &Response) {
         match answer {
-            Answer::Attached { registration, acknowledged, .. } => {
-                self.readers.lock().insert(*registration, *acknowledged);
+            Response::Attached { registration, acked, .. } => {
+                self.consumers.lock().insert(*registration, *acked);
             }
-            Answer::Refused(refusal) => {
-                if let Some(limit) = limit_of(refusal) {
+            Response::Rejected(reason) => {
+                if let Some(limit) = limit_of(reason) {
                     metrics.hit(limit);
                 }
             }
@@ -103,13 +106,13 @@ impl Tally {
         }
     }
 
-    /// An entry was applied: tells what it brought.
+    /// Flushes the counts of the applied entry to `metrics`.
     pub fn applied(&self, metrics: &Metrics) {
         for (counted, counter) in [
             (&self.accepted, &metrics.accepted),
-            (&self.repeated, &metrics.repeated),
-            (&self.refused, &metrics.refused),
-            (&self.acknowledged, &metrics.acknowledged),
+            (&self.duplicates, &metrics.duplicates),
+            (&self.rejected, &metrics.rejected),
+            (&self.acked, &metrics.acked),
         ] {
             let new = counted.load(Ordering::Relaxed);
             if new > 0 {
@@ -119,29 +122,29 @@ impl Tally {
         }
     }
 
-    /// The state was replaced by a snapshot: who reads here is not known any more.
+    /// Forgets the local consumers after a snapshot replaced the state.
     pub fn installed(&self) {
-        self.readers.lock().clear();
+        self.consumers.lock().clear();
     }
 }
 
-/// The limit that a refusal tells of, if it does.
-fn limit_of(refusal: &Refusal) -> Option<Limit> {
-    Some(match refusal {
-        Refusal::TooManyClients { .. } => Limit::Clients,
-        Refusal::TooManyStreams { .. } => Limit::Streams,
-        Refusal::TooManyServers { .. } => Limit::Servers,
-        Refusal::TooManyBackups { .. } => Limit::Backups,
-        Refusal::TooManyChannels { .. } => Limit::Channels,
-        Refusal::TooManyEnlistments { .. } => Limit::Enlistments,
-        Refusal::TooManyConnections { .. } => Limit::Connections,
-        Refusal::DiskFull => Limit::Disk,
-        Refusal::ChannelFull { .. } => Limit::Fanout,
+/// Returns the limit that caused `reason`, if any.
+fn limit_of(reason: &ErrorCode) -> Option<Limit> {
+    Some(match reason {
+        ErrorCode::TooManyClients { .. } => Limit::Clients,
+        ErrorCode::TooManyProducers { .. } => Limit::Producers,
+        ErrorCode::TooManyServers { .. } => Limit::Servers,
+        ErrorCode::TooManyBackups { .. } => Limit::Backups,
+        ErrorCode::TooManyTopics { .. } => Limit::Topics,
+        ErrorCode::TooManySubscriptions { .. } => Limit::Subscriptions,
+        ErrorCode::TooManyConnections { .. } => Limit::Connections,
+        ErrorCode::DiskFull => Limit::Disk,
+        ErrorCode::TopicFull { .. } => Limit::Fanout,
         _ => return None,
     })
 }
 
-/// One task writes: an addition that other cores see some time.
+/// Adds with a plain load and store, which is safe with a single writer.
 fn add(counter: &AtomicU64, by: u64) {
     counter.store(counter.load(Ordering::Relaxed) + by, Ordering::Relaxed);
 }
@@ -149,110 +152,111 @@ fn add(counter: &AtomicU64, by: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::client::{ClientRow, PresenceEvent};
+    use restante_proto::client::{ClientInfo, PresenceEvent};
     use restante_proto::sharing::Unreached;
-    use restante_proto::{Epoch, Id, Name, Number, Time};
+    use restante_proto::{Epoch, Id, Name, Sequence, Time};
 
-    const HERE: Origin = Origin { incarnation: 1, boot: 1 };
+    const LOCAL: Origin = Origin { replica_id: 1, boot: 1 };
 
     fn sent(origin: Origin, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-        Effect::Sent { origin, stream: Id(1), number: Number(1), result, repeated: false }
+        Effect::Sent { origin, producer: Id(1), sequence: Sequence(1), result, duplicate: false }
     }
 
-    fn again(result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-        Effect::Sent { origin: HERE, stream: Id(1), number: Number(1), result, repeated: true }
+    fn duplicate(result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
+        Effect::Sent { origin: LOCAL, producer: Id(1), sequence: Sequence(1), result, duplicate: true }
     }
 
     #[test]
-    fn new_messages_repeats_and_refusals_of_this_servers_clients_are_told_apart() {
-        let (tally, metrics) = (Tally::new(HERE), Metrics::default());
-        let accepted = Ok(SendOutcome::Accepted(Position(1)));
-        let elsewhere = Origin { incarnation: 2, boot: 1 };
+    fn counts_local_accepted_duplicate_and_rejected_sends() {
+        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+        let accepted = Ok(SendOutcome::Accepted(Offset(1)));
+        let remote = Origin { replica_id: 2, boot: 1 };
         for effect in [
-            sent(HERE, accepted.clone()),
-            again(accepted.clone()),
-            sent(HERE, Ok(SendOutcome::Reached { inboxes: 0, full: 0 })),
-            again(Ok(SendOutcome::Reached { inboxes: 0, full: 0 })),
-            // Another server's.
-            sent(elsewhere, accepted),
-            sent(HERE, Ok(SendOutcome::Refused(SendRefusal::InboxFull))),
-            sent(HERE, Err(SendFailure::WindowFull { window: 1 })),
+            sent(LOCAL, accepted.clone()),
+            duplicate(accepted.clone()),
+            sent(LOCAL, Ok(SendOutcome::Reached { inboxes: 0, full: 0 })),
+            duplicate(Ok(SendOutcome::Reached { inboxes: 0, full: 0 })),
+            // Received by another server, so not counted.
+            sent(remote, accepted),
+            sent(LOCAL, Ok(SendOutcome::Rejected(SendRejection::InboxFull))),
+            sent(LOCAL, Err(SendFailure::TooManyInFlight { max_in_flight: 1 })),
         ] {
-            tally.effect(&metrics, &effect);
+            counters.effect(&metrics, &effect);
         }
-        tally.applied(&metrics);
-        tally.applied(&metrics);
-        assert_eq!((metrics.accepted.get(), metrics.repeated.get(), metrics.refused.get()), (2, 2, 2));
+        counters.applied(&metrics);
+        counters.applied(&metrics);
+        assert_eq!((metrics.accepted.get(), metrics.duplicates.get(), metrics.rejected.get()), (2, 2, 2));
         assert_eq!(metrics.limits.hits(Limit::Inbox), 1);
-        assert_eq!(metrics.limits.hits(Limit::StreamWindow), 1);
+        assert_eq!(metrics.limits.hits(Limit::ProducerMaxInFlight), 1);
     }
 
     #[test]
-    fn acknowledgements_count_each_message_once_and_only_where_its_reader_is() {
-        let (tally, metrics) = (Tally::new(HERE), Metrics::default());
-        let acknowledged = |registration, up_to| Effect::Acknowledged {
+    fn acks_are_counted_once_on_the_consumers_server() {
+        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+        let acked = |registration, up_to| Effect::Acked {
             registration: Id(registration),
             epoch: Epoch(1),
-            up_to: Position(up_to),
+            up_to: Offset(up_to),
         };
-        let answer = Answer::Attached { registration: Id(5), epoch: Epoch(1), acknowledged: Position(10) };
-        tally.effect(&metrics, &Effect::Answered { origin: HERE, nonce: 1, answer });
-        tally.effect(&metrics, &acknowledged(5, 12));
-        tally.effect(&metrics, &acknowledged(5, 12));
-        tally.effect(&metrics, &acknowledged(6, 100));
-        tally.effect(&metrics, &Effect::Fenced { registration: Id(5), epoch: Epoch(1), by: None });
-        tally.effect(&metrics, &acknowledged(5, 20));
-        tally.applied(&metrics);
-        assert_eq!(metrics.acknowledged.get(), 2);
+        let answer = Response::Attached { registration: Id(5), epoch: Epoch(1), acked: Offset(10) };
+        counters.effect(&metrics, &Effect::Responded { origin: LOCAL, request_id: 1, response: answer });
+        counters.effect(&metrics, &acked(5, 12));
+        counters.effect(&metrics, &acked(5, 12));
+        counters.effect(&metrics, &acked(6, 100));
+        counters.effect(&metrics, &Effect::Fenced { registration: Id(5), epoch: Epoch(1), by: None });
+        counters.effect(&metrics, &acked(5, 20));
+        counters.applied(&metrics);
+        assert_eq!(metrics.acked.get(), 2);
     }
 
     #[test]
-    fn what_is_acknowledged_after_a_reader_has_detached_is_not_its() {
-        let (tally, metrics) = (Tally::new(HERE), Metrics::default());
-        let answer = Answer::Attached { registration: Id(5), epoch: Epoch(1), acknowledged: Position(0) };
-        tally.effect(&metrics, &Effect::Answered { origin: HERE, nonce: 1, answer });
+    fn acks_after_detach_are_not_counted() {
+        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+        let answer = Response::Attached { registration: Id(5), epoch: Epoch(1), acked: Offset(0) };
+        counters.effect(&metrics, &Effect::Responded { origin: LOCAL, request_id: 1, response: answer });
         let name = Name::new("a").unwrap();
-        let client = ClientRow {
-            home: name.clone(),
+        let client = ClientInfo {
+            server: name.clone(),
             name,
             registration: Id(5),
             online: false,
             last_seen: Time(0),
-            waiting: 3,
-            waiting_bytes: 0,
-            streams: 0,
+            backlog: 3,
+            backlog_bytes: 0,
+            producers: 0,
         };
         let gone = PresenceEvent { index: 2, change: PresenceChange::Offline, client };
-        tally.effect(&metrics, &Effect::Presence(Box::new(gone)));
-        tally.effect(&metrics, &Effect::Acknowledged { registration: Id(5), epoch: Epoch(1), up_to: Position(3) });
-        tally.applied(&metrics);
-        assert_eq!(metrics.acknowledged.get(), 0);
+        counters.effect(&metrics, &Effect::Presence(Box::new(gone)));
+        counters.effect(&metrics, &Effect::Acked { registration: Id(5), epoch: Epoch(1), up_to: Offset(3) });
+        counters.applied(&metrics);
+        assert_eq!(metrics.acked.get(), 0);
     }
 
     #[test]
-    fn refusals_tell_which_limit_it_was() {
-        let answered = |refusal| Effect::Answered { origin: HERE, nonce: 1, answer: Answer::Refused(refusal) };
-        let refused = |refusal| sent(HERE, Ok(SendOutcome::Refused(refusal)));
+    fn rejections_increment_the_matching_limit() {
+        let answered =
+            |reason| Effect::Responded { origin: LOCAL, request_id: 1, response: Response::Rejected(reason) };
+        let rejected = |reason| sent(LOCAL, Ok(SendOutcome::Rejected(reason)));
         let (gone, full) = (Unreached { unknown: 1, full: 0 }, Unreached { unknown: 1, full: 2 });
         for (effect, limit) in [
-            (answered(Refusal::TooManyClients { quota: 1 }), Some(Limit::Clients)),
-            (answered(Refusal::TooManyStreams { quota: 1 }), Some(Limit::Streams)),
-            (answered(Refusal::TooManyServers { limit: 1 }), Some(Limit::Servers)),
-            (answered(Refusal::TooManyChannels { limit: 1 }), Some(Limit::Channels)),
-            (answered(Refusal::TooManyEnlistments { limit: 1 }), Some(Limit::Enlistments)),
-            (answered(Refusal::ChannelFull { limit: 1 }), Some(Limit::Fanout)),
-            (answered(Refusal::NotRegistered), None),
-            (refused(SendRefusal::InboxFull), Some(Limit::Inbox)),
-            (refused(SendRefusal::NoRoomForReceipt), Some(Limit::Inbox)),
-            (refused(SendRefusal::Recipients(full)), Some(Limit::Inbox)),
-            (refused(SendRefusal::Recipients(gone)), None),
-            (refused(SendRefusal::TooManyScheduled { limit: 1 }), Some(Limit::Scheduled)),
-            (refused(SendRefusal::TooManyInboxes { inboxes: 2, limit: 1 }), Some(Limit::Fanout)),
-            (sent(HERE, Err(SendFailure::Unavailable(Refusal::Busy))), Some(Limit::Fanout)),
-            (sent(HERE, Err(SendFailure::WindowFull { window: 1 })), Some(Limit::StreamWindow)),
+            (answered(ErrorCode::TooManyClients { quota: 1 }), Some(Limit::Clients)),
+            (answered(ErrorCode::TooManyProducers { quota: 1 }), Some(Limit::Producers)),
+            (answered(ErrorCode::TooManyServers { limit: 1 }), Some(Limit::Servers)),
+            (answered(ErrorCode::TooManyTopics { limit: 1 }), Some(Limit::Topics)),
+            (answered(ErrorCode::TooManySubscriptions { limit: 1 }), Some(Limit::Subscriptions)),
+            (answered(ErrorCode::TopicFull { limit: 1 }), Some(Limit::Fanout)),
+            (answered(ErrorCode::NotRegistered), None),
+            (rejected(SendRejection::InboxFull), Some(Limit::Inbox)),
+            (rejected(SendRejection::NoCapacityForReceipt), Some(Limit::Inbox)),
+            (rejected(SendRejection::Recipients(full)), Some(Limit::Inbox)),
+            (rejected(SendRejection::Recipients(gone)), None),
+            (rejected(SendRejection::TooManyScheduled { limit: 1 }), Some(Limit::Delayed)),
+            (rejected(SendRejection::TooManyInboxes { inboxes: 2, limit: 1 }), Some(Limit::Fanout)),
+            (sent(LOCAL, Err(SendFailure::Unavailable(ErrorCode::Busy))), Some(Limit::Fanout)),
+            (sent(LOCAL, Err(SendFailure::TooManyInFlight { max_in_flight: 1 })), Some(Limit::ProducerMaxInFlight)),
         ] {
-            let (tally, metrics) = (Tally::new(HERE), Metrics::default());
-            tally.effect(&metrics, &effect);
+            let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+            counters.effect(&metrics, &effect);
             for one in Limit::ALL {
                 assert_eq!(metrics.limits.hits(one), u64::from(Some(one) == limit), "{one:?} by {effect:?}");
             }

@@ -1,4 +1,4 @@
-//! Bytes of connections, by who is at their other end. It wraps a server's network, so that nothing else has to count.
+//! Counts network bytes per peer by wrapping the server's network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,17 +13,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use restante_proto::limits::SERVERS_MAX;
 use restante_runtime::{BoxFuture, Connection, Listener, Network};
 
-/// Addresses that are counted apart. There are no more servers than half of it; the rest were servers once.
+/// Maximum number of addresses with their own counters: the current servers and as many former ones.
 const ADDRESSES_MAX: usize = 2 * SERVERS_MAX;
 
-/// What went to and fro over some connections.
+/// Bytes sent and received over a group of connections.
 #[derive(Debug, Default)]
-pub struct Bytes {
+pub struct ByteCounts {
     received: AtomicU64,
     sent: AtomicU64,
 }
 
-impl Bytes {
+impl ByteCounts {
     /// Bytes received.
     pub fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
@@ -35,25 +35,25 @@ impl Bytes {
     }
 }
 
-/// The traffic of one server.
+/// One server's network byte counts.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    accepted: Arc<Bytes>,
-    opened: Mutex<BTreeMap<String, Arc<Bytes>>>,
+    accepted: Arc<ByteCounts>,
+    opened: Mutex<BTreeMap<String, Arc<ByteCounts>>>,
 }
 
 impl Traffic {
-    /// Of connections that others opened: clients, HTTP, and other servers.
-    pub fn accepted(&self) -> &Bytes {
+    /// Returns the totals of inbound connections from clients and other servers.
+    pub fn accepted(&self) -> &ByteCounts {
         &self.accepted
     }
 
-    /// Of connections that this server opened to others, by their addresses, ascending.
-    pub fn opened(&self) -> Vec<(String, Arc<Bytes>)> {
+    /// Returns the totals of outbound connections, sorted by address.
+    pub fn opened(&self) -> Vec<(String, Arc<ByteCounts>)> {
         self.opened.lock().iter().map(|(address, bytes)| (address.clone(), bytes.clone())).collect()
     }
 
-    fn to(&self, address: &str) -> Arc<Bytes> {
+    fn for_address(&self, address: &str) -> Arc<ByteCounts> {
         let mut opened = self.opened.lock();
         if let Some(known) = opened.get(address) {
             return known.clone();
@@ -63,40 +63,40 @@ impl Traffic {
     }
 }
 
-/// A network whose traffic is counted.
+/// A [`Network`] that counts the bytes of its connections.
 #[derive(Debug)]
-pub struct Counted {
+pub struct CountingNetwork {
     network: Arc<dyn Network>,
     traffic: Arc<Traffic>,
 }
 
-impl Counted {
-    /// Counts what goes through `network`.
+impl CountingNetwork {
+    /// Wraps `network`, adding its byte counts to `traffic`.
     pub fn new(network: Arc<dyn Network>, traffic: Arc<Traffic>) -> Self {
         Self { network, traffic }
     }
 }
 
-impl Network for Counted {
+impl Network for CountingNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = self.network.listen(address).await?;
             let bytes = self.traffic.accepted.clone();
-            Ok(Box::new(CountedListener { listener, bytes }) as Box<dyn Listener>)
+            Ok(Box::new(CountingListener { listener, bytes }) as Box<dyn Listener>)
         })
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
-        Box::pin(async move { Ok(counted(self.network.connect(address).await?, &self.traffic.to(address))) })
+        Box::pin(async move { Ok(counted(self.network.connect(address).await?, &self.traffic.for_address(address))) })
     }
 }
 
-struct CountedListener {
+struct CountingListener {
     listener: Box<dyn Listener>,
-    bytes: Arc<Bytes>,
+    bytes: Arc<ByteCounts>,
 }
 
-impl Listener for CountedListener {
+impl Listener for CountingListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async move { Ok(counted(self.listener.accept().await?, &self.bytes)) })
     }
@@ -106,19 +106,19 @@ impl Listener for CountedListener {
     }
 }
 
-fn counted(connection: Connection, bytes: &Arc<Bytes>) -> Connection {
+fn counted(connection: Connection, bytes: &Arc<ByteCounts>) -> Connection {
     let Connection { reader, writer, peer } = connection;
-    let reader = Box::new(CountedHalf { half: reader, bytes: bytes.clone() });
-    let writer = Box::new(CountedHalf { half: writer, bytes: bytes.clone() });
+    let reader = Box::new(CountingHalf { half: reader, bytes: bytes.clone() });
+    let writer = Box::new(CountingHalf { half: writer, bytes: bytes.clone() });
     Connection { reader, writer, peer }
 }
 
-struct CountedHalf<H> {
+struct CountingHalf<H> {
     half: H,
-    bytes: Arc<Bytes>,
+    bytes: Arc<ByteCounts>,
 }
 
-impl<H: AsyncRead + Unpin> AsyncRead for CountedHalf<H> {
+impl<H: AsyncRead + Unpin> AsyncRead for CountingHalf<H> {
     fn poll_read(mut self: Pin<&mut Self>, task: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.half).poll_read(task, buffer);
@@ -130,7 +130,7 @@ impl<H: AsyncRead + Unpin> AsyncRead for CountedHalf<H> {
     }
 }
 
-impl<H: AsyncWrite + Unpin> CountedHalf<H> {
+impl<H: AsyncWrite + Unpin> CountingHalf<H> {
     fn wrote(&self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(written)) = &polled {
             self.bytes.sent.fetch_add(*written as u64, Ordering::Relaxed);
@@ -139,7 +139,7 @@ impl<H: AsyncWrite + Unpin> CountedHalf<H> {
     }
 }
 
-impl<H: AsyncWrite + Unpin> AsyncWrite for CountedHalf<H> {
+impl<H: AsyncWrite + Unpin> AsyncWrite for CountingHalf<H> {
     fn poll_write(mut self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.half).poll_write(task, bytes);
         self.wrote(polled)
@@ -174,8 +174,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_read_and_written_is_counted() {
-        let bytes = Arc::new(Bytes::default());
+    async fn counts_bytes_read_and_written() {
+        let bytes = Arc::new(ByteCounts::default());
         let (near, mut far) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(near);
         let connection = Connection { reader: Box::new(reader), writer: Box::new(writer), peer: "far".to_owned() };
@@ -187,12 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_counted_apart_and_bounded() {
+    fn per_address_counters_are_bounded() {
         let traffic = Traffic::default();
         for port in 0..3 * ADDRESSES_MAX {
-            traffic.to(&format!("a:{port}"));
+            traffic.for_address(&format!("a:{port}"));
         }
         assert_eq!(traffic.opened().len(), ADDRESSES_MAX + 1);
-        assert!(Arc::ptr_eq(&traffic.to("a:0"), &traffic.to("a:0")));
+        assert!(Arc::ptr_eq(&traffic.for_address("a:0"), &traffic.for_address("a:0")));
     }
 }

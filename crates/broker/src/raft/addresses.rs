@@ -1,9 +1,9 @@
-//! Where the other servers are.
+//! Finds the current address of each peer.
 //!
-//! A server may be started again at another address. It says so, and everybody learns it through the log; but that takes a leader, and
-//! there is none if most have moved. So each of them is looked for where the cluster lists it, where it was last heard to be, where the
-//! membership has it, and where this server's own settings have it, in turn until one of these is right. What answers there has to be that very disk of
-//! that very cluster, or the connection is none.
+//! A server may restart at a new address. It announces that through the log, which needs a leader, and there is none if
+//! a majority has moved. So each peer is tried in turn at the address in the replicated state, the one it last
+//! announced, the one in the Raft membership and the one in the local configuration. The handshake rejects any server
+//! with the wrong cluster or replica id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,98 +17,106 @@ use restante_proto::{Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Network;
 
-/// See the module.
+/// The candidate addresses of every peer.
 #[derive(Debug, Default)]
-pub struct Addresses(Mutex<BTreeMap<Name, Known>>);
+pub struct AddressBook(Mutex<BTreeMap<Name, Candidates>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct Candidates {
     configured: Option<String>,
     listed: Option<String>,
-    heard: Option<String>,
-    /// Which of them is next.
-    turn: usize,
+    announced: Option<String>,
+    /// Index of the candidate to try next, modulo their number.
+    attempt: usize,
 }
 
-impl Known {
+impl Candidates {
     fn next<'a>(&'a self, member: &'a Member) -> &'a str {
-        let all =
-            [self.listed.as_deref(), self.heard.as_deref(), Some(member.address.as_str()), self.configured.as_deref()];
-        let mut different: Vec<&str> = Vec::with_capacity(all.len());
+        let all = [
+            self.listed.as_deref(),
+            self.announced.as_deref(),
+            Some(member.address.as_str()),
+            self.configured.as_deref(),
+        ];
+        let mut distinct: Vec<&str> = Vec::with_capacity(all.len());
         for address in all.into_iter().flatten() {
-            if !different.contains(&address) {
-                different.push(address);
+            if !distinct.contains(&address) {
+                distinct.push(address);
             }
         }
-        different[self.turn % different.len()]
+        distinct[self.attempt % distinct.len()]
     }
 }
 
-impl Addresses {
-    /// As this server's settings have them.
+impl AddressBook {
+    /// Creates an address book from the local configuration.
     pub fn new(configured: Vec<ServerAddress>) -> Self {
-        let known =
-            |server: ServerAddress| (server.name, Known { configured: Some(server.address), ..Known::default() });
+        let known = |server: ServerAddress| {
+            (server.name, Candidates { configured: Some(server.address), ..Candidates::default() })
+        };
         Self(Mutex::new(configured.into_iter().map(known).collect()))
     }
 
-    /// As the cluster lists them by now.
-    pub fn list(&self, servers: &[ServerAddress]) {
+    /// Records the addresses listed in the replicated state.
+    pub fn set_listed(&self, servers: &[ServerAddress]) {
         let mut known = self.0.lock();
         for server in servers {
             let known = known.entry(server.name.clone()).or_default();
             if known.listed.as_ref() != Some(&server.address) {
-                (known.listed, known.turn) = (Some(server.address.clone()), 0);
+                (known.listed, known.attempt) = (Some(server.address.clone()), 0);
             }
         }
     }
 
-    /// A server said where it is.
-    pub fn heard(&self, server: &ServerAddress) {
+    /// Records the address that a peer announced.
+    pub fn set_announced(&self, server: &ServerAddress) {
         let mut known = self.0.lock();
-        if let Some(known) = known.get_mut(&server.name).filter(|known| known.heard.as_ref() != Some(&server.address)) {
-            (known.heard, known.turn) = (Some(server.address.clone()), 0);
+        if let Some(known) =
+            known.get_mut(&server.name).filter(|known| known.announced.as_ref() != Some(&server.address))
+        {
+            (known.announced, known.attempt) = (Some(server.address.clone()), 0);
         }
     }
 
-    /// Where a member is to be looked for next.
-    pub fn of(&self, member: &Member) -> String {
+    /// Returns the address to try next for `member`.
+    pub fn next_address(&self, member: &Member) -> String {
         self.0.lock().entry(member.name.clone()).or_default().next(member).to_owned()
     }
 
-    /// It was not there.
-    fn missed(&self, member: &Member, address: &str) {
+    /// Moves on to the next candidate after `address` failed.
+    fn record_failure(&self, member: &Member, address: &str) {
         let mut known = self.0.lock();
         let known = known.entry(member.name.clone()).or_default();
-        // Others may have found that out before.
+        // Another connection may already have moved past this address.
         if known.next(member) == address {
-            known.turn = known.turn.wrapping_add(1);
+            known.attempt = known.attempt.wrapping_add(1);
         }
     }
 
-    /// Connects to a member.
+    /// Connects to `member` at its next candidate address.
     ///
     /// # Errors
-    /// It was not where it was looked for; the next attempt may find it elsewhere.
+    /// Fails if the connection or handshake fails or takes longer than `timeout`. The next call tries another
+    /// candidate.
     pub async fn dial(
         &self,
         network: &dyn Network,
         member: &Member,
         hello: &Hello,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Link, LinkError> {
-        let (address, begun) = (self.of(member), runtime::now());
-        let opened = runtime::timeout(patience, Link::open(network, &member.name, &address, hello)).await;
+        let (address, started) = (self.next_address(member), runtime::now());
+        let opened = runtime::timeout(timeout, Link::open(network, &member.name, &address, hello)).await;
         let opened = opened.unwrap_or_else(|_| {
-            let text = format!("{} at {address} does not answer", member.name);
+            let text = format!("timed out connecting to {} at {address}", member.name);
             Err(LinkError::Io(std::io::Error::new(std::io::ErrorKind::TimedOut, text)))
         });
         if opened.is_err() {
-            self.missed(member, &address);
+            self.record_failure(member, &address);
         }
-        // No more than that, though this process may have stood still meanwhile: heartbeats are waited for by it.
-        let opened_in = runtime::now().saturating_duration_since(begun).min(patience);
-        opened.map(|link| Link { opened_in, ..link })
+        // Cap the measurement in case this process was paused: it determines how long heartbeat replies are awaited.
+        let opened_in = runtime::now().saturating_duration_since(started).min(timeout);
+        opened.map(|link| Link { connect_time: opened_in, ..link })
     }
 }
 
@@ -117,25 +125,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_looked_for_wherever_it_may_be() {
+    fn rotates_through_candidate_addresses() {
         let server = |address: &str| ServerAddress { name: Name::new("a").unwrap(), address: address.to_owned() };
         let member = Member { name: Name::new("a").unwrap(), address: "old:1".to_owned(), quotas: None };
-        let addresses = Addresses::new(vec![server("new:1")]);
-        addresses.list(&[server("old:1")]);
-        assert_eq!(addresses.of(&member), "old:1");
-        addresses.missed(&member, "old:1");
-        assert_eq!(addresses.of(&member), "new:1");
-        addresses.missed(&member, "old:1");
-        assert_eq!(addresses.of(&member), "new:1", "somebody else was late to find that out");
-        addresses.missed(&member, "new:1");
-        assert_eq!(addresses.of(&member), "old:1");
-        addresses.heard(&server("heard:1"));
-        addresses.missed(&member, "old:1");
-        assert_eq!(addresses.of(&member), "heard:1");
-        addresses.list(&[server("newer:1")]);
-        assert_eq!(addresses.of(&member), "newer:1");
-        let stranger = Member { name: Name::new("b").unwrap(), address: "b:1".to_owned(), quotas: None };
-        addresses.missed(&stranger, "b:1");
-        assert_eq!(addresses.of(&stranger), "b:1", "there is no other");
+        let addresses = AddressBook::new(vec![server("new:1")]);
+        addresses.set_listed(&[server("old:1")]);
+        assert_eq!(addresses.next_address(&member), "old:1");
+        addresses.record_failure(&member, "old:1");
+        assert_eq!(addresses.next_address(&member), "new:1");
+        addresses.record_failure(&member, "old:1");
+        assert_eq!(addresses.next_address(&member), "new:1", "a stale failure does not advance the candidate");
+        addresses.record_failure(&member, "new:1");
+        assert_eq!(addresses.next_address(&member), "old:1");
+        addresses.set_announced(&server("heard:1"));
+        addresses.record_failure(&member, "old:1");
+        assert_eq!(addresses.next_address(&member), "heard:1");
+        addresses.set_listed(&[server("newer:1")]);
+        assert_eq!(addresses.next_address(&member), "newer:1");
+        let unknown = Member { name: Name::new("b").unwrap(), address: "b:1".to_owned(), quotas: None };
+        addresses.record_failure(&unknown, "b:1");
+        assert_eq!(addresses.next_address(&unknown), "b:1", "there is only one candidate");
     }
 }

@@ -1,8 +1,8 @@
-//! Checkpoints: a consistent cut of the state is taken under the office's lock, and written beside the traffic.
+//! Writes checkpoints. A delta is taken under the state machine lock and written in the background.
 //!
-//! Raft asks for some of them, calls them snapshots, and cleans the log up to where they end. Others are taken between those
-//! ([`Office::checkpoint`]). Either may be taken while the other is being written, so cuts are numbered: the changes of one
-//! that is not yet durable are in the next one, too, and only the latest counts.
+//! Raft requests some checkpoints as snapshots and purges the log up to them; [`StateStore::checkpoint`] writes others
+//! in between. One may start while the other is being written, so deltas are numbered. Each includes the changes of
+//! earlier deltas that are not yet durable, and only the latest marks changes as durable.
 
 use std::io;
 use std::sync::Arc;
@@ -11,296 +11,298 @@ use std::time::Duration;
 
 use openraft::RaftSnapshotBuilder;
 
-use super::state_machine::{Applied, CheckpointMeta, Office, SnapshotData};
+use super::state_machine::{AppliedState, CheckpointMeta, SnapshotData, StateStore};
 use super::types::{Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::Change;
 use restante_storage::{StorageError, is_full};
 
-/// A checkpoint is mostly empty if its file is so many times as large as what is in it.
-const EMPTY: u64 = 4;
-/// What was in vain is tried again after so many times as long as it took:
-const SELDOM: u32 = 20;
-/// to write the file anew, after so long at least; and a checkpoint that found no room, after so long at most.
-const IN_VAIN: Duration = Duration::from_secs(30);
-/// What has to be left on the disk besides twice the changes.
-const SLACK: u64 = 2 << 20;
+/// The checkpoint file is compacted when it is this many times larger than its live data.
+const COMPACTION_RATIO: u64 = 4;
+/// After a failed attempt, back off for this multiple of the attempt's duration.
+const BACKOFF_FACTOR: u32 = 20;
+/// The minimum backoff after a failed compaction, and the maximum after a checkpoint ran out of space.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Free space that a checkpoint needs in addition to twice the size of its changes.
+const SPARE_BYTES: u64 = 2 << 20;
 
-impl Office {
-    /// What has changed since the last checkpoint, to be written to it. An earlier cut that was not written is void.
-    pub(super) fn cut(self: &Arc<Self>) -> Builder {
-        let mut post_office = self.post_office.lock();
-        let position = self.position.lock().clone();
-        let number = self.cuts.fetch_add(1, Ordering::Relaxed) + 1;
-        Builder { office: self.clone(), changes: post_office.take_changes(), position, number }
+impl StateStore {
+    /// Takes the changes since the last durable checkpoint. Supersedes any earlier unwritten delta.
+    pub(super) fn take_delta(self: &Arc<Self>) -> CheckpointBuilder {
+        let mut state_machine = self.state_machine.lock();
+        let applied = self.applied_state.lock().clone();
+        let number = self.delta_count.fetch_add(1, Ordering::Relaxed) + 1;
+        CheckpointBuilder { store: self.clone(), changes: state_machine.take_changes(), applied, number }
     }
 
-    /// The same, if the disk has room for it. Nothing is applied while the changes are gathered, which takes long if
-    /// there are many. So where they found no room, it is looked first whether there is enough by now.
-    pub(super) async fn cut_if_room(self: &Arc<Self>) -> Option<Builder> {
-        if self.lacks_room().await {
+    /// Takes a delta if the disk has space for it. Collecting changes blocks apply, so after a shortage free space is
+    /// checked before collecting again.
+    pub(super) async fn take_delta_if_space(self: &Arc<Self>) -> Option<CheckpointBuilder> {
+        if self.still_lacks_space().await {
             runtime::probe("a checkpoint put off");
-            self.spared.fetch_add(1, Ordering::Relaxed);
+            self.skipped_deltas.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let begun = runtime::now();
-        let cut = self.cut();
-        let Some(bytes) = cut.lacks().await else { return Some(cut) };
-        cut.put_off();
-        let held = self.post_office.lock().stored_bytes();
-        let until = seldom(begun).min(runtime::now() + IN_VAIN);
-        *self.lacking.lock() = Some(Lacking { bytes, held, until });
+        let started = runtime::now();
+        let delta = self.take_delta();
+        let Some(bytes) = delta.space_needed().await else { return Some(delta) };
+        delta.postpone();
+        let state_bytes = self.state_machine.lock().stored_bytes();
+        let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
+        *self.shortage.lock() = Some(SpaceShortage { bytes, state_bytes, until });
         None
     }
 
-    /// Whether there is still no room for what found none.
-    async fn lacks_room(&self) -> bool {
-        let Some(Lacking { bytes, held, until }) = *self.lacking.lock() else { return false };
+    /// Returns whether the last space shortage persists.
+    async fn still_lacks_space(&self) -> bool {
+        let Some(SpaceShortage { bytes, state_bytes, until }) = *self.shortage.lock() else { return false };
         if runtime::now() >= until {
             return false;
         }
-        // What has gone since is not written any more.
-        let gone = held.saturating_sub(self.post_office.lock().stored_bytes());
+        // State removed since the shortage no longer has to be written.
+        let freed = state_bytes.saturating_sub(self.state_machine.lock().stored_bytes());
         let disk = self.disk.clone();
         let free = runtime::blocking(move || disk.free_bytes()).await;
-        free.is_ok_and(|free| free < bytes.saturating_sub(gone.saturating_mul(2)))
+        free.is_ok_and(|free| free < bytes.saturating_sub(freed.saturating_mul(2)))
     }
 
-    /// Writes the state to the checkpoint without Raft's knowing: a start then has less of the log to apply, and the log
-    /// keeps what servers that were away for a while catch up from. On a full disk nothing is done.
+    /// Writes a checkpoint without purging the Raft log. This shortens replay at startup while lagging followers can
+    /// still catch up from the log. Does nothing if the disk is full or the checkpoint is damaged.
     ///
     /// # Errors
-    /// The disk's; they end the server.
+    /// Returns I/O errors, which are fatal to the server.
     pub async fn checkpoint(self: Arc<Self>) -> io::Result<()> {
         if self.damage().is_some() {
             return Ok(());
         }
-        let Some(mut cut) = self.cut_if_room().await else { return Ok(()) };
-        match cut.write().await {
+        let Some(mut delta) = self.take_delta_if_space().await else { return Ok(()) };
+        match delta.write().await {
             Err(error) if is_full(&error) => Ok(()),
-            written => self.trouble.note(written),
+            written => self.failure.track(written),
         }
     }
 
-    /// Whether the checkpoint is being written or replaced.
+    /// Returns whether the checkpoint is being written or replaced.
     pub fn is_writing(&self) -> bool {
         self.writing.try_lock().is_err()
     }
 
-    /// Writes the checkpoint's file anew if it is larger than `least` bytes and mostly empty, which gives the disk its room back. May be
-    /// asked all the time. Before less than `reserve` bytes are left, it also ends what keeps the file growing.
+    /// Compacts the checkpoint file if it is at least `min_bytes` long and mostly empty. Cheap enough to call
+    /// periodically. When free space is below twice `reserve` bytes, also aborts snapshot readers that make the file
+    /// grow.
     ///
     /// # Errors
-    /// The disk's; they end the server.
-    pub async fn compact(self: Arc<Self>, least: u64, reserve: u64) -> io::Result<()> {
+    /// Returns I/O errors, which are fatal to the server.
+    pub async fn compact(self: Arc<Self>, min_bytes: u64, reserve: u64) -> io::Result<()> {
         if self.damage().is_some() {
             return Ok(());
         }
         let (checkpoint, disk) = (self.checkpoint.clone(), self.disk.clone());
         let sizes =
             runtime::blocking(move || Ok::<_, io::Error>((checkpoint.bytes_on_disk()?, disk.free_bytes()?))).await;
-        let (bytes, free) = self.trouble.note(sizes)?;
-        self.checkpoint.set_short_of_room(free < reserve.saturating_mul(2));
-        // On a full disk this is what makes room. It must not take what little there is.
-        let most = bytes.min(free) / EMPTY;
-        let (stored, known) = (self.stored(), *self.compacted.lock());
-        let held = self.post_office.lock().stored_bytes();
-        let is_time = known.not_before.is_none_or(|at| runtime::now() >= at);
-        let is_news = is_time && stored != known.looked_at && known.is_outgrown(bytes, held);
-        if bytes < least || !is_news || held > most {
+        let (bytes, free) = self.failure.track(sizes)?;
+        self.checkpoint.set_low_on_space(free < reserve.saturating_mul(2));
+        // Compaction frees space on a nearly full disk, so its new file must not use up what is left.
+        let max_bytes = bytes.min(free) / COMPACTION_RATIO;
+        let (stored, known) = (self.stored(), *self.compaction.lock());
+        let state_bytes = self.state_machine.lock().stored_bytes();
+        let backoff_elapsed = known.not_before.is_none_or(|at| runtime::now() >= at);
+        let is_due =
+            backoff_elapsed && stored != known.attempted_at_index && known.is_worth_compacting(bytes, state_bytes);
+        if bytes < min_bytes || !is_due || state_bytes > max_bytes {
             return Ok(());
         }
-        // What takes the checkpoint's place would take this file's.
+        // A snapshot being received would delete the compaction's temporary file, and vice versa.
         let Ok(_receiving) = self.receiving.try_lock() else { return Ok(()) };
         let _writing = self.writing.lock().await;
-        let (checkpoint, office, begun) = (self.checkpoint.clone(), self.clone(), runtime::now());
+        let (checkpoint, store, started) = (self.checkpoint.clone(), self.clone(), runtime::now());
         let compacted = runtime::blocking(move || {
-            // Until it is done there is no checkpoint, and without one no body leaves memory.
-            let in_memory = || office.post_office.lock().totals().content_bytes_in_memory;
-            let most_in_memory = in_memory().saturating_add(office.body_memory_bytes);
-            let compacted = checkpoint.compact(most, &|| in_memory() <= most_in_memory);
+            // Compaction blocks checkpoints and therefore payload eviction, so abort it if memory grows too much.
+            let in_memory = || store.state_machine.lock().totals().content_bytes_in_memory;
+            let max_in_memory = in_memory().saturating_add(store.payload_cache_bytes);
+            let compacted = checkpoint.compact(max_bytes, &|| in_memory() <= max_in_memory);
             Ok::<_, io::Error>((compacted?, checkpoint.bytes_on_disk()?))
         });
         let compacted = compacted.await;
-        // An attempt in vain has read a part of it: that is not to be done all the time.
-        let in_vain = || {
-            let not_before = Some(seldom(begun).max(runtime::now() + IN_VAIN));
-            *self.compacted.lock() = Compacted { looked_at: stored, not_before, ..known };
+        // A failed attempt has read part of the file, so do not repeat it immediately.
+        let back_off = || {
+            let not_before = Some(backoff_deadline(started).max(runtime::now() + RETRY_INTERVAL));
+            *self.compaction.lock() = CompactionState { attempted_at_index: stored, not_before, ..known };
         };
         match compacted {
             Ok((true, now)) => {
                 runtime::probe("a checkpoint compacted");
-                tracing::info!(before = bytes, now, "the checkpoint was mostly empty: it takes less of the disk now");
-                *self.compacted.lock() = Compacted { bytes: now, held, looked_at: stored, not_before: None };
+                tracing::info!(before = bytes, now, "compacted the checkpoint file");
+                *self.compaction.lock() =
+                    CompactionState { bytes: now, state_bytes, attempted_at_index: stored, not_before: None };
                 Ok(())
             }
-            // There is more in it than was reckoned, such as what it had not heard of yet; or too much has come meanwhile.
+            // The file held more data than estimated, such as removals not yet flushed, or too many payloads arrived
+            // meanwhile.
             Ok((false, _)) => {
-                in_vain();
+                back_off();
                 Ok(())
             }
             Err(error) if is_full(&error) => {
-                in_vain();
+                back_off();
                 let checkpoint = self.checkpoint.clone();
-                // What is left of it goes with the next attempt, or at the next start.
+                // If this fails, the next attempt or the next startup removes the temporary file.
                 let _ = runtime::blocking(move || checkpoint.remove_unfinished()).await;
                 Ok(())
             }
-            Err(error) => self.trouble.note(Err(error)),
+            Err(error) => self.failure.track(Err(error)),
         }
     }
 }
 
-/// What is known of the checkpoint's file.
+/// The outcome of earlier compactions.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Compacted {
-    /// How large it was when it was last written anew.
+pub(super) struct CompactionState {
+    /// File size after the last compaction.
     bytes: u64,
-    /// How much the state was reckoned to be when that began.
-    held: u64,
-    /// Up to which entry the state went in which there was last too much for that.
-    looked_at: u64,
-    /// When it may be looked at again.
+    /// Estimated state size when the last compaction started.
+    state_bytes: u64,
+    /// The checkpoint's log index at the last attempt.
+    attempted_at_index: u64,
+    /// The earliest time for the next attempt.
     not_before: Option<Instant>,
 }
 
-impl Compacted {
-    /// Whether it is worth writing anew a file of so many bytes with so much in it: it has grown since the last time, or most of what was
-    /// in it then has gone, too. A backlog is seldom drained by the time that the file is mostly empty.
-    fn is_outgrown(&self, bytes: u64, held: u64) -> bool {
-        bytes / 2 > self.bytes || held < self.held / EMPTY
+impl CompactionState {
+    /// Returns whether the file has doubled or the state has shrunk sharply since the last compaction. The latter is
+    /// common: the first compaction usually runs before a backlog has fully drained.
+    fn is_worth_compacting(&self, bytes: u64, state_bytes: u64) -> bool {
+        bytes / 2 > self.bytes || state_bytes < self.state_bytes / COMPACTION_RATIO
     }
 }
 
-/// A checkpoint that found no room.
+/// Records that a checkpoint did not fit on the disk.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Lacking {
-    /// Bytes that would have to be left for it.
+pub(super) struct SpaceShortage {
+    /// Free bytes that the checkpoint needed.
     bytes: u64,
-    /// How much the state was reckoned to be then; 0 if it does not matter how much of it has gone.
-    held: u64,
-    /// It is tried again from then on, whatever is left.
+    /// Estimated state size at the time, or 0 if a shrinking state does not reduce the need.
+    state_bytes: u64,
+    /// Retry after this time regardless of free space.
     until: Instant,
 }
 
-/// When to try again what was begun at that time and was in vain.
-fn seldom(begun: Instant) -> Instant {
-    runtime::now() + runtime::now().saturating_duration_since(begun) * SELDOM
+/// Returns when to retry a failed attempt that began at `started`.
+fn backoff_deadline(started: Instant) -> Instant {
+    runtime::now() + runtime::now().saturating_duration_since(started) * BACKOFF_FACTOR
 }
 
-/// Writes one cut of the state to the checkpoint.
-pub struct Builder {
-    office: Arc<Office>,
+/// Writes one delta to the checkpoint.
+pub struct CheckpointBuilder {
+    store: Arc<StateStore>,
     changes: Vec<Change>,
-    position: Applied,
-    /// Which cut it is. A later one has all that is in this one.
+    applied: AppliedState,
+    /// The delta's number. A later delta includes all changes of this one.
     number: u64,
 }
 
-impl Builder {
-    /// How many bytes would have to be left on the disk, if there are fewer.
-    async fn lacks(&self) -> Option<u64> {
-        let disk = self.office.disk.clone();
+impl CheckpointBuilder {
+    /// Returns the free bytes that the delta needs, if the disk has fewer.
+    async fn space_needed(&self) -> Option<u64> {
+        let disk = self.store.disk.clone();
         let bytes: u64 = self.changes.iter().map(Change::bytes).sum();
-        let needed = bytes.saturating_mul(2).saturating_add(SLACK);
+        let needed = bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
         let free = runtime::blocking(move || disk.free_bytes()).await;
-        let no_room = free.is_ok_and(|free| free < needed);
-        if no_room {
-            tracing::warn!(bytes, "no room for a checkpoint: put off");
+        let no_space = free.is_ok_and(|free| free < needed);
+        if no_space {
+            tracing::warn!(bytes, "not enough disk space for a checkpoint; postponing it");
         }
-        no_room.then_some(needed)
+        no_space.then_some(needed)
     }
 
-    /// It is not written.
-    fn put_off(&self) {
+    /// Returns the changes to the state machine, to be included in the next delta.
+    fn postpone(&self) {
         runtime::probe("a checkpoint put off");
-        let mut post_office = self.office.post_office.lock();
+        let mut state_machine = self.store.state_machine.lock();
         if self.is_latest() {
-            post_office.changes_lost();
+            state_machine.changes_lost();
         }
     }
 
-    /// To be asked with the office's lock held.
+    /// The caller must hold the state machine lock.
     fn is_latest(&self) -> bool {
-        self.office.cuts.load(Ordering::Relaxed) == self.number
+        self.store.delta_count.load(Ordering::Relaxed) == self.number
     }
 
-    /// Writes it, unless it is void by now: because of a later cut, or because a snapshot that was installed since is ahead
-    /// of it and has replaced what it changes.
+    /// Writes the delta, unless a later delta or an installed snapshot has superseded it.
     async fn write(&mut self) -> io::Result<()> {
-        let _writing = self.office.writing.lock().await;
-        let is_void = {
-            let _post_office = self.office.post_office.lock();
-            self.office.position.lock().generation != self.position.generation || !self.is_latest()
+        let _writing = self.store.writing.lock().await;
+        let is_stale = {
+            let _state_machine = self.store.state_machine.lock();
+            self.store.applied_state.lock().generation != self.applied.generation || !self.is_latest()
         };
-        if is_void {
+        if is_stale {
             return Ok(());
         }
-        let meta = CheckpointMeta { applied: self.position.id, membership: self.position.membership.clone() };
+        let meta = CheckpointMeta { applied: self.applied.id, membership: self.applied.membership.clone() };
         let (changes, encoded) = (std::mem::take(&mut self.changes), meta.encode());
-        let (checkpoint, disk, begun) = (self.office.checkpoint.clone(), self.office.disk.clone(), runtime::now());
+        let (checkpoint, disk, started) = (self.store.checkpoint.clone(), self.store.disk.clone(), runtime::now());
         let flushed = runtime::blocking(move || checkpoint.flush(&changes, &encoded)).await;
         if flushed.is_ok() {
-            *self.office.stored.lock() = meta;
-            *self.office.lacking.lock() = None;
+            *self.store.stored.lock() = meta;
+            *self.store.shortage.lock() = None;
         } else if matches!(&flushed, Err(StorageError::Io(error)) if is_full(error)) {
-            // It may take far more than was reckoned: a small change, too, has a whole page written anew, and how many
-            // the file has to spare only redb knows. After an attempt in vain all of the file is verified. So the next
-            // one has time, unless there is more room.
+            // A flush can need far more than estimated: a small change rewrites a whole page, and only redb knows how
+            // many pages are free. Each failure also re-verifies the whole file, so back off unless free space grows.
             let free = runtime::blocking(move || disk.free_bytes()).await.unwrap_or(0);
-            let until = seldom(begun).min(runtime::now() + IN_VAIN);
-            *self.office.lacking.lock() = Some(Lacking { bytes: free.saturating_add(SLACK), held: 0, until });
+            let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
+            *self.store.shortage.lock() =
+                Some(SpaceShortage { bytes: free.saturating_add(SPARE_BYTES), state_bytes: 0, until });
         }
-        let mut post_office = self.office.post_office.lock();
+        let mut state_machine = self.store.state_machine.lock();
         if !self.is_latest() {
-            // What it had was given back when the later one was taken, and is written once more.
+            // The later delta includes these changes and will mark them durable.
             return Ok(flushed?);
         }
         match flushed {
             Ok(()) => {
                 runtime::probe("a checkpoint taken");
-                post_office.changes_durable();
-                post_office.release_contents(self.office.body_memory_bytes);
+                state_machine.changes_durable();
+                state_machine.release_contents(self.store.payload_cache_bytes);
                 Ok(())
             }
             Err(error) => {
-                post_office.changes_lost();
+                state_machine.changes_lost();
                 Err(error.into())
             }
         }
     }
 }
 
-/// What openraft gets where none was made, since it would take an error for the end. It cleans the log up to where a snapshot ends, so
-/// this one has no end.
-fn nothing() -> Snapshot {
+/// Returns a placeholder for a snapshot that could not be built, because openraft treats an error as fatal. It has no
+/// last log id, so nothing is purged.
+fn empty_snapshot() -> Snapshot {
     let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
     Snapshot { meta, snapshot: SnapshotData::Missing }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         loop {
             let written = self.write().await;
-            let checkpoint = &self.office.checkpoint;
-            match (written, Office::snapshot_of(checkpoint)) {
-                // The one before is as good as it was, if there was one.
+            let checkpoint = &self.store.checkpoint;
+            match (written, StateStore::snapshot_of(checkpoint)) {
+                // The disk is full. The previous checkpoint, if any, is still valid.
                 (Err(error), Ok(before)) if is_full(&error) => {
-                    return Ok(before.unwrap_or_else(nothing));
+                    return Ok(before.unwrap_or_else(empty_snapshot));
                 }
-                // Nor does want of room end the server if damage was found on the way: it goes on with what is in its
-                // memory.
-                (Err(error), _) if is_full(&error) && self.office.damage().is_some() => return Ok(nothing()),
+                // The disk is full and the checkpoint is damaged. Keep serving from memory.
+                (Err(error), _) if is_full(&error) && self.store.damage().is_some() => return Ok(empty_snapshot()),
                 (Err(error), _) | (Ok(()), Err(error)) => {
-                    let failed = self.office.trouble.note(Err(error));
-                    return if self.office.damage().is_some() { Ok(nothing()) } else { failed };
+                    let failed = self.store.failure.track(Err(error));
+                    return if self.store.damage().is_some() { Ok(empty_snapshot()) } else { failed };
                 }
                 (Ok(()), Ok(Some(current))) => return Ok(current),
-                // A later cut made this one void, and the very first checkpoint is yet to be written.
-                (Ok(()), Ok(None)) => *self = self.office.cut(),
+                // A later delta superseded this one and no checkpoint exists yet, so try again.
+                (Ok(()), Ok(None)) => *self = self.store.take_delta(),
             }
         }
     }
@@ -311,120 +313,124 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::raft::{CommittedLeaderId, Listener, LogId, load};
+    use crate::raft::{ApplyListener, CommittedLeaderId, LogId, load};
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
     use restante_proto::{Origin, Time};
     use restante_runtime::Disk;
-    use restante_state::{Effect, PostOffice};
+    use restante_state::{Effect, StateMachine};
     use restante_storage::Checkpoint;
     use restante_storage::testing::{FaultDisk, TestRuntime};
 
-    struct Deaf;
+    struct NoopListener;
 
-    impl Listener for Deaf {
+    impl ApplyListener for NoopListener {
         fn effect(&self, _: Effect<'_>) {}
-        fn applied(&self, _: &PostOffice, _: LogId) {}
-        fn installed(&self, _: &PostOffice, _: Option<LogId>) {}
+        fn applied(&self, _: &StateMachine, _: LogId) {}
+        fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
     }
 
-    fn open(disk: &Arc<dyn Disk>) -> Arc<Office> {
+    fn open(disk: &Arc<dyn Disk>) -> Arc<StateStore> {
         let checkpoint = Checkpoint::open(disk.clone()).unwrap();
-        let post_office = load(&checkpoint).unwrap();
-        Arc::new(Office::open(checkpoint, post_office, disk.clone(), Arc::new(Deaf), u64::MAX).unwrap())
+        let state_machine = load(&checkpoint).unwrap();
+        Arc::new(StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(NoopListener), u64::MAX).unwrap())
     }
 
     /// Applies entry `index`, which registers a client.
-    fn register(office: &Office, index: u64) {
+    fn register(store: &StateStore, index: u64) {
         let mut frames = BytesMut::new();
         let name = format!("client-{index}");
-        Command::Register { nonce: index.into(), name: &name, home: "a" }.put(&mut frames, b"");
-        let origin = Origin { incarnation: 1, boot: 1 };
+        Command::Register { request_id: index.into(), name: &name, server: "a" }.put(&mut frames, b"");
+        let origin = Origin { replica_id: 1, boot: 1 };
         let header = BatchHeader { origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
-        office.post_office.lock().apply_entry(index, &entry, &mut |_| {}).unwrap();
-        office.position.lock().id = Some(LogId { leader_id: CommittedLeaderId { term: 1 }, index });
+        store.state_machine.lock().apply_entry(index, &entry, &mut |_| {}).unwrap();
+        store.applied_state.lock().id = Some(LogId { leader_id: CommittedLeaderId { term: 1 }, index });
     }
 
     #[test]
-    fn a_file_is_written_anew_again_when_it_has_grown_or_the_rest_is_gone_too() {
+    fn compacts_again_after_file_grows_or_state_shrinks() {
         TestRuntime::install(1);
-        assert!(Compacted::default().is_outgrown(2, 0));
-        let known = Compacted { bytes: 1000, held: 400, ..Compacted::default() };
-        assert!(!known.is_outgrown(1000, 400));
-        assert!(!known.is_outgrown(2000, 100));
-        assert!(known.is_outgrown(2002, 400));
-        assert!(known.is_outgrown(1000, 99));
+        assert!(CompactionState::default().is_worth_compacting(2, 0));
+        let known = CompactionState { bytes: 1000, state_bytes: 400, ..CompactionState::default() };
+        assert!(!known.is_worth_compacting(1000, 400));
+        assert!(!known.is_worth_compacting(2000, 100));
+        assert!(known.is_worth_compacting(2002, 400));
+        assert!(known.is_worth_compacting(1000, 99));
     }
 
     #[tokio::test]
-    async fn nothing_is_cut_as_long_as_there_is_no_room_for_what_found_none() {
+    async fn no_delta_is_taken_while_space_is_short() {
         TestRuntime::install(1);
         let faulty = FaultDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(faulty.clone());
-        let office = open(&disk);
-        register(&office, 1);
-        faulty.knobs(|knobs| knobs.capacity = Some(1 << 20));
-        assert!(office.cut_if_room().await.is_none());
-        let lacking = office.lacking.lock().unwrap();
-        *office.lacking.lock() = Some(Lacking { until: runtime::now() + IN_VAIN, ..lacking });
-        assert!(office.cut_if_room().await.is_none());
-        assert_eq!((office.cuts.load(Ordering::Relaxed), office.cuts()), (1, 2), "the second time it was looked first");
-        faulty.knobs(|knobs| knobs.capacity = None);
-        office.clone().checkpoint().await.unwrap();
-        assert_eq!((office.stored(), office.lacking.lock().is_none()), (1, true));
+        let store = open(&disk);
+        register(&store, 1);
+        faulty.faults(|faults| faults.capacity = Some(1 << 20));
+        assert!(store.take_delta_if_space().await.is_none());
+        let shortage = store.shortage.lock().unwrap();
+        *store.shortage.lock() = Some(SpaceShortage { until: runtime::now() + RETRY_INTERVAL, ..shortage });
+        assert!(store.take_delta_if_space().await.is_none());
+        assert_eq!(
+            (store.delta_count.load(Ordering::Relaxed), store.delta_count()),
+            (1, 2),
+            "the second attempt checks free space before taking a delta"
+        );
+        faulty.faults(|faults| faults.capacity = None);
+        store.clone().checkpoint().await.unwrap();
+        assert_eq!((store.stored(), store.shortage.lock().is_none()), (1, true));
     }
 
-    /// Whatever the order in which cuts are written, the checkpoint ends up with all of the state.
+    /// The checkpoint must end up complete in whichever order the deltas are written.
     #[tokio::test]
-    async fn of_two_cuts_the_later_one_counts_whichever_is_written_first() {
+    async fn later_delta_wins_in_either_write_order() {
         TestRuntime::install(1);
         for order in [[0, 1], [1, 0]] {
             let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
-            let office = open(&disk);
-            register(&office, 1);
-            let first = office.cut();
-            register(&office, 2);
-            let mut cuts = [Some(first), Some(office.cut())];
+            let store = open(&disk);
+            register(&store, 1);
+            let first = store.take_delta();
+            register(&store, 2);
+            let mut deltas = [Some(first), Some(store.take_delta())];
             for which in order {
-                cuts[which].take().unwrap().write().await.unwrap();
-                let (applied, _) = office.applied();
-                let stored = office.checkpoint.meta().unwrap().map(|meta| CheckpointMeta::decode(&meta).unwrap());
+                deltas[which].take().unwrap().write().await.unwrap();
+                let (applied, _) = store.applied();
+                let stored = store.checkpoint.meta().unwrap().map(|meta| CheckpointMeta::decode(&meta).unwrap());
                 let expected = if which == 1 || order == [1, 0] { applied } else { None };
                 assert_eq!(stored.and_then(|meta| meta.applied), expected, "{order:?} {which}");
             }
-            register(&office, 3);
-            office.clone().checkpoint().await.unwrap();
-            let digest = office.post_office.lock().digest();
-            drop((cuts, office));
-            assert_eq!(open(&disk).post_office.lock().digest(), digest, "{order:?}");
+            register(&store, 3);
+            store.clone().checkpoint().await.unwrap();
+            let digest = store.state_machine.lock().digest();
+            drop((deltas, store));
+            assert_eq!(open(&disk).state_machine.lock().digest(), digest, "{order:?}");
         }
     }
 
-    /// A cut that is overtaken while it is being written has not made durable what the later one is to write.
+    /// A delta superseded during its write must not mark the later delta's changes as durable.
     #[tokio::test]
-    async fn a_cut_that_is_overtaken_while_it_is_written_makes_nothing_durable() {
+    async fn superseded_delta_marks_nothing_durable() {
         TestRuntime::install(1);
         let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
-        let office = open(&disk);
-        register(&office, 1);
-        let mut first = office.cut();
+        let store = open(&disk);
+        register(&store, 1);
+        let mut first = store.take_delta();
         let overtaken = async {
             let written = first.write();
             let later = async {
-                // Blocking work yields before it is done: this comes in between.
-                register(&office, 2);
-                office.cut()
+                // `write` yields during its blocking flush, so this runs in the middle of it.
+                register(&store, 2);
+                store.take_delta()
             };
             let (written, later) = tokio::join!(written, later);
             written.unwrap();
             later
         };
         let later = overtaken.await;
-        later.put_off();
-        office.clone().checkpoint().await.unwrap();
-        let digest = office.post_office.lock().digest();
-        drop((first, later, office));
-        assert_eq!(open(&disk).post_office.lock().digest(), digest);
+        later.postpone();
+        store.clone().checkpoint().await.unwrap();
+        let digest = store.state_machine.lock().digest();
+        drop((first, later, store));
+        assert_eq!(open(&disk).state_machine.lock().digest(), digest);
     }
 }

@@ -1,4 +1,4 @@
-//! One connection, as frames.
+//! Framed reading and writing on a connection.
 
 use std::io;
 use std::time::Duration;
@@ -12,84 +12,84 @@ use restante_proto::{self as proto, Name, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Connection, Network};
 
-/// Room for what is read at first.
+/// Initial capacity of the read buffer.
 const BUFFER_BYTES: usize = 16 << 10;
-/// What a larger frame took does not stay: a connection may be quiet for long, and there are many.
-const STAYS_BYTES: usize = 64 << 10;
+/// The read buffer is released after a frame larger than this, so that many idle connections use little memory.
+const RETAINED_BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// The receiving half. [`FrameReader::next`] may be dropped half-way without losing a byte.
+/// Reads frames from a connection. [`FrameReader::next`] is cancel-safe.
 pub struct FrameReader {
     reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     buffer: BytesMut,
-    /// There was a larger frame than [`STAYS_BYTES`] in it.
+    /// The buffer held a frame larger than [`RETAINED_BUFFER_BYTES_MAX`].
     is_large: bool,
     max: usize,
 }
 
 impl FrameReader {
-    /// Frames of at most `max` bytes out of `reader`.
+    /// Creates a reader that accepts frames of at most `max` bytes.
     pub fn new(reader: Box<dyn AsyncRead + Send + Sync + Unpin>, max: usize) -> Self {
         Self { reader, buffer: BytesMut::with_capacity(BUFFER_BYTES), is_large: false, max }
     }
 
-    /// A frame that is here already.
+    /// Returns the next frame if it is fully buffered.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] for a length that is out of bounds.
+    /// [`io::ErrorKind::InvalidData`] if the frame length is out of bounds.
     pub fn buffered(&mut self) -> io::Result<Option<Frame>> {
         let frame = frame::split(&mut self.buffer, self.max);
         let frame = frame.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-        self.is_large |= frame.as_ref().is_some_and(|frame| frame.payload.len() > STAYS_BYTES);
+        self.is_large |= frame.as_ref().is_some_and(|frame| frame.payload.len() > RETAINED_BUFFER_BYTES_MAX);
         Ok(frame)
     }
 
-    /// The next frame; `None` when the other end closed between frames.
+    /// Reads the next frame. Returns `None` if the peer closed the connection between frames.
     ///
     /// # Errors
-    /// The connection's; [`io::ErrorKind::UnexpectedEof`] if it ends within a frame.
+    /// [`io::ErrorKind::UnexpectedEof`] if the connection ends inside a frame, or any other I/O error.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(Some(frame));
             }
-            if !self.more(usize::MAX).await? {
+            if !self.read_more(usize::MAX).await? {
                 return Ok(None);
             }
         }
     }
 
-    /// Reads what comes next, at most so many bytes; false when the other end closed between frames.
+    /// Reads up to `max_bytes` into the buffer. Returns `false` if the peer closed the connection between frames.
     ///
     /// # Errors
-    /// As [`Self::next`].
-    pub async fn more(&mut self, most: usize) -> io::Result<bool> {
+    /// As for [`Self::next`].
+    pub async fn read_more(&mut self, max_bytes: usize) -> io::Result<bool> {
         if self.buffer.is_empty() && std::mem::take(&mut self.is_large) {
             self.buffer = BytesMut::with_capacity(BUFFER_BYTES);
         }
         if self.buffer.capacity() - self.buffer.len() < 4 << 10 {
             self.buffer.reserve(64 << 10);
         }
-        let read = self.reader.read_buf(&mut BufMut::limit(&mut self.buffer, most)).await?;
+        let read = self.reader.read_buf(&mut BufMut::limit(&mut self.buffer, max_bytes)).await?;
         if read == 0 && !self.buffer.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(read > 0)
     }
 
-    /// Bytes of the whole frame that is on its way, as it says itself; 0 as long as that has not come.
-    pub fn announced(&self) -> usize {
+    /// Returns the total length of the incoming frame, or 0 until its length prefix has arrived.
+    pub fn frame_len(&self) -> usize {
         self.buffer.first_chunk::<4>().map_or(0, |length| 4 + u32::from_le_bytes(*length) as usize)
     }
 
-    /// Bytes that are here of a frame that is on its way.
-    pub fn begun(&self) -> usize {
+    /// Returns the number of buffered bytes.
+    pub fn buffered_len(&self) -> usize {
         self.buffer.len()
     }
 
-    /// The next `N` bytes, outside any frame.
+    /// Reads `N` unframed bytes, such as a protocol's magic number.
     ///
     /// # Errors
-    /// The connection's.
+    /// Fails on an I/O error or if the connection ends first.
     pub async fn magic<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         while self.buffer.len() < N {
             if self.reader.read_buf(&mut self.buffer).await? == 0 {
@@ -101,91 +101,97 @@ impl FrameReader {
         Ok(magic)
     }
 
-    /// The reader, and what it brought that is not in any frame yet.
+    /// Returns the underlying reader and any unconsumed bytes.
     pub fn into_parts(self) -> (Box<dyn AsyncRead + Send + Sync + Unpin>, BytesMut) {
         (self.reader, self.buffer)
     }
 
-    /// Allows frames of another size from now on.
+    /// Changes the maximum frame size, in bytes.
     pub fn set_max(&mut self, max: usize) {
         self.max = max;
     }
 }
 
-/// Bodies of so many bytes together are copied behind their head: that is cheaper than a second write.
+/// Bodies up to this total size are copied after the head, which is cheaper than a second write.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-/// The least that a connection between servers is taken to carry, in bytes a second: what was sent may take so long longer
-/// than a small question to be answered, since the system takes much of it at once and sends it in its time.
-const LEAST_RATE: u64 = 512 << 10;
+/// The minimum bandwidth assumed between servers. The kernel buffers large writes, so response timeouts must allow for
+/// the transfer.
+const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
 
-/// How much longer an answer may take that comes behind so many bytes.
-pub fn transit(bytes: u64) -> Duration {
-    Duration::from_millis(bytes.saturating_mul(1000) / LEAST_RATE)
+/// Returns the extra time to allow for a response that is queued after `bytes` bytes.
+pub fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes.saturating_mul(1000) / MIN_BYTES_PER_SECOND)
 }
 
-/// The sending half.
+/// Writes frames to a connection.
 pub struct FrameWriter(pub Box<dyn AsyncWrite + Send + Sync + Unpin>);
 
 impl FrameWriter {
-    /// Sends all of `buffer` and empties it.
+    /// Writes and flushes all of `buffer`, then clears it.
     ///
     /// # Errors
-    /// The connection's.
+    /// Returns the connection's I/O error.
     pub async fn send(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
         self.0.write_all(buffer).await?;
         buffer.clear();
         self.0.flush().await
     }
 
-    /// Sends what the connection takes of `buffer` at once, and leaves the rest in it. That it has failed shows later.
-    pub fn send_some(&mut self, buffer: &mut BytesMut) {
+    /// Writes as much of `buffer` as possible without waiting and leaves the rest. Errors surface on a later write.
+    pub fn try_send(&mut self, buffer: &mut BytesMut) {
         let _ = futures::FutureExt::now_or_never(self.0.write_buf(buffer));
     }
 
-    /// Sends all of `buffer` and empties it, however long that takes, as long as the other end takes something of it.
+    /// Like [`Self::send`], but fails if the write stops making progress.
     ///
     /// # Errors
-    /// The connection's; [`io::ErrorKind::TimedOut`] if nothing was taken for so long.
-    pub async fn send_while_read(&mut self, buffer: &mut BytesMut, patience: Duration) -> io::Result<()> {
-        self.write_while_read(&mut &buffer[..], patience).await?;
+    /// [`io::ErrorKind::TimedOut`] if the peer accepts no bytes for `timeout`, or any other I/O error.
+    pub async fn send_with_timeout(&mut self, buffer: &mut BytesMut, timeout: Duration) -> io::Result<()> {
+        self.write_with_timeout(&mut &buffer[..], timeout).await?;
         buffer.clear();
         self.0.flush().await
     }
 
-    /// Sends all of `buffer` and `bodies` behind it, and empties `buffer`, however long that takes, as long as the other end
-    /// takes something of it. Large bodies are not copied.
+    /// Like [`Self::send_with_timeout`], followed by `bodies`. Large bodies are not copied.
     ///
     /// # Errors
-    /// As [`Self::send_while_read`].
-    pub async fn send_with(&mut self, buffer: &mut BytesMut, bodies: &[Bytes], patience: Duration) -> io::Result<()> {
+    /// As for [`Self::send_with_timeout`].
+    pub async fn send_with_bodies(
+        &mut self,
+        buffer: &mut BytesMut,
+        bodies: &[Bytes],
+        timeout: Duration,
+    ) -> io::Result<()> {
         let bytes: usize = bodies.iter().map(Bytes::len).sum();
         if bytes <= COPIED_BYTES_MAX {
             bodies.iter().for_each(|body| buffer.extend_from_slice(body));
-            return self.send_while_read(buffer, patience).await;
+            return self.send_with_timeout(buffer, timeout).await;
         }
         for body in bodies {
-            // The first one goes with the head, which is small.
-            self.write_while_read(&mut buffer.split().chain(body.clone()), patience).await?;
+            // The head is written together with the first body; after that `buffer` is empty.
+            self.write_with_timeout(&mut buffer.split().chain(body.clone()), timeout).await?;
         }
         self.0.flush().await
     }
 
-    async fn write_while_read(&mut self, bytes: &mut impl Buf, patience: Duration) -> io::Result<()> {
+    async fn write_with_timeout(&mut self, bytes: &mut impl Buf, timeout: Duration) -> io::Result<()> {
         while bytes.has_remaining() {
-            match runtime::timeout(patience, self.0.write_buf(bytes)).await {
+            match runtime::timeout(timeout, self.0.write_buf(bytes)).await {
                 Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => drop(written?),
-                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the other end does not read")),
+                Err(_) => {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading"));
+                }
             }
         }
         Ok(())
     }
 
-    /// Sends one frame.
+    /// Encodes and sends one frame without a body.
     ///
     /// # Errors
-    /// The connection's.
+    /// Returns the connection's I/O error.
     pub async fn put<H: serde::Serialize>(&mut self, kind: u8, header: &H) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         frame::put(&mut buffer, kind, header, &[]);
@@ -193,40 +199,40 @@ impl FrameWriter {
     }
 }
 
-/// A connection to another server, past its hello.
+/// A connection to another server, after the handshake.
 pub struct Link {
     /// The receiving half.
     pub reader: FrameReader,
     /// The sending half.
     pub writer: FrameWriter,
-    /// How long it took to open: two round trips, about. Nothing at the end that accepted it.
-    pub opened_in: Duration,
+    /// Time taken to connect and handshake, about two round trips. Zero on the accepting side.
+    pub connect_time: Duration,
 }
 
-/// Why there is no [`Link`].
+/// An error while opening a [`Link`].
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// The connection failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The other server refused.
-    #[error("{server} refuses: {refusal}")]
-    Refused {
-        /// Who refused.
+    /// The peer rejected the handshake.
+    #[error("{server} rejected the connection: {reason}")]
+    Rejected {
+        /// The peer's name.
         server: Name,
-        /// Why.
-        refusal: peer::PeerRefusal,
+        /// The reason that the peer gave.
+        reason: peer::PeerRejection,
     },
-    /// The other end speaks no protocol of ours.
+    /// The peer violated the protocol.
     #[error("{0}")]
     Protocol(String),
 }
 
 impl Link {
-    /// Opens a connection to `server` at `address` and says `hello`. The caller sets the deadline.
+    /// Connects to `server` at `address` and performs the handshake. The caller must apply a timeout.
     ///
     /// # Errors
-    /// [`LinkError`].
+    /// See [`LinkError`].
     pub async fn open(
         network: &dyn Network,
         server: &Name,
@@ -237,61 +243,63 @@ impl Link {
         let mut link = Self {
             reader: FrameReader::new(reader, limits::PEER_FRAME_BYTES_MAX),
             writer: FrameWriter(writer),
-            opened_in: Duration::ZERO,
+            connect_time: Duration::ZERO,
         };
         let mut buffer = BytesMut::from(&proto::PEER_MAGIC[..]);
         frame::put(&mut buffer, peer::HELLO, hello, &[]);
         link.writer.send(&mut buffer).await?;
         match link.reader.next().await? {
-            Some(Frame { kind: peer::HELLO_REPLY, payload }) => match take(&payload)? {
+            Some(Frame { kind: peer::HELLO_REPLY, payload }) => match decode_payload(&payload)? {
                 peer::HelloReply::Welcome => Ok(link),
-                peer::HelloReply::Refused(refusal) => Err(LinkError::Refused { server: server.clone(), refusal }),
+                peer::HelloReply::Rejected(reason) => Err(LinkError::Rejected { server: server.clone(), reason }),
             },
-            Some(other) => {
-                Err(LinkError::Protocol(format!("{server} answered a hello with a frame of kind {}", other.kind)))
-            }
+            Some(other) => Err(LinkError::Protocol(format!(
+                "{server} answered the handshake with unexpected frame kind {}",
+                other.kind
+            ))),
             None => Err(LinkError::Io(io::ErrorKind::UnexpectedEof.into())),
         }
     }
 
-    /// Sends one frame and waits for the answer.
+    /// Sends one frame and waits for the response.
     ///
     /// # Errors
-    /// The connection's; [`io::ErrorKind::ConnectionAborted`] with a text if the other server cannot serve it now.
-    pub async fn ask<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
+    /// [`io::ErrorKind::ConnectionAborted`] with the peer's message if it is unavailable, or any other I/O error.
+    pub async fn request<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
         &mut self,
         kind: u8,
-        question: &Q,
-        answer_kind: u8,
+        request: &Q,
+        response_kind: u8,
     ) -> io::Result<A> {
-        self.writer.put(kind, question).await?;
-        self.answer(answer_kind).await
+        self.writer.put(kind, request).await?;
+        self.read_response(response_kind).await
     }
 
-    /// Waits for an answer of `kind`.
+    /// Waits for a response frame of `kind`.
     ///
     /// # Errors
-    /// As [`Link::ask`].
-    pub async fn answer<A: serde::de::DeserializeOwned>(&mut self, kind: u8) -> io::Result<A> {
+    /// As for [`Link::request`].
+    pub async fn read_response<A: serde::de::DeserializeOwned>(&mut self, kind: u8) -> io::Result<A> {
         match self.reader.next().await? {
-            Some(frame) if frame.kind == kind => take(&frame.payload),
+            Some(frame) if frame.kind == kind => decode_payload(&frame.payload),
             Some(frame) if frame.kind == peer::UNAVAILABLE => {
-                let text: String = take(&frame.payload)?;
+                let text: String = decode_payload(&frame.payload)?;
                 Err(io::Error::new(io::ErrorKind::ConnectionAborted, text))
             }
-            Some(frame) => {
-                Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of kind {} is not {kind}", frame.kind)))
-            }
+            Some(frame) => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("unexpected frame kind {}, expected {kind}", frame.kind),
+            )),
             None => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 }
 
-/// Decodes a payload that has no body.
+/// Decodes a frame payload that has no body.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`].
-pub fn take<T: serde::de::DeserializeOwned>(payload: &[u8]) -> io::Result<T> {
+/// [`io::ErrorKind::InvalidData`] if the payload is malformed.
+pub fn decode_payload<T: serde::de::DeserializeOwned>(payload: &[u8]) -> io::Result<T> {
     frame::take::<T>(payload).map(|(value, _)| value).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
@@ -300,54 +308,54 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_has_come_of_a_frame_stays_when_nobody_waits_for_the_rest() {
+    async fn cancelled_read_keeps_partial_frame() {
         let (near, mut far) = tokio::io::duplex(1 << 10);
         let mut reader = FrameReader::new(Box::new(near), 1 << 10);
         far.write_all(&[3, 0, 0, 0, 7, 1]).await.unwrap();
         assert!(futures::FutureExt::now_or_never(reader.next()).is_none());
-        assert_eq!((reader.begun(), reader.announced()), (6, 7));
+        assert_eq!((reader.buffered_len(), reader.frame_len()), (6, 7));
         far.write_all(&[2]).await.unwrap();
         let frame = reader.next().await.unwrap().unwrap();
-        assert_eq!((frame.kind, &frame.payload[..], reader.begun()), (7, &[1, 2][..], 0));
+        assert_eq!((frame.kind, &frame.payload[..], reader.buffered_len()), (7, &[1, 2][..], 0));
     }
 
     #[tokio::test]
-    async fn no_more_is_read_than_was_asked_for() {
+    async fn read_more_respects_byte_limit() {
         let (near, mut far) = tokio::io::duplex(1 << 10);
         let mut reader = FrameReader::new(Box::new(near), 1 << 10);
         far.write_all(&[2, 0, 0, 0, 7, 1, 2, 0, 0, 0, 7, 2]).await.unwrap();
         drop(far);
-        assert!(reader.more(4).await.unwrap());
-        assert_eq!((reader.begun(), reader.announced()), (4, 6));
-        assert!(reader.more(2).await.unwrap());
+        assert!(reader.read_more(4).await.unwrap());
+        assert_eq!((reader.buffered_len(), reader.frame_len()), (4, 6));
+        assert!(reader.read_more(2).await.unwrap());
         assert_eq!(reader.buffered().unwrap().map(|frame| frame.payload), Some(Bytes::from_static(&[1])));
-        assert_eq!((reader.begun(), reader.announced()), (0, 0));
+        assert_eq!((reader.buffered_len(), reader.frame_len()), (0, 0));
         assert!(reader.next().await.unwrap().is_some());
-        assert!(!reader.more(4).await.unwrap());
+        assert!(!reader.read_more(4).await.unwrap());
     }
 
     #[tokio::test]
-    async fn what_is_not_taken_at_once_holds_up_nobody() {
+    async fn try_send_does_not_block() {
         let (near, mut far) = tokio::io::duplex(3);
         let (mut writer, mut buffer) = (FrameWriter(Box::new(near)), BytesMut::from(&b"hello"[..]));
         for _ in 0..2 {
-            writer.send_some(&mut buffer);
+            writer.try_send(&mut buffer);
             assert_eq!(&buffer[..], b"lo");
         }
         far.read_exact(&mut [0; 3]).await.unwrap();
-        writer.send_some(&mut buffer);
+        writer.try_send(&mut buffer);
         assert!(buffer.is_empty());
     }
 
     #[tokio::test]
-    async fn bodies_arrive_behind_their_head_whether_they_are_copied_or_not() {
+    async fn copied_and_uncopied_bodies_follow_the_head() {
         for sizes in [vec![], vec![0, 5, 9], vec![COPIED_BYTES_MAX + 1], vec![0, COPIED_BYTES_MAX, 0, 70_000]] {
             let bodies: Vec<Bytes> = (1u8..).zip(&sizes).map(|(byte, size)| vec![byte; *size].into()).collect();
             let expected = [&b"head"[..], &bodies.concat()].concat();
             let (near, mut far) = tokio::io::duplex(1 << 20);
             let mut writer = FrameWriter(Box::new(near));
             let mut head = BytesMut::from(&b"head"[..]);
-            writer.send_with(&mut head, &bodies, Duration::from_secs(60)).await.unwrap();
+            writer.send_with_bodies(&mut head, &bodies, Duration::from_secs(60)).await.unwrap();
             assert!(head.is_empty(), "{sizes:?}");
             drop(writer);
             let mut sent = Vec::new();

@@ -1,4 +1,4 @@
-//! openraft's log and votes in the write-ahead log.
+//! Stores openraft's log and vote in the WAL.
 
 use std::fmt::Debug;
 use std::io;
@@ -10,47 +10,47 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::messages;
-use super::trouble::Trouble;
+use super::trouble::StorageFailure;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use restante_proto::frame::encode;
 use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::Event;
-use restante_storage::{Log, MetaKey};
+use restante_storage::{MetaKey, Wal};
 
-/// openraft's view of a server's log. Clones share it.
+/// Implements openraft's log storage over the WAL. Clones share the same WAL.
 pub struct LogStore {
-    log: Log,
-    /// Replication checks the vote before and after each read: it must not cost a disk access.
+    log: Wal,
+    /// Cached because replication checks the vote before and after every read.
     vote: Arc<Mutex<Option<Vote>>>,
-    trouble: Trouble,
+    failure: StorageFailure,
 }
 
 impl Clone for LogStore {
     fn clone(&self) -> Self {
-        Self { log: self.log.clone(), vote: self.vote.clone(), trouble: self.trouble.clone() }
+        Self { log: self.log.clone(), vote: self.vote.clone(), failure: self.failure.clone() }
     }
 }
 
 impl LogStore {
-    /// The log and the vote in it. What the disk does to it is told to `trouble`.
+    /// Wraps `log` and loads its vote. Storage errors are recorded in `failure`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] if the vote does not decode.
-    pub fn new(log: Log, trouble: Trouble) -> io::Result<Self> {
+    /// [`io::ErrorKind::InvalidData`] if the stored vote cannot be decoded.
+    pub fn new(log: Wal, failure: StorageFailure) -> io::Result<Self> {
         let vote = get(&log, MetaKey::Vote)?;
-        Ok(Self { log, vote: Arc::new(Mutex::new(vote)), trouble })
+        Ok(Self { log, vote: Arc::new(Mutex::new(vote)), failure })
     }
 
-    /// The last entry, if there is one.
+    /// Returns the id of the last entry, if any.
     async fn last_id(&self) -> io::Result<Option<LogId>> {
         let Some(index) = self.log.last() else { return Ok(None) };
-        let entries = self.trouble.note(self.log.read(index..index + 1, u64::MAX).await)?;
+        let entries = self.failure.track(self.log.read(index..index + 1, u64::MAX).await)?;
         entries.first().map(messages::log_id_of).transpose().map_err(invalid)
     }
 
-    /// Tells whoever watches what a restart found.
-    fn tell_opened(&self, state: &LogState<TypeConfig>) {
+    /// Emits an event with the log state found at startup.
+    fn observe_opened(&self, state: &LogState<TypeConfig>) {
         let vote = *self.vote.lock();
         runtime::observe(|| {
             let last = state.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
@@ -66,8 +66,8 @@ impl LogStore {
     }
 }
 
-/// Tells whoever watches what is appended: each run of entries of one term as `FIRST..LAST@TERM`, and memberships.
-fn tell_append(entries: &[Entry]) {
+/// Emits events for an append: one with the index range of each term, and one per membership entry.
+fn observe_append(entries: &[Entry]) {
     if entries.is_empty() {
         return;
     }
@@ -93,8 +93,8 @@ fn tell_append(entries: &[Entry]) {
     }
 }
 
-fn get<T: serde::de::DeserializeOwned>(log: &Log, key: MetaKey) -> io::Result<Option<T>> {
-    log.get(key).map(|bytes| super::link::take(&bytes)).transpose()
+fn get<T: serde::de::DeserializeOwned>(log: &Wal, key: MetaKey) -> io::Result<Option<T>> {
+    log.get(key).map(|bytes| super::link::decode_payload(&bytes)).transpose()
 }
 
 fn invalid(error: messages::BadMessage) -> io::Error {
@@ -107,14 +107,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(&range);
-        let entries = self.trouble.note(self.log.read(from..to, u64::MAX).await)?;
+        let entries = self.failure.track(self.log.read(from..to, u64::MAX).await)?;
         entries.into_iter().map(|e| messages::from_log(e).map_err(invalid)).collect()
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        // What is read here goes into one append: it has to fit a frame.
-        let most = (limits::PEER_FRAME_BYTES_MAX - limits::ENTRY_BYTES_MAX) as u64;
-        let entries = self.trouble.note(self.log.read(start..end, most).await)?;
+        // These entries go into one append request, which must fit in a frame.
+        let max_bytes = (limits::PEER_FRAME_BYTES_MAX - limits::ENTRY_BYTES_MAX) as u64;
+        let entries = self.failure.track(self.log.read(start..end, max_bytes).await)?;
         entries.into_iter().map(|e| messages::from_log(e).map_err(invalid)).collect()
     }
 
@@ -128,15 +128,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let purged: Option<LogId> = get(&self.log, MetaKey::Purged)?;
-        // The mark and the purge are two syncs: what a crash came between is finished.
+        // Writing the purge marker and purging are separate syncs. Finish a purge that a crash interrupted.
         if let Some(purged) = &purged
             && self.log.purged_below() <= purged.index
         {
-            self.trouble.note(self.log.purge(purged.index).await)?;
+            self.failure.track(self.log.purge(purged.index).await)?;
         }
         let last = self.last_id().await?;
         let state = LogState { last_purged_log_id: purged, last_log_id: last.or(purged) };
-        self.tell_opened(&state);
+        self.observe_opened(&state);
         Ok(state)
     }
 
@@ -145,7 +145,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.trouble.note(self.log.put(MetaKey::Vote, encode(vote)).await)?;
+        self.failure.track(self.log.put(MetaKey::Vote, encode(vote)).await)?;
         *self.vote.lock() = Some(*vote);
         let (term, node, committed) = (vote.leader_id.term, vote.leader_id.voted_for, vote.committed);
         runtime::observe(|| Event {
@@ -158,17 +158,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed {
-            // Only a hint that spares work at a restart: it rides along with whatever is written next.
-            self.trouble.note(self.log.put_lazy(MetaKey::Committed, encode(&committed)))?;
+            // The commit index is only a restart hint, so it is written with the next batch instead of being synced.
+            self.failure.track(self.log.put_lazy(MetaKey::Committed, encode(&committed)))?;
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        // A leader may commit through its followers before its own disk has the entry, and the mark may reach the disk
-        // with a batch that ends before it. Then all that is there is committed: what gave way to other entries was cut
-        // off before. Without a mark openraft would take everything behind the checkpoint into memory at once, when it
-        // hears that it is committed.
+        // A leader can commit through its followers before its own write finishes, so the stored commit index may be
+        // past the last stored entry. Every stored entry is then committed, because conflicting ones were truncated
+        // earlier. Return the last entry rather than `None`, or openraft would later load everything after the
+        // checkpoint into memory at once.
         let committed: Option<LogId> = get(&self.log, MetaKey::Committed)?;
         Ok(committed.min(self.last_id().await?))
     }
@@ -179,14 +179,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        tell_append(&entries);
+        observe_append(&entries);
         let last = entries.last().map(|e| e.log_id.index);
-        let trouble = self.trouble.clone();
+        let failure = self.failure.clone();
         let done = move |result: io::Result<()>| {
             if let (Ok(()), Some(last)) = (&result, last) {
                 runtime::observe(|| Event { kind: "log.durable", who: None, detail: format!("last={last}") });
             }
-            callback.io_completed(trouble.note(result));
+            callback.io_completed(failure.track(result));
         };
         self.log.append(entries.iter().map(messages::to_log).collect(), Box::new(done));
         Ok(())
@@ -195,20 +195,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         runtime::probe("entries that were not committed cut off");
         let after = last.map(|id| id.index);
-        let tell =
+        let observe =
             |kind| runtime::observe(|| Event { kind, who: None, detail: format!("after={}", after.unwrap_or(0)) });
-        tell("log.truncating");
-        self.trouble.note(self.log.truncate_after(after).await)?;
-        tell("log.truncated");
+        observe("log.truncating");
+        self.failure.track(self.log.truncate_after(after).await)?;
+        observe("log.truncated");
         Ok(())
     }
 
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
-        // The mark first: segments may go only when a restart knows that they did.
-        self.trouble.note(self.log.put(MetaKey::Purged, encode(&up_to)).await)?;
+        // Persist the marker before deleting segments, so that a restart knows they were purged.
+        self.failure.track(self.log.put(MetaKey::Purged, encode(&up_to)).await)?;
         runtime::probe("the log purged");
         runtime::observe(|| Event { kind: "log.purged", who: None, detail: format!("up_to={}", up_to.index) });
-        self.trouble.note(self.log.purge(up_to.index).await)
+        self.failure.track(self.log.purge(up_to.index).await)
     }
 }
 
@@ -230,15 +230,15 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 mod tests {
     use super::*;
     use crate::raft::CommittedLeaderId;
-    use restante_storage::LogSettings;
+    use restante_storage::WalSettings;
     use restante_storage::testing::{FaultDisk, TestRuntime};
 
     #[tokio::test]
-    async fn no_more_is_committed_than_there_is() {
+    async fn committed_index_is_capped_at_last_entry() {
         TestRuntime::install(1);
-        let settings = LogSettings { segment_bytes: 1 << 20, cache_bytes: 4096, shard: 0, reserve_bytes: 0 };
-        let log = Log::open(Arc::new(FaultDisk::new()), settings).await.unwrap();
-        let mut store = LogStore::new(log.clone(), Trouble::default()).unwrap();
+        let settings = WalSettings { segment_bytes: 1 << 20, cache_bytes: 4096, shard: 0, reserve_bytes: 0 };
+        let log = Wal::open(Arc::new(FaultDisk::new()), settings).await.unwrap();
+        let mut store = LogStore::new(log.clone(), StorageFailure::default()).unwrap();
         let id = |term, index| LogId { leader_id: CommittedLeaderId { term }, index };
         store.save_committed(Some(id(2, 9))).await.unwrap();
         assert_eq!(store.read_committed().await.unwrap(), None);

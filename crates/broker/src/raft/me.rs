@@ -1,28 +1,28 @@
-//! Who this server is among the others.
+//! This server's identity in peer handshakes.
 
 use restante_proto::peer::{Hello, Purpose};
-use restante_proto::{self as proto, ClusterId, Incarnation, Name};
+use restante_proto::{self as proto, ClusterId, Name, ReplicaId};
 
-/// Who this server is, as it says in every hello.
+/// The identity that this server presents to its peers.
 #[derive(Debug, Clone)]
-pub struct Me {
-    /// Its cluster.
+pub struct LocalServer {
+    /// The cluster id.
     pub cluster: ClusterId,
-    /// Its name.
+    /// The server's name.
     pub name: Name,
-    /// Its incarnation.
-    pub incarnation: Incarnation,
+    /// The server's replica id.
+    pub replica_id: ReplicaId,
 }
 
-impl Me {
-    /// The hello to `to`.
-    pub fn hello(&self, to: Incarnation, purpose: Purpose) -> Hello {
+impl LocalServer {
+    /// Builds the handshake for a connection to replica `to`.
+    pub fn hello(&self, to: ReplicaId, purpose: Purpose) -> Hello {
         Hello {
             version: proto::PEER_VERSION,
             purpose,
             cluster: Some(self.cluster),
             name: self.name.clone(),
-            from: Some(self.incarnation),
+            from: Some(self.replica_id),
             to: Some(to),
         }
     }

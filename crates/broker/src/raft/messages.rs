@@ -1,4 +1,4 @@
-//! Raft's messages on the wire and its entries in the log: small postcard heads, with the bodies raw behind them.
+//! Encodes Raft messages and log entries as a small postcard head followed by raw bodies.
 
 #[cfg(test)]
 mod golden;
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use super::types::{Entry, EntryBody, LogId, Membership, Payload, SnapshotMeta, TypeConfig, Vote};
 use restante_proto::frame;
-use restante_storage::LogEntry;
+use restante_storage::WalEntry;
 
-/// What is kept of an entry apart from its body.
+/// An entry without its body.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct EntryHead {
     id: LogId,
     kind: EntryKind,
-    /// Bytes of its body.
+    /// The body's length in bytes.
     body: u32,
 }
 
@@ -36,18 +36,18 @@ struct AppendHead {
     entries: Vec<EntryHead>,
 }
 
-/// The answer to an append, as the follower's stream gave it.
+/// A follower's response to an append.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum AppendReply {
-    /// Durable up to here.
+    /// The log is durable up to this entry.
     Appended(Option<LogId>),
-    /// The log differs at this place.
+    /// The follower's log conflicts at this entry.
     Conflict(LogId),
-    /// A newer vote is known.
+    /// The follower has seen a higher vote.
     HigherVote(Vote),
 }
 
-/// A snapshot's first frame. Like the chunks that follow, it has a checksum of its own: what it says becomes durable.
+/// The first frame of a snapshot. Like the chunks it carries a checksum, because its contents are persisted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct SnapshotBegin {
     vote: Vote,
@@ -56,7 +56,7 @@ pub(super) struct SnapshotBegin {
 }
 
 impl SnapshotBegin {
-    /// For a snapshot of `meta` from the leader with `vote`.
+    /// Creates the frame for snapshot `meta`, sent by the leader holding `vote`.
     pub fn new(vote: Vote, meta: SnapshotMeta) -> Self {
         let crc = Self::checksum(&vote, &meta);
         Self { vote, meta, crc }
@@ -66,13 +66,13 @@ impl SnapshotBegin {
         crc32c::crc32c(&frame::encode(&(vote, meta)))
     }
 
-    /// What the snapshot is of, whether or not it came as it was sent: for watchers.
+    /// Returns the snapshot's metadata without verifying it. For diagnostics only.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// What it says, if it came as it was sent.
-    pub fn check(self) -> Result<(Vote, SnapshotMeta), BadMessage> {
+    /// Verifies the checksum and returns the vote and metadata.
+    pub fn verify(self) -> Result<(Vote, SnapshotMeta), BadMessage> {
         if self.crc != Self::checksum(&self.vote, &self.meta) {
             return Err(BadMessage::Checksum);
         }
@@ -80,14 +80,14 @@ impl SnapshotBegin {
     }
 }
 
-/// Why bytes are no message. A peer of another version, or damage in flight.
+/// A message that cannot be decoded, because of corruption or a version mismatch.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadMessage {
-    #[error("a head does not decode: {0}")]
+    #[error("cannot decode a Raft message head: {0}")]
     Head(#[from] postcard::Error),
-    #[error("an entry's body is cut off")]
+    #[error("an entry body is truncated")]
     Truncated,
-    #[error("a snapshot's first frame does not match its checksum")]
+    #[error("snapshot header checksum mismatch")]
     Checksum,
 }
 
@@ -109,30 +109,27 @@ fn entry_of(head: EntryHead, body: Bytes) -> Entry {
     Entry { log_id: head.id, payload }
 }
 
-/// An entry as the log keeps it.
-pub(super) fn to_log(entry: &Entry) -> LogEntry {
+/// Converts a Raft entry to a WAL entry.
+pub(super) fn to_log(entry: &Entry) -> WalEntry {
     let (head, body) = head_of(entry);
     let mut bytes = BytesMut::with_capacity(16);
     frame::put_postcard(&mut bytes, &head);
-    LogEntry { index: entry.log_id.index, head: bytes.freeze(), body }
+    WalEntry { index: entry.log_id.index, head: bytes.freeze(), body }
 }
 
-/// An entry as the log kept it.
-pub(super) fn from_log(entry: LogEntry) -> Result<Entry, BadMessage> {
+/// Converts a WAL entry to a Raft entry.
+pub(super) fn from_log(entry: WalEntry) -> Result<Entry, BadMessage> {
     let (head, _) = frame::take::<EntryHead>(&entry.head)?;
     Ok(entry_of(head, entry.body))
 }
 
-/// The id of an entry in the log.
-pub(super) fn log_id_of(entry: &LogEntry) -> Result<LogId, BadMessage> {
+/// Decodes only the log id of a WAL entry.
+pub(super) fn log_id_of(entry: &WalEntry) -> Result<LogId, BadMessage> {
     Ok(frame::take::<EntryHead>(&entry.head)?.0.id)
 }
 
-/// Appends an append's frame, which is of `kind` [`peer::APPEND`] or [`peer::COMMITTED`], up to where its entries' bodies
-/// begin. They go behind it, in their order.
-///
-/// [`peer::APPEND`]: restante_proto::peer::APPEND
-/// [`peer::COMMITTED`]: restante_proto::peer::COMMITTED
+/// Writes the head of an append frame to `buffer` and returns the entry bodies, which must be sent after it in order.
+/// `kind` is `peer::APPEND` or `peer::COMMITTED`.
 pub(super) fn put_append(buffer: &mut BytesMut, kind: u8, request: &AppendEntriesRequest<TypeConfig>) -> Vec<Bytes> {
     let (entries, bodies): (Vec<_>, Vec<_>) = request.entries.iter().map(head_of).unzip();
     let head =
@@ -141,16 +138,16 @@ pub(super) fn put_append(buffer: &mut BytesMut, kind: u8, request: &AppendEntrie
     bodies
 }
 
-/// Entries' bodies of so many bytes share the buffer that they came in, unless they are a small part of it.
+/// The minimum size at which an entry body may share its frame's buffer.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 
-/// An entry's body, out of a frame of so many bytes. It stays as long as a message in it waits, and all that came in the same buffer
-/// would stay with it, which nobody counts. So a small one has memory of its own.
+/// Copies a body that is small relative to its frame. A body lives as long as any message in it is pending, and would
+/// otherwise pin the whole frame outside memory accounting.
 fn body_of(frame_bytes: usize, body: Bytes) -> Bytes {
     if body.len() < SHARED_BYTES_MIN.max(frame_bytes / 4) { Bytes::copy_from_slice(&body) } else { body }
 }
 
-/// An append out of its frame's payload, whose buffer large bodies share.
+/// Decodes an append request. Large bodies share the buffer of `payload`.
 pub(super) fn take_append(payload: &Bytes) -> Result<AppendEntriesRequest<TypeConfig>, BadMessage> {
     let (head, rest) = frame::take::<AppendHead>(payload)?;
     let mut rest = payload.slice(payload.len() - rest.len()..);
@@ -173,7 +170,7 @@ mod tests {
     use restante_proto::peer;
 
     #[test]
-    fn a_small_body_keeps_nothing_else_of_its_frame_in_memory() {
+    fn small_body_does_not_pin_its_frame() {
         let sizes = [10, SHARED_BYTES_MIN, 8 * SHARED_BYTES_MIN];
         let entry = |(index, size): (u64, usize)| {
             let payload: Payload = EntryPayload::Normal(EntryBody(Bytes::from(vec![0; size])));

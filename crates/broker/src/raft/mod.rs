@@ -1,15 +1,6 @@
-//! Consensus: openraft's traits over our log, our checkpoint, our post office and our wire, and nothing else.
+//! Consensus: implements openraft's traits over the WAL, the checkpoint, the state machine and the peer protocol.
 //!
-//! * [`types`]: the types openraft is told to use: incarnations as node ids, opaque entries, one leader a term.
-//! * [`log_store`]: its log and votes in [`restante_storage::Log`].
-//! * [`state_machine`]: its state machine is a [`restante_state::PostOffice`] in memory with a
-//!   [`restante_storage::Checkpoint`] behind it, which is its snapshot, too.
-//! * [`builder`]: how that is written.
-//! * [`network`]: its messages over [`link`]s; [`serve`] is the other end of them; [`outline`](outline()) tells a watcher
-//!   what they say.
-//! * [`me`]: who this server is, as it says there.
-//! * [`addresses`]: where the others are found, also after they have moved.
-//! * [`trouble`]: what the disk did when one of them failed.
+//! Raft node ids are replica ids, entries are opaque batches, and the checkpoint doubles as the Raft snapshot.
 
 mod addresses;
 mod async_runtime;
@@ -29,48 +20,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use log_store::LogStore;
-pub use me::Me;
+pub use me::LocalServer;
 pub use network::{NetworkFactory, Reachability};
-pub use outline::{EntryContent, EntryOutline, Outline, outline};
-pub use serve::{Gates, Heard, serve_raft, serve_snapshot};
-pub use state_machine::{CheckpointMeta, Listener, Office, SnapshotData, StateMachine, load};
-pub use trouble::{Cause, Trouble};
+pub use outline::{EntryContent, EntrySummary, MessageSummary, summarize};
+pub use serve::{AdmissionChecks, LeaderContact, serve_raft, serve_snapshot};
+pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};
+pub use trouble::{FailureCause, StorageFailure};
 pub use types::*;
 
-/// The log is cleaned of so many entries at once, or of none.
-pub const CLEANED_AT_ONCE: u64 = 64;
+/// The minimum number of entries purged from the log at once.
+pub const PURGE_BATCH_ENTRIES: u64 = 64;
 
-/// openraft's configuration for the given timing. When the log is cleaned, `entries_kept` of those that are in the
-/// checkpoint stay in it, so that a server that blinked catches up from the log instead of a snapshot.
+/// Builds openraft's configuration. A purge keeps `retained_entries` checkpointed entries, so that a briefly absent
+/// follower can catch up from the log instead of a snapshot.
 ///
 /// # Errors
-/// The text says which relation between the timeouts does not hold.
+/// Returns a description of the problem if the timeouts are inconsistent.
 pub fn config(
     heartbeat: Duration,
     election_timeout: (Duration, Duration),
-    entries_kept: u64,
+    retained_entries: u64,
 ) -> Result<Arc<openraft::Config>, String> {
     let config = openraft::Config {
         cluster_name: "restante".to_owned(),
         heartbeat_interval: heartbeat.as_millis() as u64,
         election_timeout_min: election_timeout.0.as_millis() as u64,
         election_timeout_max: election_timeout.1.as_millis() as u64,
-        // Checkpoints are taken by bytes of log, not by entries: `server::upkeep` triggers them.
+        // The maintenance loop triggers snapshots by log bytes, not by entry count.
         snapshot_policy: openraft::SnapshotPolicy::Never,
-        // A follower gets entries as long as the log has them, however many they are.
+        // Never prefer a snapshot while the log still has the entries that a follower needs.
         replication_lag_threshold: u64::MAX / 4,
-        max_in_snapshot_log_to_keep: entries_kept,
-        purge_batch_size: CLEANED_AT_ONCE,
-        // One entry is a batch already, of up to 4 MiB; three of them fit a frame.
+        max_in_snapshot_log_to_keep: retained_entries,
+        purge_batch_size: PURGE_BATCH_ENTRIES,
+        // An entry is already a batch of up to 4 MiB, and three fit in a frame.
         max_payload_entries: 3,
         max_append_entries: Some(64),
         enable_pre_vote: Some(true),
-        // A leader replicates an entry while its own disk is still writing it, so one that lost its power may lack
-        // entries of its term that followers hold. Leading on in that term, it would give their log ids to others.
+        // A leader replicates entries before its own write completes, so after a power loss it may lack entries of its
+        // own term that followers have. Resuming that term would reuse their log ids.
         enable_leader_restore: Some(false),
-        // A disk that was put back as it once was lacks entries that it had. Unless they are sent once more, the leader
-        // counts it among those that have them, and tries without a pause to send what follows. When it has everything
-        // again, its server finds out that others know of a later life of it (`server::whereabouts`).
+        // A disk rolled back to an older state lacks entries it once acked. Without this option the leader would still
+        // count it as having them and retry later entries in a tight loop. Once caught up, that server learns from the
+        // address announcer that its peers know a later boot of it.
         allow_log_reversion: Some(true),
         backoff: "20ms 40ms 80ms ...500ms".to_owned(),
         ..openraft::Config::default()

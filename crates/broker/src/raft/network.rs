@@ -1,7 +1,7 @@
-//! openraft's messages to the other servers.
+//! Sends openraft's RPCs to other servers.
 //!
-//! Appends are pipelined: requests go out as openraft makes them, and replies are matched in order. A connection that
-//! owes an answer for longer than [`PROGRESS`] is dropped; after a partition it may never bring one again.
+//! Appends are pipelined, and replies are matched in order. A connection whose reply is overdue by [`APPEND_TIMEOUT`]
+//! is dropped, because after a partition it may never respond again.
 
 mod snapshot;
 
@@ -22,218 +22,224 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use parking_lot::Mutex;
 
-use super::addresses::Addresses;
-use super::link::{Link, LinkError, transit};
-use super::me::Me;
+use super::addresses::AddressBook;
+use super::link::{Link, LinkError, transfer_time};
+use super::me::LocalServer;
 use super::messages::{self, AppendReply};
-use super::trouble::Trouble;
+use super::trouble::StorageFailure;
 use super::types::{Member, TypeConfig};
 use restante_proto::frame::Frame;
-use restante_proto::peer::{self, PeerRefusal, Purpose};
-use restante_proto::{Incarnation, ServerAddress};
+use restante_proto::peer::{self, PeerRejection, Purpose};
+use restante_proto::{ReplicaId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, Instant};
 
-/// While so many appends have no answer, what is committed is not said by itself: their answers or the next entries are
-/// about to come. A follower that is behind by one entry, or none, hears of it at once, since clients may wait for it there.
-const BUSY: usize = 2;
-/// How long an append may stay unanswered, or unread, apart from the time that its bytes take. Its own time to live is a
-/// heartbeat's interval, which resets connections under load; see `docs/decisions.md`.
-const PROGRESS: Duration = Duration::from_secs(2);
-/// After so many heartbeats that cannot be answered in time it is said what to do about it.
-const FAR: u32 = 20;
+/// With this many appends in flight, commit-only updates are deferred until a reply arrives or more entries are sent.
+/// Below it they go out at once, since clients on the follower may be waiting.
+const COMMIT_DEFER_THRESHOLD: usize = 2;
+/// How long an append may go unread or unanswered, excluding transfer time. openraft's own deadline, one heartbeat
+/// interval, would reset connections under load.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Warn after this many consecutive requests over a link too slow for the heartbeat interval.
+const SLOW_LINK_WARNING_COUNT: u32 = 20;
 
-/// What is known about reaching the other servers, for `status`.
+/// Connectivity to each peer, shared by the Raft network and `status`.
 #[derive(Debug, Default)]
 pub struct Reachability {
-    /// Where they are.
-    pub addresses: Addresses,
-    /// How long a connection to one of them and its hello may take.
-    pub connect: Duration,
-    /// Followers that take entries too slowly have kept this server's log up to here from being cleaned for too long; 0 if none has.
-    pub uncleaned: AtomicU64,
-    servers: Mutex<BTreeMap<Incarnation, Contact>>,
-    retired: Mutex<Option<PeerRefusal>>,
+    /// The peers' candidate addresses.
+    pub addresses: AddressBook,
+    /// The timeout for connecting to a peer, including the handshake.
+    pub connect_timeout: Duration,
+    /// The index up to which slow followers have blocked log purging for too long, or 0.
+    pub overdue_purge_index: AtomicU64,
+    servers: Mutex<BTreeMap<ReplicaId, Contact>>,
+    retired: Mutex<Option<PeerRejection>>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Contact {
     reached: Option<Instant>,
-    /// When it last said that it is taking the state in. Until it has installed that it answers nothing else.
-    takes_in: Option<Instant>,
+    /// When the peer last reported snapshot progress. It answers nothing else until the snapshot is installed.
+    snapshot_progress: Option<Instant>,
     problem: Option<(Instant, String)>,
 }
 
 impl Reachability {
-    /// Nothing is known yet but where this server's settings have the others.
-    pub fn new(servers: Vec<ServerAddress>, connect: Duration) -> Self {
-        Self { addresses: Addresses::new(servers), connect, ..Self::default() }
+    /// Creates an empty record with the configured peer addresses.
+    pub fn new(servers: Vec<ServerAddress>, connect_timeout: Duration) -> Self {
+        Self { addresses: AddressBook::new(servers), connect_timeout, ..Self::default() }
     }
 
-    fn reached(&self, server: Incarnation) {
+    fn record_success(&self, server: ReplicaId) {
         self.servers.lock().insert(server, Contact { reached: Some(runtime::now()), ..Contact::default() });
     }
 
-    fn takes_in(&self, server: Incarnation) {
-        self.servers.lock().entry(server).or_default().takes_in = Some(runtime::now());
+    fn record_snapshot_progress(&self, server: ReplicaId) {
+        self.servers.lock().entry(server).or_default().snapshot_progress = Some(runtime::now());
     }
 
-    fn failed(&self, server: Incarnation, problem: &LinkError) {
+    fn record_failure(&self, server: ReplicaId, problem: &LinkError) {
         self.servers.lock().entry(server).or_default().problem = Some((runtime::now(), problem.to_string()));
-        if let LinkError::Refused { refusal, .. } = problem
-            && matches!(refusal, PeerRefusal::Retired { .. } | PeerRefusal::Removed { .. })
+        if let LinkError::Rejected { reason: rejection, .. } = problem
+            && matches!(rejection, PeerRejection::Retired { .. } | PeerRejection::Removed { .. })
         {
-            self.retire(refusal.clone());
+            self.retire(rejection.clone());
         }
     }
 
-    /// Another server said that this one's disk counts no more.
-    pub fn retire(&self, refusal: PeerRefusal) {
-        self.retired.lock().get_or_insert(refusal);
+    /// Records that a peer reported this replica as replaced or removed.
+    pub fn retire(&self, rejection: PeerRejection) {
+        self.retired.lock().get_or_insert(rejection);
     }
 
-    /// When `server` answered last, and what went wrong since, and when.
-    pub fn of(&self, server: Incarnation) -> (Option<Instant>, Option<(Instant, String)>) {
+    /// Returns when `server` last responded, and the time and text of the latest failure since then.
+    pub fn status(&self, server: ReplicaId) -> (Option<Instant>, Option<(Instant, String)>) {
         self.servers.lock().get(&server).map_or((None, None), |c| (c.reached, c.problem.clone()))
     }
 
-    /// When `server` said anything last, be it only that it is taking the state in.
-    pub fn heard_of(&self, server: Incarnation) -> Option<Instant> {
-        self.servers.lock().get(&server).and_then(|contact| contact.reached.max(contact.takes_in))
+    /// Returns when `server` last responded or reported snapshot progress.
+    pub fn last_contact(&self, server: ReplicaId) -> Option<Instant> {
+        self.servers.lock().get(&server).and_then(|contact| contact.reached.max(contact.snapshot_progress))
     }
 
-    /// Whether another server said that this one's disk was replaced or removed.
-    pub fn retired(&self) -> Option<PeerRefusal> {
+    /// Returns the rejection, if a peer reported this replica as replaced or removed.
+    pub fn retired(&self) -> Option<PeerRejection> {
         self.retired.lock().clone()
     }
 }
 
-/// Makes [`PeerNetwork`]s for openraft.
+/// Creates a [`PeerNetwork`] for each peer.
 pub struct NetworkFactory {
-    /// Who this server is.
-    pub me: Me,
-    /// Its network.
+    /// This server's identity.
+    pub local: LocalServer,
+    /// This server's network access.
     pub host: Host,
-    /// Where failures are noted.
+    /// Records the outcome of each request.
     pub reachability: Arc<Reachability>,
-    /// Where it is noted that a snapshot cannot be read.
-    pub trouble: Trouble,
-    /// Bytes of a snapshot that are sent at once.
+    /// Records errors while reading a snapshot.
+    pub failure: StorageFailure,
+    /// Target size of a snapshot chunk.
     pub chunk_bytes: usize,
 }
 
 impl NetworkFactory {
-    /// A factory for `me`.
-    pub fn new(me: Me, host: Host, reachability: Arc<Reachability>, trouble: Trouble, chunk_bytes: usize) -> Self {
-        Self { me, host, reachability, trouble, chunk_bytes }
+    /// Creates a factory for the server `local`.
+    pub fn new(
+        local: LocalServer,
+        host: Host,
+        reachability: Arc<Reachability>,
+        failure: StorageFailure,
+        chunk_bytes: usize,
+    ) -> Self {
+        Self { local, host, reachability, failure, chunk_bytes }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = PeerNetwork;
 
-    async fn new_client(&mut self, target: Incarnation, node: &Member) -> PeerNetwork {
+    async fn new_client(&mut self, target: ReplicaId, node: &Member) -> PeerNetwork {
         PeerNetwork {
-            me: self.me.clone(),
+            local: self.local.clone(),
             host: self.host.clone(),
             reachability: self.reachability.clone(),
-            trouble: self.trouble.clone(),
+            failure: self.failure.clone(),
             chunk_bytes: self.chunk_bytes,
             target,
             member: node.clone(),
             link: None,
-            late: None,
-            far: 0,
-            let_go: 0,
-            opening: Mutex::new(None),
+            abandoned: None,
+            slow_requests: 0,
+            last_dropped_for: 0,
+            connecting: Mutex::new(None),
         }
     }
 }
 
-/// openraft's way to one other server, for one purpose: the heartbeats have one of their own, and so have snapshots.
+/// A connection to one peer. openraft uses separate ones for replication, heartbeats and snapshots.
 pub struct PeerNetwork {
-    me: Me,
+    local: LocalServer,
     host: Host,
     reachability: Arc<Reachability>,
-    trouble: Trouble,
+    failure: StorageFailure,
     chunk_bytes: usize,
-    target: Incarnation,
+    target: ReplicaId,
     member: Member,
     link: Option<Link>,
-    /// What that one still owes to those who did not wait for it.
-    late: Option<Late>,
-    /// So many requests in a row went over a connection that took too long to open for heartbeats to be answered in time.
-    far: u32,
-    /// For which [`Reachability::uncleaned`] a connection was ended last. After an error openraft cleans the log, and sends the state.
-    let_go: u64,
-    /// One that is being opened. openraft gives up a heartbeat after its interval; from afar that is not enough to connect, and
-    /// the next one goes on where it was. Nobody ever waits for the lock: openraft wants what it shares to be [`Sync`].
-    opening: Mutex<Option<BoxFuture<'static, Result<Link, LinkError>>>>,
+    /// Responses still due on `link` for cancelled requests.
+    abandoned: Option<AbandonedRequests>,
+    /// Consecutive requests over a link whose round trip exceeds the heartbeat interval.
+    slow_requests: u32,
+    /// The [`Reachability::overdue_purge_index`] for which the connection was last dropped. The error lets openraft
+    /// purge the log and send a snapshot.
+    last_dropped_for: u64,
+    /// A connection attempt in progress. It outlives a cancelled heartbeat, whose interval may be too short to connect
+    /// to a distant peer. The mutex is never contended; it only provides the [`Sync`] that openraft requires.
+    connecting: Mutex<Option<BoxFuture<'static, Result<Link, LinkError>>>>,
 }
 
-/// Answers that nobody waits for any more, and that come before any other.
+/// Responses to cancelled requests, which must be skipped before the next real response.
 #[derive(Debug, Clone, Copy)]
-struct Late {
-    answers: usize,
-    /// When the first of them was asked for.
+struct AbandonedRequests {
+    responses: usize,
+    /// When the oldest of these requests was sent.
     since: Instant,
 }
 
 impl PeerNetwork {
-    /// The open connection, or a new one. It is taken out: whoever is done with it in good order puts it back.
+    /// Takes the open connection or opens a new one. The caller puts it back only if it is still in a clean state.
     async fn take_link(&mut self, purpose: Purpose) -> Result<Link, LinkError> {
-        match (self.link.take(), self.late) {
+        match (self.link.take(), self.abandoned) {
             (Some(link), None) => return Ok(link),
-            (Some(link), Some(late)) if is_in_time(&link, late.since) => return Ok(link),
-            _ => self.late = None,
+            (Some(link), Some(abandoned)) if may_still_respond(&link, abandoned.since) => return Ok(link),
+            _ => self.abandoned = None,
         }
-        let (me, host, member, target) = (&self.me, &self.host, &self.member, self.target);
-        let opening = self.opening.get_mut();
-        let opened = opening.get_or_insert_with(|| {
-            let (hello, network, member) = (me.hello(target, purpose), host.network.clone(), member.clone());
+        let (local, host, member, target) = (&self.local, &self.host, &self.member, self.target);
+        let connecting = self.connecting.get_mut();
+        let opened = connecting.get_or_insert_with(|| {
+            let (hello, network, member) = (local.hello(target, purpose), host.network.clone(), member.clone());
             let known = self.reachability.clone();
-            Box::pin(async move { known.addresses.dial(&*network, &member, &hello, known.connect).await })
+            Box::pin(async move { known.addresses.dial(&*network, &member, &hello, known.connect_timeout).await })
         });
         let opened = opened.await;
-        *opening = None;
+        *connecting = None;
         if let Err(error) = &opened {
-            self.reachability.failed(self.target, error);
+            self.reachability.record_failure(self.target, error);
         }
         opened
     }
 
-    /// Says once if what is given up after `patience` cannot be answered in that time: a single connection may have been slow by
-    /// chance.
-    fn tell_if_far(&mut self, link: &Link, patience: Duration) {
-        let round_trip = link.opened_in / 2;
-        self.far = if round_trip > patience { self.far + 1 } else { 0 };
-        if self.far == FAR {
+    /// Warns once if the link's round trip persistently exceeds `timeout`. A single slow connection is ignored.
+    fn warn_if_slow(&mut self, link: &Link, timeout: Duration) {
+        let round_trip = link.connect_time / 2;
+        self.slow_requests = if round_trip > timeout { self.slow_requests + 1 } else { 0 };
+        if self.slow_requests == SLOW_LINK_WARNING_COUNT {
             tracing::warn!(
-                server = %self.member.name, ?round_trip, heartbeat = ?patience,
-                "heartbeats are answered too late to count: all servers need a longer --heartbeat, and an --election-timeout \
-                 of at least three times that"
+                server = %self.member.name, ?round_trip, heartbeat = ?timeout,
+                "the round trip to this server exceeds the heartbeat interval; on all servers, raise \
+                     --heartbeat and set --election-timeout to at least three times that"
             );
         }
     }
 
-    /// One question and its answer, within `patience`.
-    async fn ask<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
+    /// Sends one request and waits up to `timeout` for the response.
+    async fn request<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
         &mut self,
         kind: u8,
-        question: &Q,
-        answer_kind: u8,
-        patience: Duration,
+        request: &Q,
+        response_kind: u8,
+        timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        // A late answer to somebody else would be taken for this one's.
-        if self.late.take().is_some() {
+        // Drop a link with abandoned requests, or their response would be mistaken for this one's.
+        if self.abandoned.take().is_some() {
             self.link = None;
         }
         let mut link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
-        match runtime::timeout(patience, link.ask(kind, question, answer_kind)).await {
-            Ok(Ok(answer)) => {
-                self.reachability.reached(self.target);
+        match runtime::timeout(timeout, link.request(kind, request, response_kind)).await {
+            Ok(Ok(response)) => {
+                self.reachability.record_success(self.target);
                 self.link = Some(link);
-                Ok(answer)
+                Ok(response)
             }
             Ok(Err(error)) => Err(network(&error)),
             Err(error) => Err(network(&error)),
@@ -241,9 +247,10 @@ impl PeerNetwork {
     }
 }
 
-/// Whether what was asked for then may still be answered as quickly as the connection was opened.
-fn is_in_time(link: &Link, since: Instant) -> bool {
-    runtime::now().saturating_duration_since(since) <= link.opened_in
+/// Returns whether a request sent at `since` is younger than the link's connect time, so that a response is still
+/// plausible.
+fn may_still_respond(link: &Link, since: Instant) -> bool {
+    runtime::now().saturating_duration_since(since) <= link.connect_time
 }
 
 fn network(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
@@ -266,7 +273,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(peer::VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await
+        self.request(peer::VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -274,7 +281,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(peer::PRE_VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await
+        self.request(peer::PRE_VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await
     }
 }
 
@@ -284,7 +291,7 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(peer::TRANSFER, &req, peer::TRANSFER_REPLY, option.hard_ttl()).await
+        self.request(peer::TRANSFER, &req, peer::TRANSFER_REPLY, option.hard_ttl()).await
     }
 }
 
@@ -300,25 +307,25 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft's back-off is in its requests: the first one comes after it. Connecting before it is there would
-            // call a server that is down again at once, and again.
+            // openraft applies its backoff before yielding the first request. Connecting earlier would redial a down
+            // server in a tight loop.
             let mut input = input.fuse();
             let Some(first) = input.next().await else {
                 let none: futures::stream::BoxStream<'s, Reply> = Box::pin(futures::stream::empty());
                 return Ok(none);
             };
             let link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
-            self.tell_if_far(&link, option.hard_ttl());
-            let late = self.late.take();
-            let mut append = Append {
+            self.warn_if_slow(&link, option.hard_ttl());
+            let abandoned = self.abandoned.take();
+            let mut append = AppendStream {
                 network: self,
                 link: Some(link),
-                late,
+                abandoned,
                 input,
-                owed: VecDeque::new(),
+                in_flight: VecDeque::new(),
                 is_writing: false,
                 has_sent_entries: false,
-                withheld: None,
+                deferred_commit: None,
                 has_ended: false,
                 out: BytesMut::new(),
             };
@@ -330,7 +337,8 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 let mut append = append?;
                 match append.next().await {
                     Some(Ok(Ok(reply))) => Some((Ok(Ok(reply)), Some(append))),
-                    // openraft starts anew after either; what was sent meanwhile is of no use.
+                    // openraft restarts the stream after an error or rejection, so replies to later pipelined requests
+                    // are useless.
                     Some(last) => {
                         append.link = None;
                         Some((last, None))
@@ -344,60 +352,60 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
     }
 }
 
-/// A request that has no answer yet.
+/// An append that awaits its reply.
 #[derive(Debug, Clone, Copy)]
-struct Owed {
+struct InFlight {
     since: Instant,
-    /// By when it is to have one.
-    due: Instant,
+    /// When the append times out.
+    deadline: Instant,
     bytes: u64,
 }
 
-/// One pipelined run of appends.
-struct Append<'s, S> {
+/// One stream of pipelined appends.
+struct AppendStream<'s, S> {
     network: &'s mut PeerNetwork,
-    /// `None` once it is of no use.
+    /// `None` once the connection is unusable.
     link: Option<Link>,
-    /// Answers that come first, to those before this run.
-    late: Option<Late>,
+    /// Replies due to earlier streams, which arrive first.
+    abandoned: Option<AbandonedRequests>,
     input: futures::stream::Fuse<S>,
-    owed: VecDeque<Owed>,
-    /// Something is half-way out.
+    in_flight: VecDeque<InFlight>,
+    /// A frame is partially written, so the link cannot be reused.
     is_writing: bool,
-    /// Whether one of them had entries: the follower's log is known to agree from there on, or its answer will say.
+    /// Whether this stream has sent entries. If so, their reply establishes whether the follower's log matches.
     has_sent_entries: bool,
-    /// What is committed, to be said when fewer answers are owed, or with the next entries.
-    withheld: Option<AppendEntriesRequest<TypeConfig>>,
-    /// Whether the other end has closed its side.
+    /// A commit-only update that waits for fewer appends in flight. Sending entries supersedes it.
+    deferred_commit: Option<AppendEntriesRequest<TypeConfig>>,
+    /// The peer closed its side of the connection.
     has_ended: bool,
     out: BytesMut,
 }
 
-impl<S> Append<'_, S>
+impl<S> AppendStream<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    /// The next reply; sends what comes in meanwhile. `None` when everything is sent and answered.
+    /// Returns the next reply, sending new requests meanwhile. Returns `None` once all requests are sent and answered.
     async fn next(&mut self) -> Option<Reply> {
         loop {
-            if self.owed.len() < BUSY
-                && let Some(committed) = self.withheld.take()
+            if self.in_flight.len() < COMMIT_DEFER_THRESHOLD
+                && let Some(committed) = self.deferred_commit.take()
                 && let Err(error) = self.send(&committed).await
             {
                 return Some(Err(error));
             }
             let done = self.input.is_done();
-            let Some(&Owed { due, .. }) = self.owed.front() else {
+            let Some(&InFlight { deadline, .. }) = self.in_flight.front() else {
                 if done {
                     return None;
                 }
                 tokio::select! {
                     biased;
-                    // Nothing is owed, but what was said to be committed may be refused.
+                    // No reply is due, but the follower may still reject a commit-only update.
                     reply = next_frame(&mut self.link), if !self.has_ended => match reply {
-                        Ok(Some(late)) if self.is_late(&late) => {}
-                        Ok(Some(refusal)) => return Some(self.reply(Ok(Some(refusal)))),
-                        // An idle connection may end: the next request finds out, and openraft sends it again.
+                        Ok(Some(abandoned)) if self.skip_abandoned(&abandoned) => {}
+                        Ok(Some(rejection)) => return Some(self.reply(Ok(Some(rejection)))),
+                        // An idle connection may close. The next request then fails and openraft retries it.
                         Ok(None) | Err(_) => self.has_ended = true,
                     },
                     request = self.input.next() => if let Err(error) = self.send(&request?).await {
@@ -409,59 +417,61 @@ where
             tokio::select! {
                 biased;
                 reply = next_frame(&mut self.link) => match reply {
-                    Ok(Some(late)) if self.is_late(&late) => {}
+                    Ok(Some(abandoned)) if self.skip_abandoned(&abandoned) => {}
                     reply => return Some(self.reply(reply)),
                 },
-                // `None` ends the input: the next turn sees that it is done.
+                // If the input ends, the next iteration sees `is_done`.
                 Some(request) = self.input.next(), if !done => {
-                    if self.owed.len() >= BUSY && self.says_only_what_is_committed(&request) {
-                        self.withheld = Some(request);
+                    if self.in_flight.len() >= COMMIT_DEFER_THRESHOLD && self.is_commit_only(&request) {
+                        self.deferred_commit = Some(request);
                     } else if let Err(error) = self.send(&request).await {
                         return Some(Err(error));
                     }
                 }
-                () = runtime::sleep_until(due) => {
-                    let problem = io::Error::new(io::ErrorKind::TimedOut, "an append was not answered");
+                () = runtime::sleep_until(deadline) => {
+                    let problem = io::Error::new(io::ErrorKind::TimedOut, "append timed out");
                     return Some(Err(network(&problem)));
                 }
             }
         }
     }
 
-    /// Whether nobody needs the answer to `request`: it has no entries, and follows some.
-    fn says_only_what_is_committed(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    /// Returns whether `request` needs no reply: it has no entries and follows a request that had some.
+    fn is_commit_only(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         request.entries.is_empty() && self.has_sent_entries
     }
 
     async fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RPCError<TypeConfig>> {
-        let is_awaited = !self.says_only_what_is_committed(request);
+        let is_awaited = !self.is_commit_only(request);
         let kind = if is_awaited { peer::APPEND } else { peer::COMMITTED };
         let bodies = messages::put_append(&mut self.out, kind, request);
         let bytes = self.out.len() + bodies.iter().map(Bytes::len).sum::<usize>();
         let Some(link) = &mut self.link else { return Err(network(&io::Error::from(io::ErrorKind::NotConnected))) };
         self.is_writing = true;
-        link.writer.send_with(&mut self.out, &bodies, PROGRESS).await.map_err(|e| network(&e))?;
+        link.writer.send_with_bodies(&mut self.out, &bodies, APPEND_TIMEOUT).await.map_err(|e| network(&e))?;
         self.is_writing = false;
         if is_awaited {
-            // It comes behind those before it, which may be on their way yet.
-            let under_way = self.owed.iter().map(|owed| owed.bytes).sum::<u64>() + bytes as u64;
-            let due = runtime::now() + PROGRESS + transit(under_way);
-            self.owed.push_back(Owed { since: runtime::now(), due, bytes: bytes as u64 });
+            // The reply queues after earlier appends, so allow for their transfer time too.
+            let in_flight_bytes = self.in_flight.iter().map(|pending| pending.bytes).sum::<u64>() + bytes as u64;
+            let deadline = runtime::now() + APPEND_TIMEOUT + transfer_time(in_flight_bytes);
+            self.in_flight.push_back(InFlight { since: runtime::now(), deadline, bytes: bytes as u64 });
         }
         if !request.entries.is_empty() {
             self.has_sent_entries = true;
-            // They said it, too.
-            self.withheld = None;
+            // These entries carried the commit index.
+            self.deferred_commit = None;
         }
         Ok(())
     }
 
-    /// Whether that is an answer to somebody who did not wait for it.
-    fn is_late(&mut self, frame: &Frame) -> bool {
-        let Some(late) = self.late.as_mut().filter(|_| frame.kind == peer::APPEND_REPLY) else { return false };
-        late.answers -= 1;
-        if late.answers == 0 {
-            self.late = None;
+    /// Returns whether `frame` answers an abandoned request, and counts it if so.
+    fn skip_abandoned(&mut self, frame: &Frame) -> bool {
+        let Some(abandoned) = self.abandoned.as_mut().filter(|_| frame.kind == peer::APPEND_REPLY) else {
+            return false;
+        };
+        abandoned.responses -= 1;
+        if abandoned.responses == 0 {
+            self.abandoned = None;
         }
         true
     }
@@ -472,19 +482,20 @@ where
             return Err(network(&io::Error::from(io::ErrorKind::UnexpectedEof)));
         };
         if frame.kind != peer::APPEND_REPLY {
-            let text: String = super::link::take(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
+            let text: String =
+                super::link::decode_payload(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
             return Err(network(&io::Error::new(io::ErrorKind::ConnectionAborted, text)));
         }
-        let reply: AppendReply = super::link::take(&frame.payload).map_err(|e| network(&e))?;
-        self.owed.pop_front();
-        self.network.reachability.reached(self.network.target);
-        let uncleaned = self.network.reachability.uncleaned.load(Ordering::Relaxed);
+        let reply: AppendReply = super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
+        self.in_flight.pop_front();
+        self.network.reachability.record_success(self.network.target);
+        let overdue = self.network.reachability.overdue_purge_index.load(Ordering::Relaxed);
         Ok(match reply {
             AppendReply::Appended(Some(id))
-                if self.has_sent_entries && id.index < uncleaned && self.network.let_go != uncleaned =>
+                if self.has_sent_entries && id.index < overdue && self.network.last_dropped_for != overdue =>
             {
-                self.network.let_go = uncleaned;
-                return Err(network(&io::Error::other("it lacks too much of the log: it gets the state")));
+                self.network.last_dropped_for = overdue;
+                return Err(network(&io::Error::other("the follower is too far behind; switching to a snapshot")));
             }
             AppendReply::Appended(id) => Ok(id),
             AppendReply::Conflict(id) => Err(StreamAppendError::Conflict(id)),
@@ -493,24 +504,26 @@ where
     }
 }
 
-/// A heartbeat is given up after its interval. To connect, and then to ask, may take longer than that: if the connection
-/// went with it each time, no heartbeat would ever be answered.
-impl<S> Drop for Append<'_, S> {
+/// Keeps the connection when openraft cancels a heartbeat. Connecting plus one round trip can exceed the heartbeat
+/// interval, so reconnecting each time would starve all heartbeats.
+impl<S> Drop for AppendStream<'_, S> {
     fn drop(&mut self) {
         let Some(link) = self.link.take().filter(|_| !self.is_writing) else { return };
-        let since = self.late.map(|late| late.since).or(self.owed.front().map(|owed| owed.since));
-        let answers = self.owed.len() + self.late.map_or(0, |late| late.answers);
+        let since =
+            self.abandoned.map(|abandoned| abandoned.since).or(self.in_flight.front().map(|pending| pending.since));
+        let responses = self.in_flight.len() + self.abandoned.map_or(0, |abandoned| abandoned.responses);
         match since {
             None => self.network.link = Some(link),
-            Some(since) if !self.has_sent_entries && is_in_time(&link, since) => {
-                (self.network.link, self.network.late) = (Some(link), Some(Late { answers, since }));
+            Some(since) if !self.has_sent_entries && may_still_respond(&link, since) => {
+                (self.network.link, self.network.abandoned) =
+                    (Some(link), Some(AbandonedRequests { responses, since }));
             }
             Some(_) => {}
         }
     }
 }
 
-/// What comes next; never anything over a connection that is gone.
+/// Reads the next frame. Never completes if there is no link.
 async fn next_frame(link: &mut Option<Link>) -> io::Result<Option<Frame>> {
     match link {
         Some(link) => link.reader.next().await,

@@ -1,4 +1,4 @@
-//! What a frame between servers says, in plain numbers: for whoever watches the wire and takes no part in it.
+//! Decodes Raft frames into plain summaries, for tools that observe peer traffic.
 
 use bytes::Bytes;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -7,114 +7,114 @@ use openraft::{EntryPayload, RaftTypeConfig};
 use super::messages::{self, AppendReply, BadMessage, SnapshotBegin};
 use super::types::{Membership, TypeConfig, Vote};
 use restante_proto::frame::{self, Frame};
-use restante_proto::{Incarnation, peer};
+use restante_proto::{ReplicaId, peer};
 
-// The types of a message do not hang on the world; openraft's need one.
+// Message encodings do not depend on the runtime, but openraft's types need a type configuration.
 type Config = TypeConfig;
 
-/// What a message between servers says.
+/// A summary of one Raft message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outline {
-    /// Entries to append; a heartbeat if there are none.
+pub enum MessageSummary {
+    /// An append request, or a heartbeat if it has no entries.
     Append {
         /// The leader's term.
         term: u64,
         /// The leader.
-        leader: Incarnation,
+        leader: ReplicaId,
         /// The index of the entry before the first.
         previous: Option<u64>,
         /// The last committed index.
         committed: Option<u64>,
         /// The entries.
-        entries: Vec<EntryOutline>,
+        entries: Vec<EntrySummary>,
     },
-    /// Durable up to an index.
+    /// The follower's log is durable up to this index.
     Appended(Option<u64>),
-    /// The log differs at an index.
+    /// The follower's log conflicts at this index.
     Conflict(u64),
-    /// A vote of a higher term is known.
+    /// The follower has seen a higher vote.
     HigherVote {
         /// The term.
         term: u64,
     },
-    /// A candidate asks for a vote, or (`pre`) whether it would get it.
+    /// A vote or pre-vote request.
     Vote {
-        /// Whether this is only the question.
+        /// Whether this is a pre-vote.
         pre: bool,
         /// The candidate's term.
         term: u64,
         /// The candidate.
-        candidate: Incarnation,
-        /// The last entry of its log: term and index.
+        candidate: ReplicaId,
+        /// Term and index of the candidate's last entry.
         last: Option<(u64, u64)>,
     },
-    /// The answer to that.
+    /// A vote or pre-vote response.
     Voted {
-        /// Whether the vote is given.
+        /// Whether the vote was granted.
         granted: bool,
         /// The voter's term.
         term: u64,
     },
-    /// The leader hands over.
+    /// A leadership transfer request.
     Transfer {
-        /// To whom.
-        to: Incarnation,
+        /// The intended new leader.
+        to: ReplicaId,
     },
-    /// A snapshot begins.
+    /// The start of a snapshot transfer.
     Snapshot {
-        /// The last index that it covers.
+        /// The last log index in the snapshot.
         up_to: Option<u64>,
     },
 }
 
-/// An entry of an [`Outline::Append`].
+/// An entry of a [`MessageSummary::Append`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EntryOutline {
-    /// The term it was made in.
+pub struct EntrySummary {
+    /// The entry's term.
     pub term: u64,
     /// Its index.
     pub index: u64,
-    /// What it holds.
-    pub holds: EntryContent,
+    /// The entry's content.
+    pub content: EntryContent,
 }
 
-/// What a log entry holds.
+/// The content of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryContent {
-    /// Nothing: a new leader's first.
+    /// The empty entry that starts a leader's term.
     Blank,
-    /// Batches: see [`restante_proto::batch::decode_entry`].
+    /// Encoded command batches.
     Batches(Bytes),
-    /// Who votes and who learns.
+    /// A membership change.
     Membership {
-        /// The voters' names and incarnations; while a change is under way, those of both sides.
-        voters: Vec<(String, Incarnation)>,
-        /// The learners'.
-        learners: Vec<(String, Incarnation)>,
+        /// Name and replica id of each voter. A joint membership lists the voters of both sets.
+        voters: Vec<(String, ReplicaId)>,
+        /// Name and replica id of each learner.
+        learners: Vec<(String, ReplicaId)>,
     },
 }
 
-/// What `frame` says, if it is one of Raft's messages.
+/// Summarizes `frame`, or returns `None` if it is not a Raft message.
 ///
 /// # Errors
-/// The text says why it does not decode.
-pub fn outline(frame: &Frame) -> Result<Option<Outline>, String> {
+/// Returns a description if the frame cannot be decoded.
+pub fn summarize(frame: &Frame) -> Result<Option<MessageSummary>, String> {
     read(frame).map_err(|error| error.to_string())
 }
 
-fn read(frame: &Frame) -> Result<Option<Outline>, BadMessage> {
+fn read(frame: &Frame) -> Result<Option<MessageSummary>, BadMessage> {
     let payload = &frame.payload;
     Ok(Some(match frame.kind {
         peer::APPEND | peer::COMMITTED => append(payload)?,
         peer::APPEND_REPLY => match frame::take::<AppendReply>(payload)?.0 {
-            AppendReply::Appended(id) => Outline::Appended(id.map(|id| id.index)),
-            AppendReply::Conflict(id) => Outline::Conflict(id.index),
-            AppendReply::HigherVote(vote) => Outline::HigherVote { term: vote.leader_id.term },
+            AppendReply::Appended(id) => MessageSummary::Appended(id.map(|id| id.index)),
+            AppendReply::Conflict(id) => MessageSummary::Conflict(id.index),
+            AppendReply::HigherVote(vote) => MessageSummary::HigherVote { term: vote.leader_id.term },
         },
         peer::VOTE | peer::PRE_VOTE => {
             let request: VoteRequest<Config> = frame::take(payload)?.0;
             let Vote { leader_id, .. } = request.vote;
-            Outline::Vote {
+            MessageSummary::Vote {
                 pre: frame.kind == peer::PRE_VOTE,
                 term: leader_id.term,
                 candidate: leader_id.voted_for,
@@ -123,32 +123,32 @@ fn read(frame: &Frame) -> Result<Option<Outline>, BadMessage> {
         }
         peer::VOTE_REPLY => {
             let reply: VoteResponse<Config> = frame::take(payload)?.0;
-            Outline::Voted { granted: reply.vote_granted, term: reply.vote.leader_id.term }
+            MessageSummary::Voted { granted: reply.vote_granted, term: reply.vote.leader_id.term }
         }
         peer::TRANSFER => {
             let request: TransferLeaderRequest<Config> = frame::take(payload)?.0;
-            Outline::Transfer { to: *request.to_node_id() }
+            MessageSummary::Transfer { to: *request.to_node_id() }
         }
         peer::SNAPSHOT_BEGIN => {
             let begin: SnapshotBegin = frame::take(payload)?.0;
-            Outline::Snapshot { up_to: begin.meta().last_log_id.map(|id| id.index) }
+            MessageSummary::Snapshot { up_to: begin.meta().last_log_id.map(|id| id.index) }
         }
         _ => return Ok(None),
     }))
 }
 
-fn append(payload: &Bytes) -> Result<Outline, BadMessage> {
+fn append(payload: &Bytes) -> Result<MessageSummary, BadMessage> {
     let request = messages::take_append(payload)?;
-    let entries = request.entries.into_iter().map(|entry: <Config as RaftTypeConfig>::Entry| EntryOutline {
+    let entries = request.entries.into_iter().map(|entry: <Config as RaftTypeConfig>::Entry| EntrySummary {
         term: entry.log_id.leader_id.term,
         index: entry.log_id.index,
-        holds: match entry.payload {
+        content: match entry.payload {
             EntryPayload::Blank => EntryContent::Blank,
             EntryPayload::Normal(body) => EntryContent::Batches(body.0),
             EntryPayload::Membership(membership) => members(&membership),
         },
     });
-    Ok(Outline::Append {
+    Ok(MessageSummary::Append {
         term: request.vote.leader_id.term,
         leader: request.vote.leader_id.voted_for,
         previous: request.prev_log_id.map(|id| id.index),
@@ -158,7 +158,7 @@ fn append(payload: &Bytes) -> Result<Outline, BadMessage> {
 }
 
 fn members(membership: &Membership) -> EntryContent {
-    let named = |id: Incarnation| (membership.get_node(&id).map_or_else(String::new, |node| node.name.to_string()), id);
+    let named = |id: ReplicaId| (membership.get_node(&id).map_or_else(String::new, |node| node.name.to_string()), id);
     EntryContent::Membership {
         voters: membership.voter_ids().map(named).collect(),
         learners: membership.learner_ids().map(named).collect(),
@@ -171,9 +171,8 @@ mod tests {
 
     use super::*;
 
-    /// What is watched is what `messages` wrote: the golden files pin those bytes.
     #[test]
-    fn a_vote_and_a_heartbeat_are_told_by_their_numbers() {
+    fn summarizes_vote_and_heartbeat() {
         let mut bytes = BytesMut::new();
         let vote = Vote::new(7, 2);
         frame::put(&mut bytes, peer::PRE_VOTE, &VoteRequest::<Config>::new(vote, None), &[]);
@@ -185,12 +184,12 @@ mod tests {
         };
         messages::put_append(&mut bytes, peer::APPEND, &request);
         frame::put(&mut bytes, peer::HELLO_REPLY, &peer::HelloReply::Welcome, &[]);
-        let mut next = || outline(&frame::split(&mut bytes, 1 << 20).unwrap().unwrap());
-        assert_eq!(next(), Ok(Some(Outline::Vote { pre: true, term: 7, candidate: 2, last: None })));
-        let heartbeat = Outline::Append { term: 7, leader: 2, previous: None, committed: None, entries: vec![] };
+        let mut next = || summarize(&frame::split(&mut bytes, 1 << 20).unwrap().unwrap());
+        assert_eq!(next(), Ok(Some(MessageSummary::Vote { pre: true, term: 7, candidate: 2, last: None })));
+        let heartbeat = MessageSummary::Append { term: 7, leader: 2, previous: None, committed: None, entries: vec![] };
         assert_eq!(next(), Ok(Some(heartbeat)));
-        assert_eq!(next(), Ok(None), "a hello is none of Raft's");
+        assert_eq!(next(), Ok(None), "a handshake is not a Raft message");
         let damaged = Frame { kind: peer::APPEND, payload: Bytes::from_static(&[0xff]) };
-        assert!(outline(&damaged).is_err());
+        assert!(summarize(&damaged).is_err());
     }
 }

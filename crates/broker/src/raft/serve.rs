@@ -1,4 +1,4 @@
-//! The other end of [`super::network`]: a connection from another server, past its hello.
+//! Serves Raft RPCs and snapshots on inbound peer connections, after the handshake.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,9 +11,9 @@ use futures::StreamExt;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest};
 use parking_lot::Mutex;
 
-use super::link::{FrameReader, Link, take};
+use super::link::{FrameReader, Link, decode_payload};
 use super::messages::{self, AppendReply, SnapshotBegin};
-use super::state_machine::{Office, SnapshotData};
+use super::state_machine::{SnapshotData, StateStore};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
@@ -22,107 +22,106 @@ use restante_runtime as runtime;
 use restante_runtime::{Event, Instant};
 use restante_storage::{SealedSnapshot, is_full};
 
-/// Appends that may wait for the log on one connection.
-const PIPELINE: usize = 64;
+/// Maximum number of appends queued for openraft per connection.
+const PIPELINE_DEPTH: usize = 64;
 
-/// A connection that brought nothing for so long is dropped: it may hang half-open.
-const IDLE: Duration = Duration::from_secs(60);
-/// How long nothing may come of a snapshot; a leader that died sends none.
-const CHUNK: Duration = Duration::from_secs(10);
-/// How often it is said that a snapshot is being taken in.
-const GOES_ON: Duration = Duration::from_secs(1);
+/// An idle connection is dropped after this long, since it may be half-open.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A snapshot transfer is abandoned after this long without data.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the receiver of a snapshot reports progress.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When a leader was heard of last, what it said was committed, and whether it can be reached.
+/// A follower's view of the leader: last contact, commit index and reachability.
 #[derive(Debug, Default)]
-pub struct Heard {
+pub struct LeaderContact {
     last: Mutex<Option<Instant>>,
     committed: AtomicU64,
-    out_of_reach: Mutex<Option<Instant>>,
+    unreachable_since: Mutex<Option<Instant>>,
 }
 
-impl Heard {
-    /// A leader's append was accepted.
-    pub fn note(&self) {
+impl LeaderContact {
+    /// Records contact with a leader.
+    pub fn record(&self) {
         *self.last.lock() = Some(runtime::now());
     }
 
-    /// A leader says that entries up to this index are committed.
-    fn note_committed(&self, index: u64) {
+    /// Records a commit index reported by a leader.
+    fn record_committed(&self, index: u64) {
         self.committed.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// The index up to which entries are committed, as far as leaders said.
+    /// Returns the highest commit index that any leader has reported.
     pub fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
     }
 
-    /// When a leader's append was last accepted.
+    /// Returns when a leader's append or snapshot chunk was last accepted.
     pub fn last(&self) -> Option<Instant> {
         *self.last.lock()
     }
 
-    /// Says whether the leader can be reached from here. It may be heard all the same.
-    pub fn set_in_reach(&self, in_reach: bool) {
-        let mut since = self.out_of_reach.lock();
-        *since = if in_reach { None } else { since.or_else(|| Some(runtime::now())) };
+    /// Records whether this server can reach the leader. In a one-way partition the leader's messages still arrive.
+    pub fn set_reachable(&self, reachable: bool) {
+        let mut since = self.unreachable_since.lock();
+        *since = if reachable { None } else { since.or_else(|| Some(runtime::now())) };
     }
 
-    /// Since when it cannot, if so.
-    pub fn out_of_reach(&self) -> Option<Instant> {
-        *self.out_of_reach.lock()
+    /// Returns since when the leader has been unreachable, if it is.
+    pub fn unreachable_since(&self) -> Option<Instant> {
+        *self.unreachable_since.lock()
     }
 }
 
-/// What is asked before a request is let through to openraft.
-pub struct Gates<R, M> {
-    /// Whether the disk can take so many bytes of entries, of which some may be committed already: if not, they are refused
-    /// before openraft sees them, since it takes a failed append for its end.
-    pub has_room: R,
-    /// Whether the other end still belongs to the cluster. One that does not is to hear so, which it does when it
-    /// connects again.
+/// Checks that run before a request reaches openraft.
+pub struct AdmissionChecks<R, M> {
+    /// Returns whether the disk has space for this many bytes of entries, given whether some are already committed.
+    /// Appends that do not fit are rejected here, because openraft treats a failed append as fatal.
+    pub has_space: R,
+    /// Returns whether the peer is still a member. If not, it is disconnected and learns why in its next handshake.
     pub is_member: M,
 }
 
-/// Serves appends, heartbeats, votes and transfers until the connection ends.
+/// Serves appends, heartbeats, votes and leadership transfers until the connection ends.
 ///
 /// # Errors
-/// The connection's, or that the local Raft stopped.
+/// Fails on a connection error or if the local Raft has stopped.
 pub async fn serve_raft(
     raft: Raft,
     link: Link,
-    heard: Arc<Heard>,
-    gates: Gates<impl Fn(usize, bool) -> bool + Send + 'static, impl Fn() -> bool + Send + 'static>,
+    contact: Arc<LeaderContact>,
+    checks: AdmissionChecks<impl Fn(usize, bool) -> bool + Send + 'static, impl Fn() -> bool + Send + 'static>,
 ) -> io::Result<()> {
     let Link { mut reader, mut writer, .. } = link;
-    let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE);
+    let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
     let waiting = futures::stream::unfold(waiting, |mut waiting| async { waiting.recv().await.map(|r| (r, waiting)) });
     let mut replies = Box::pin(raft.stream_append(waiting));
     let mut out = BytesMut::new();
-    // A request that waits for its place in the pipeline. No frame is read before it has one, but replies go on: it is
-    // they that make room.
+    // A request waiting for pipeline capacity. Reading pauses meanwhile, but replies continue, since they free that
+    // capacity.
     let mut next: Option<AppendEntriesRequest<TypeConfig>> = None;
-    // Of every request that openraft has not answered, how large it is, and whether the leader waits for that answer.
+    // For each unanswered request: its size and whether the leader expects a reply.
     let mut awaited: VecDeque<(usize, bool)> = VecDeque::new();
-    // Bytes of all of them. Beyond their limit nothing more is read: a slow disk has them in memory until it has written them.
-    let mut held = 0;
-    // A request that is not let in yet, with what `awaited` is to know of it.
-    let mut come: Option<(AppendEntriesRequest<TypeConfig>, usize, bool)> = None;
+    // Total size of unanswered requests. Reading pauses at the limit, which bounds memory when the disk is slow.
+    let mut in_flight_bytes = 0;
+    // A request that has not passed the space check yet, with its future entry in `awaited`.
+    let mut unadmitted: Option<(AppendEntriesRequest<TypeConfig>, usize, bool)> = None;
     loop {
-        if let Some((request, bytes, is_awaited)) = come.take() {
+        if let Some((request, bytes, is_awaited)) = unadmitted.take() {
             let before = request.prev_log_id.map_or(0, |id| id.index);
             let committed = request.leader_commit.is_some_and(|id| id.index > before);
-            // The log may know nothing yet of those before it. Or it counts them, too: so only one that is alone is
-            // refused, which also leaves no answer unsaid.
-            let is_alone = held == 0;
-            if request.entries.is_empty() || (gates.has_room)(held + bytes, committed && is_alone) {
+            // The WAL may or may not already count earlier in-flight requests, so the check is exact only when there
+            // are none. Rejecting only then also leaves no reply unsent.
+            let is_alone = in_flight_bytes == 0;
+            if request.entries.is_empty() || (checks.has_space)(in_flight_bytes + bytes, committed && is_alone) {
                 awaited.push_back((bytes, is_awaited));
-                held += bytes;
+                in_flight_bytes += bytes;
                 next = Some(request);
             } else if is_alone {
-                frame::put(&mut out, peer::UNAVAILABLE, &"its disk takes nothing now", &[]);
+                frame::put(&mut out, peer::UNAVAILABLE, &"the follower's disk is full or stalled", &[]);
                 return writer.send(&mut out).await;
             } else {
-                come = Some((request, bytes, is_awaited));
+                unadmitted = Some((request, bytes, is_awaited));
             }
         }
         tokio::select! {
@@ -130,10 +129,10 @@ pub async fn serve_raft(
             reply = replies.next() => {
                 let Some(reply) = reply else { return Ok(()) };
                 let (bytes, is_awaited) = awaited.pop_front().unwrap_or((0, true));
-                held -= bytes;
+                in_flight_bytes -= bytes;
                 let reply = match reply.map_err(io::Error::other)? {
                     Ok(id) => {
-                        heard.note();
+                        contact.record();
                         if !is_awaited {
                             continue;
                         }
@@ -145,171 +144,176 @@ pub async fn serve_raft(
                 frame::put(&mut out, peer::APPEND_REPLY, &reply, &[]);
                 writer.send(&mut out).await?;
                 if !matches!(reply, AppendReply::Appended(_)) {
-                    // The stream has ended with it; what the leader pipelined behind it is void.
+                    // A rejection ends the append stream and discards the requests pipelined after it.
                     return Ok(());
                 }
             }
-            room = requests.reserve(), if next.is_some() => {
-                let (Ok(room), Some(request)) = (room, next.take()) else { return Ok(()) };
-                room.send(request);
+            permit = requests.reserve(), if next.is_some() => {
+                let (Ok(permit), Some(request)) = (permit, next.take()) else { return Ok(()) };
+                permit.send(request);
             }
-            () = runtime::sleep(IDLE) => return Ok(()),
-            frame = reader.next(), if next.is_none() && come.is_none() && held < limits::APPENDS_BYTES_MAX => {
+            () = runtime::sleep(IDLE_TIMEOUT) => return Ok(()),
+            frame = reader.next(), if next.is_none() && unadmitted.is_none() && in_flight_bytes < limits::APPENDS_BYTES_MAX => {
                 let Some(frame) = frame? else { return Ok(()) };
-                if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) && !(gates.is_member)() {
+                if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) && !(checks.is_member)() {
                     return Ok(());
                 }
                 match frame.kind {
                     peer::APPEND | peer::COMMITTED => {
                         let request = messages::take_append(&frame.payload).map_err(invalid)?;
-                        heard.note_committed(request.leader_commit.map_or(0, |id| id.index));
-                        come = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
+                        contact.record_committed(request.leader_commit.map_or(0, |id| id.index));
+                        unadmitted = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
                     peer::VOTE => {
-                        let request: VoteRequest<TypeConfig> = take(&frame.payload)?;
-                        let answer = while_asked(raft.vote(request), &mut reader).await?;
-                        let Some(answer) = answer else { return Ok(()) };
-                        writer.put(peer::VOTE_REPLY, &answer).await?;
+                        let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
+                        let response = unless_disconnected(raft.vote(request), &mut reader).await?;
+                        let Some(response) = response else { return Ok(()) };
+                        writer.put(peer::VOTE_REPLY, &response).await?;
                     }
                     peer::PRE_VOTE => {
-                        let request: VoteRequest<TypeConfig> = take(&frame.payload)?;
-                        let answer = while_asked(raft.pre_vote(request), &mut reader).await?;
-                        let Some(answer) = answer else { return Ok(()) };
-                        writer.put(peer::VOTE_REPLY, &answer).await?;
+                        let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
+                        let response = unless_disconnected(raft.pre_vote(request), &mut reader).await?;
+                        let Some(response) = response else { return Ok(()) };
+                        writer.put(peer::VOTE_REPLY, &response).await?;
                     }
                     peer::TRANSFER => {
-                        let request: TransferLeaderRequest<TypeConfig> = take(&frame.payload)?;
-                        let answer = raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
-                        writer.put(peer::TRANSFER_REPLY, &answer).await?;
+                        let request: TransferLeaderRequest<TypeConfig> = decode_payload(&frame.payload)?;
+                        let response = raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
+                        writer.put(peer::TRANSFER_REPLY, &response).await?;
                     }
-                    kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of kind {kind}"))),
+                    kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
                 }
             }
         }
     }
 }
 
-/// Raft's answer to a server that stands for election; nothing if that one has gone before it came. While Raft waits
-/// for a disk that hangs it answers nobody, and each attempt comes over a connection of its own.
-async fn while_asked<T, E: Into<Box<dyn std::error::Error + Send + Sync>>>(
-    answer: impl Future<Output = Result<T, E>>,
+/// Waits for Raft's vote response, or returns `None` if the candidate disconnects. Raft does not respond while its disk
+/// hangs, and each election attempt would otherwise leave a connection behind.
+async fn unless_disconnected<T, E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+    response: impl Future<Output = Result<T, E>>,
     reader: &mut FrameReader,
 ) -> io::Result<Option<T>> {
     tokio::select! {
         biased;
-        answer = answer => answer.map(Some).map_err(io::Error::other),
-        // Nobody says anything else before it has its answer.
+        response = response => response.map(Some).map_err(io::Error::other),
+        // A candidate sends nothing before the response, so any read result means that it is gone.
         _ = reader.next() => Ok(None),
     }
 }
 
-/// Receives one snapshot and has it installed.
+/// Receives and installs one snapshot.
 ///
 /// # Errors
-/// The connection's or the disk's; the leader tries again.
-pub async fn serve_snapshot(raft: Raft, office: Arc<Office>, mut link: Link, heard: Arc<Heard>) -> io::Result<()> {
-    let begin: SnapshotBegin = runtime::timeout(CHUNK, link.answer(peer::SNAPSHOT_BEGIN)).await??;
-    let (vote, meta) = begin.check().map_err(invalid)?;
+/// Fails on a connection or disk error. The leader then retries.
+pub async fn serve_snapshot(
+    raft: Raft,
+    store: Arc<StateStore>,
+    mut link: Link,
+    contact: Arc<LeaderContact>,
+) -> io::Result<()> {
+    let begin: SnapshotBegin = runtime::timeout(CHUNK_TIMEOUT, link.read_response(peer::SNAPSHOT_BEGIN)).await??;
+    let (vote, meta) = begin.verify().map_err(invalid)?;
     let Link { mut reader, mut writer, .. } = link;
     reader.set_max(limits::SNAPSHOT_FRAME_BYTES_MAX);
-    // What the connection has yet to take. The other end reads nothing before it has sent everything, which may take
-    // hours: whoever waited until it does would take in no more meanwhile.
+    // Unsent keepalives. The leader reads nothing until it has sent every chunk, which can take hours, so a blocking
+    // write would deadlock the transfer.
     let mut out = BytesMut::new();
-    let taking_in = take_in(&raft, &office, &mut reader, &heard, vote, meta);
-    futures::pin_mut!(taking_in);
-    let answer = loop {
+    let installing = receive_and_install(&raft, &store, &mut reader, &contact, vote, meta);
+    futures::pin_mut!(installing);
+    let response = loop {
         tokio::select! {
             biased;
-            answer = &mut taking_in => break answer?,
-            () = runtime::sleep(GOES_ON) => {
-                // If the other end is gone: what openraft has been given it installs none the less.
+            response = &mut installing => break response?,
+            () = runtime::sleep(KEEPALIVE_INTERVAL) => {
+                // Ignore write errors: openraft finishes installing even if the leader has disconnected.
                 if out.is_empty() {
-                    frame::put(&mut out, peer::SNAPSHOT_GOES_ON, &(), &[]);
+                    frame::put(&mut out, peer::SNAPSHOT_KEEPALIVE, &(), &[]);
                 }
-                writer.send_some(&mut out);
+                writer.try_send(&mut out);
             }
         }
     };
-    frame::put(&mut out, peer::SNAPSHOT_REPLY, &answer, &[]);
+    frame::put(&mut out, peer::SNAPSHOT_REPLY, &response, &[]);
     writer.send(&mut out).await
 }
 
-async fn take_in(
+async fn receive_and_install(
     raft: &Raft,
-    office: &Office,
+    store: &StateStore,
     reader: &mut FrameReader,
-    heard: &Heard,
+    contact: &LeaderContact,
     vote: Vote,
     meta: SnapshotMeta,
 ) -> io::Result<Vote> {
-    office.wait_for_room().await?;
-    let _receiving = office.receiving.lock().await;
+    store.wait_for_space().await?;
+    let _receiving = store.receiving.lock().await;
     runtime::observe(|| Event {
         kind: "snapshot.receiving",
         who: None,
         detail: format!("index={}", meta.last_log_id.map_or(0, |id| id.index)),
     });
-    let sealed = match receive_snapshot(office, reader, heard, &meta).await {
+    let sealed = match receive_snapshot(store, reader, contact, &meta).await {
         Err(error) if is_full(&error) => {
             tracing::warn!(
                 %error,
-                "no room for the cluster's state beside what this server still has: the disk needs space for both. It is sent again when there \
-                 is more"
+                "not enough disk space to receive a snapshot: it must fit next to the current state. \
+                     Free some space and the leader will send it again"
             );
-            office.give_up_receiving().await;
+            store.give_up_receiving().await;
             return Err(error);
         }
         Err(error) => {
-            // It may be long before another one comes: the next leader may have the entries.
-            office.remove_received().await;
+            // Free the space now: the next leader may have the entries and never send another snapshot.
+            store.remove_received().await;
             return Err(error);
         }
         Ok(sealed) => sealed,
     };
     let snapshot: Snapshot = Snapshot { meta, snapshot: SnapshotData::Received(sealed) };
     let installed = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-    // One that openraft had no use for is still there.
-    office.remove_received().await;
+    // Remove the file in case openraft ignored the snapshot as outdated.
+    store.remove_received().await;
     Ok(installed.vote)
 }
 
-/// Its chunks, written down beside the checkpoint and synced.
+/// Writes the incoming chunks to a temporary file next to the checkpoint and syncs it.
 async fn receive_snapshot(
-    office: &Office,
+    store: &StateStore,
     reader: &mut FrameReader,
-    heard: &Heard,
+    contact: &LeaderContact,
     meta: &SnapshotMeta,
 ) -> io::Result<SealedSnapshot> {
-    let mut writer = office.receive().await?;
+    let mut writer = store.receive().await?;
     loop {
-        let Some(frame) = next_part(reader, CHUNK).await? else {
+        let Some(frame) = next_frame_with_progress(reader, CHUNK_TIMEOUT).await? else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
-        heard.note();
+        contact.record();
         match frame.kind {
             peer::SNAPSHOT_CHUNK => {
                 let written = runtime::blocking(move || writer.chunk(&frame.payload).map(|()| writer)).await;
                 writer = written.map_err(io::Error::from)?;
             }
             peer::SNAPSHOT_END => break,
-            kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of kind {kind}"))),
+            kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
         }
     }
     if !writer.is_complete() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "a snapshot ended before its last chunk"));
     }
-    office.seal(writer, meta).await
+    store.seal(writer, meta).await
 }
 
-/// The next frame, however long it takes, as long as something of it comes: one that holds a large record takes long over a slow
-/// line, and would do so each time that the snapshot is sent again.
-async fn next_part(reader: &mut FrameReader, patience: Duration) -> io::Result<Option<Frame>> {
-    let mut begun = reader.begun();
+/// Reads the next frame, timing out only if no bytes arrive for `timeout`. A fixed deadline would fail on every retry
+/// for a large record over a slow link.
+async fn next_frame_with_progress(reader: &mut FrameReader, timeout: Duration) -> io::Result<Option<Frame>> {
+    let mut received = reader.buffered_len();
     loop {
-        match runtime::timeout(patience, reader.next()).await {
+        match runtime::timeout(timeout, reader.next()).await {
             Ok(frame) => return frame,
-            Err(_) if reader.begun() > begun => begun = reader.begun(),
-            Err(late) => return Err(late.into()),
+            Err(_) if reader.buffered_len() > received => received = reader.buffered_len(),
+            Err(elapsed) => return Err(elapsed.into()),
         }
     }
 }
@@ -325,43 +329,43 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_is_out_of_reach_since_the_first_attempt_in_vain() {
-        let heard = Heard::default();
+    async fn unreachable_since_keeps_first_failure_time() {
+        let contact = LeaderContact::default();
         let begin = runtime::now();
         for _ in 0..2 {
-            heard.set_in_reach(false);
+            contact.set_reachable(false);
             runtime::sleep(Duration::from_secs(1)).await;
         }
-        assert_eq!(heard.out_of_reach(), Some(begin));
-        heard.set_in_reach(true);
-        assert_eq!(heard.out_of_reach(), None);
+        assert_eq!(contact.unreachable_since(), Some(begin));
+        contact.set_reachable(true);
+        assert_eq!(contact.unreachable_since(), None);
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_an_answer_to_who_is_gone() {
+    async fn vote_is_abandoned_when_candidate_disconnects() {
         let (near, far) = tokio::io::duplex(64);
         let mut reader = FrameReader::new(Box::new(near), 64);
-        let answer = std::future::ready(Ok::<_, io::Error>(7));
-        assert_eq!(while_asked(answer, &mut reader).await.unwrap(), Some(7));
+        let response = std::future::ready(Ok::<_, io::Error>(7));
+        assert_eq!(unless_disconnected(response, &mut reader).await.unwrap(), Some(7));
         drop(far);
         let never = std::future::pending::<io::Result<u8>>();
-        assert_eq!(while_asked(never, &mut reader).await.unwrap(), None);
+        assert_eq!(unless_disconnected(never, &mut reader).await.unwrap(), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_part_may_take_long_as_long_as_something_of_it_comes() {
+    async fn slow_frame_does_not_time_out_while_bytes_arrive() {
         let (near, mut far) = tokio::io::duplex(64);
         let mut reader = FrameReader::new(Box::new(near), 64);
         let sending = async {
             far.write_all(&[4, 0, 0, 0, peer::SNAPSHOT_CHUNK]).await.unwrap();
             for byte in 1..=3 {
-                runtime::sleep(CHUNK * 2 / 3).await;
+                runtime::sleep(CHUNK_TIMEOUT * 2 / 3).await;
                 far.write_all(&[byte]).await.unwrap();
             }
         };
-        let (frame, ()) = futures::join!(next_part(&mut reader, CHUNK), sending);
+        let (frame, ()) = futures::join!(next_frame_with_progress(&mut reader, CHUNK_TIMEOUT), sending);
         assert_eq!(frame.unwrap().unwrap().payload, &[1, 2, 3][..]);
-        let error = next_part(&mut reader, CHUNK).await.unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut, "nothing more comes");
+        let error = next_frame_with_progress(&mut reader, CHUNK_TIMEOUT).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut, "no more bytes arrive");
     }
 }

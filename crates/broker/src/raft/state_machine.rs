@@ -1,8 +1,8 @@
-//! openraft's state machine: the post office in memory, a checkpoint behind it.
+//! Connects openraft to the in-memory state machine and its checkpoint.
 //!
-//! Entries are applied in memory. From time to time what has changed since is taken as one consistent cut, cheaply and
-//! under the office's lock, and written to the checkpoint beside the traffic. The checkpoint, with the log index that
-//! it covers, **is** the snapshot: what is sent to a server that fell behind is a read transaction of it.
+//! Entries are applied in memory. Periodically the changes are taken as one consistent delta and written to the
+//! checkpoint in the background. The checkpoint is also the Raft snapshot: a lagging follower receives a read
+//! transaction of it.
 
 use std::io;
 use std::sync::Arc;
@@ -18,244 +18,244 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::builder::{Builder, Compacted, Lacking};
-use super::trouble::Trouble;
+use super::builder::{CheckpointBuilder, CompactionState, SpaceShortage};
+use super::trouble::StorageFailure;
 use super::types::{EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
-use restante_proto::{Incarnation, Name, Quotas, SendOutcome, SendRefusal, frame};
+use restante_proto::{Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Instant};
-use restante_state::{Answer, BatchVerdict, Effect, PostOffice, Totals};
+use restante_state::{BatchOutcome, Effect, Response, StateMachine, Totals};
 use restante_storage::{Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full};
 
-/// For so long after a snapshot found no room none is begun, unless there is more than there was, by so many bytes.
-const NO_ROOM: Duration = Duration::from_secs(300);
-const MORE_ROOM: u64 = 1 << 20;
-/// How often that is looked at, and how long whoever sends one waits for it: he gives up after a little more.
-const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
-const NO_ROOM_WAIT: Duration = Duration::from_secs(8);
+/// After a snapshot ran out of space, reject new ones for this long, unless free space grows by [`MIN_FREED_BYTES`].
+const NO_SPACE_BACKOFF: Duration = Duration::from_secs(300);
+const MIN_FREED_BYTES: u64 = 1 << 20;
+/// How often free space is checked while a sender waits. The wait, [`SPACE_WAIT_TIMEOUT`], is just below the sender's
+/// timeout.
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const SPACE_WAIT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Who is told what applying did. Called with the office's lock held: it may lock its own state, and must not wait.
-pub trait Listener: Send + Sync + 'static {
-    /// One effect of an entry.
+/// Receives the results of applying entries. Called with the state machine lock held, so it may take its own locks but
+/// must not block.
+pub trait ApplyListener: Send + Sync + 'static {
+    /// Called for each effect of an entry, in order.
     fn effect(&self, effect: Effect<'_>);
-    /// The entries that were there are applied: deliver and send what they brought.
-    fn applied(&self, office: &PostOffice, id: LogId);
-    /// The state was replaced by a snapshot, which goes up to `last`: the effects in between will never be told.
-    fn installed(&self, office: &PostOffice, last: Option<LogId>);
+    /// Called after entry `id` has been applied.
+    fn applied(&self, state: &StateMachine, id: LogId);
+    /// Called after a snapshot up to `last` replaced the state. The effects of the skipped entries are never reported.
+    fn installed(&self, state: &StateMachine, last: Option<LogId>);
 }
 
-/// The applied state and where it is kept, shared by openraft's tasks and the server's.
-pub struct Office {
-    /// The state in memory.
-    pub post_office: Mutex<PostOffice>,
-    pub(super) position: Mutex<Applied>,
-    /// What is durable of it.
+/// The state machine and its checkpoint, shared by openraft's tasks and the server's.
+pub struct StateStore {
+    /// The in-memory state.
+    pub state_machine: Mutex<StateMachine>,
+    pub(super) applied_state: Mutex<AppliedState>,
+    /// The durable state.
     pub checkpoint: Checkpoint,
-    /// What the disk did to it or to the log.
-    pub trouble: Trouble,
+    /// Records storage errors of the checkpoint and the WAL.
+    pub failure: StorageFailure,
     pub(super) disk: Arc<dyn Disk>,
-    /// What the checkpoint is of.
+    /// Metadata of the durable checkpoint.
     pub(super) stored: Mutex<CheckpointMeta>,
-    pub(super) compacted: Mutex<Compacted>,
-    /// The last checkpoint that found no room, until there is one that does.
-    pub(super) lacking: Mutex<Option<Lacking>>,
-    /// Counts the cuts that were taken to be written to the checkpoint.
-    pub(super) cuts: AtomicU64,
-    /// Counts those that were not taken, since they would have found no room.
-    pub(super) spared: AtomicU64,
-    /// One flush or installation at a time.
+    pub(super) compaction: Mutex<CompactionState>,
+    /// Set when a checkpoint runs out of space; cleared by the next successful one.
+    pub(super) shortage: Mutex<Option<SpaceShortage>>,
+    /// The number of deltas taken.
+    pub(super) delta_count: AtomicU64,
+    /// The number of deltas skipped for lack of disk space.
+    pub(super) skipped_deltas: AtomicU64,
+    /// Serializes flushes, compactions and snapshot installations.
     pub(super) writing: tokio::sync::Mutex<()>,
-    /// One snapshot is received at a time.
+    /// Serializes snapshot transfers.
     pub(super) receiving: tokio::sync::Mutex<()>,
-    /// How many bytes the disk had left when a snapshot found no room there, and when that was.
-    no_room: Mutex<Option<(u64, Instant)>>,
-    listener: Arc<dyn Listener>,
-    pub(super) body_memory_bytes: u64,
+    /// Free bytes and time at the last snapshot that ran out of space.
+    snapshot_no_space: Mutex<Option<(u64, Instant)>>,
+    listener: Arc<dyn ApplyListener>,
+    pub(super) payload_cache_bytes: u64,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Applied {
+pub(super) struct AppliedState {
     pub id: Option<LogId>,
     pub membership: StoredMembership,
-    /// Counts installed snapshots: changes taken before one must not be written after it.
+    /// Counts installed snapshots. A delta taken before an installation must not be written after it.
     pub generation: u64,
 }
 
-/// What a checkpoint is of.
+/// The Raft position of a checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointMeta {
     /// The last entry applied.
     pub applied: Option<LogId>,
-    /// The membership as of then.
+    /// The membership at that entry.
     pub membership: StoredMembership,
 }
 
 impl CheckpointMeta {
-    /// Out of the checkpoint.
+    /// Decodes a checkpoint's meta value.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`].
+    /// [`io::ErrorKind::InvalidData`] if it is malformed.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
-        super::link::take(bytes)
+        super::link::decode_payload(bytes)
     }
 
-    /// For the checkpoint.
+    /// Encodes this as a checkpoint's meta value.
     pub fn encode(&self) -> Bytes {
         frame::encode(self)
     }
 }
 
-/// A snapshot to send, or one that was received.
+/// The data of a Raft snapshot.
 pub enum SnapshotData {
     /// A read transaction of the checkpoint.
     Reader(SnapshotReader),
-    /// All of it is durable, and it has not taken the checkpoint's place yet.
+    /// A received snapshot that is durable but not yet installed.
     Received(SealedSnapshot),
-    /// There is none to send: the checkpoint is damaged, or was never written.
+    /// No snapshot is available: the checkpoint is damaged or was never written.
     Missing,
 }
 
-impl Office {
-    /// The state as the checkpoint has it; what the log has beyond is applied by openraft.
+impl StateStore {
+    /// Creates a store from `checkpoint` and the state loaded from it. openraft applies later entries.
     ///
     /// # Errors
-    /// Whatever stands in the way of reading the checkpoint.
+    /// Fails if the checkpoint's metadata cannot be read.
     pub fn open(
         checkpoint: Checkpoint,
-        post_office: PostOffice,
+        state_machine: StateMachine,
         disk: Arc<dyn Disk>,
-        listener: Arc<dyn Listener>,
-        body_memory_bytes: u64,
+        listener: Arc<dyn ApplyListener>,
+        payload_cache_bytes: u64,
     ) -> io::Result<Self> {
         let meta = match checkpoint.meta()? {
             Some(bytes) => CheckpointMeta::decode(&bytes)?,
             None => CheckpointMeta::default(),
         };
-        let position = Applied { id: meta.applied, membership: meta.membership.clone(), generation: 0 };
+        let applied_state = AppliedState { id: meta.applied, membership: meta.membership.clone(), generation: 0 };
         Ok(Self {
-            post_office: Mutex::new(post_office),
-            position: Mutex::new(position),
+            state_machine: Mutex::new(state_machine),
+            applied_state: Mutex::new(applied_state),
             checkpoint,
-            trouble: Trouble::default(),
+            failure: StorageFailure::default(),
             disk,
             stored: Mutex::new(meta),
-            compacted: Mutex::default(),
-            lacking: Mutex::new(None),
-            cuts: AtomicU64::new(0),
-            spared: AtomicU64::new(0),
+            compaction: Mutex::default(),
+            shortage: Mutex::new(None),
+            delta_count: AtomicU64::new(0),
+            skipped_deltas: AtomicU64::new(0),
             writing: tokio::sync::Mutex::new(()),
             receiving: tokio::sync::Mutex::new(()),
-            no_room: Mutex::new(None),
+            snapshot_no_space: Mutex::new(None),
             listener,
-            body_memory_bytes,
+            payload_cache_bytes,
         })
     }
 
-    /// The last applied entry and the membership as of then.
+    /// Returns the last applied entry and the membership at that entry.
     pub fn applied(&self) -> (Option<LogId>, StoredMembership) {
-        let position = self.position.lock();
-        (position.id, position.membership.clone())
+        let applied_state = self.applied_state.lock();
+        (applied_state.id, applied_state.membership.clone())
     }
 
-    /// Where the state stands, for whoever watches: equal on all servers at an index. Costs a look at everything.
+    /// Describes the applied index and state digest for the simulator. Scans the whole state.
     fn describe(&self, id: LogId) -> String {
-        let digest = self.post_office.lock().digest();
+        let digest = self.state_machine.lock().digest();
         format!("index={} term={} digest={digest:016x}", id.index, id.leader_id)
     }
 
-    /// Who votes, who learns and who is listed, for whoever watches; and whether two memberships are in force at once.
-    fn describe_servers(&self, office: &PostOffice, id: LogId) -> Event {
-        let membership = self.position.lock().membership.membership().clone();
+    /// Builds an event listing the voters, learners and known servers, and whether the membership is joint.
+    fn describe_servers(&self, state: &StateMachine, id: LogId) -> Event {
+        let membership = self.applied_state.lock().membership.membership().clone();
         let list = |names: Vec<&Name>| names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
         let names = |votes: bool| {
-            let of = |id: &Incarnation| membership.voter_ids().any(|voter| voter == *id) == votes;
+            let of = |id: &ReplicaId| membership.voter_ids().any(|voter| voter == *id) == votes;
             list(membership.nodes().filter(|(id, _)| of(id)).map(|(_, member)| &member.name).collect())
         };
-        let (voters, learners, listed) = (names(true), names(false), list(office.servers().map(|s| s.0).collect()));
+        let (voters, learners, listed) = (names(true), names(false), list(state.servers().map(|s| s.0).collect()));
         let joint = membership.get_joint_config().len() > 1;
         let detail = format!("index={} voters={voters} learners={learners} listed={listed} joint={joint}", id.index);
         Event { kind: "servers", who: None, detail }
     }
 
-    /// The last entry that the checkpoint has; 0 if there is none.
+    /// Returns the last log index in the checkpoint, or 0.
     pub fn stored(&self) -> u64 {
         self.stored.lock().applied.map_or(0, |id| id.index)
     }
 
-    /// What is damaged in the checkpoint, if anything was found to be when it was needed. Nothing is read from it or written to it
-    /// any more. But for bodies that have left it, the state is in memory, and the log keeps what comes: so the server can go on
-    /// until others can do without it.
+    /// Returns the damage found while using the checkpoint, if any. A damaged checkpoint is no longer read or written.
+    /// The server keeps running from memory and the WAL, minus evicted payloads, until the cluster can do without it.
     pub fn damage(&self) -> Option<String> {
-        self.trouble.checkpoint_damage().or_else(|| self.checkpoint.damage())
+        self.failure.checkpoint_damage().or_else(|| self.checkpoint.damage())
     }
 
-    /// How many times the state was cut to be written to the checkpoint, or was not since there would have been no
-    /// room.
-    pub fn cuts(&self) -> u64 {
-        self.cuts.load(Ordering::Relaxed) + self.spared.load(Ordering::Relaxed)
+    /// Returns the number of checkpoint attempts, including those skipped for lack of space.
+    pub fn delta_count(&self) -> u64 {
+        self.delta_count.load(Ordering::Relaxed) + self.skipped_deltas.load(Ordering::Relaxed)
     }
 
-    /// A place on disk for a snapshot that is about to be received.
+    /// Creates a writer for an incoming snapshot.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the temporary file cannot be created.
     pub async fn receive(&self) -> io::Result<SnapshotWriter> {
         let checkpoint = self.checkpoint.clone();
         Ok(runtime::blocking(move || checkpoint.snapshot_writer()).await?)
     }
 
-    /// A snapshot that was received is made durable: what needs room is done before openraft has it, which takes a full
-    /// disk for the end.
+    /// Makes a received snapshot durable. This is the last step that needs disk space, and it precedes openraft's
+    /// installation, where a full disk would be fatal.
     ///
     /// # Errors
-    /// The disk is full, so that it can be sent again when there is room; any other error of the disk ends the server.
+    /// A full disk can be retried. Any other I/O error is recorded and stops the server.
     pub(super) async fn seal(&self, writer: SnapshotWriter, meta: &SnapshotMeta) -> io::Result<SealedSnapshot> {
         let meta = CheckpointMeta { applied: meta.last_log_id, membership: meta.last_membership.clone() }.encode();
         let sealed = runtime::blocking(move || writer.seal(&meta)).await.map_err(io::Error::from);
         match sealed {
             Err(error) if is_full(&error) => Err(error),
-            sealed => self.trouble.note(sealed),
+            sealed => self.failure.track(sealed),
         }
     }
 
-    /// After a snapshot has found no room, waits until there is more, so that not each attempt fills the disk anew.
+    /// After a snapshot ran out of space, waits for free space to grow so that retries do not keep filling the disk.
     ///
     /// # Errors
-    /// There is none, as far as anybody knows: it may be sent again.
-    pub(super) async fn wait_for_room(&self) -> io::Result<()> {
-        let Some((before, at)) = *self.no_room.lock() else { return Ok(()) };
-        let until = runtime::now() + NO_ROOM_WAIT;
-        while runtime::now() < at + NO_ROOM {
+    /// [`io::ErrorKind::StorageFull`] if it does not grow in time. The leader retries.
+    pub(super) async fn wait_for_space(&self) -> io::Result<()> {
+        let Some((before, at)) = *self.snapshot_no_space.lock() else { return Ok(()) };
+        let until = runtime::now() + SPACE_WAIT_TIMEOUT;
+        while runtime::now() < at + NO_SPACE_BACKOFF {
             let disk = self.disk.clone();
-            if runtime::blocking(move || disk.free_bytes()).await? > before.saturating_add(MORE_ROOM) {
+            if runtime::blocking(move || disk.free_bytes()).await? > before.saturating_add(MIN_FREED_BYTES) {
                 break;
             }
             if runtime::now() >= until {
-                return Err(io::Error::new(io::ErrorKind::StorageFull, "there is still no room for a snapshot"));
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "still not enough disk space for a snapshot"));
             }
-            runtime::sleep(LOOK_FOR_ROOM).await;
+            runtime::sleep(SPACE_POLL_INTERVAL).await;
         }
-        *self.no_room.lock() = None;
+        *self.snapshot_no_space.lock() = None;
         Ok(())
     }
 
-    /// Removes what has come of a snapshot that was not taken in. It may be as large as the state, and would stay until another one is
-    /// sent, or this server starts anew. To be called while nothing is received or installed.
+    /// Removes a received snapshot that was not installed. It can be as large as the state and would otherwise stay
+    /// until the next snapshot or restart. Must not run during a transfer or installation.
     pub(super) async fn remove_received(&self) {
         let checkpoint = self.checkpoint.clone();
         if let Err(error) = runtime::blocking(move || checkpoint.remove_unfinished()).await {
-            tracing::warn!(%error, "cannot remove what has come of a snapshot");
+            tracing::warn!(%error, "cannot remove a partially received snapshot");
         }
     }
 
-    /// A snapshot found no room. What has come of it takes up the little that there may be.
+    /// Removes a snapshot that ran out of space and starts the backoff.
     pub(super) async fn give_up_receiving(&self) {
         runtime::probe("a snapshot found no room");
         self.remove_received().await;
         let disk = self.disk.clone();
         let free = runtime::blocking(move || disk.free_bytes()).await;
-        *self.no_room.lock() = free.ok().map(|free| (free, runtime::now()));
+        *self.snapshot_no_space.lock() = free.ok().map(|free| (free, runtime::now()));
     }
 
     pub(super) fn snapshot_of(checkpoint: &Checkpoint) -> io::Result<Option<Snapshot>> {
@@ -266,7 +266,7 @@ impl Office {
         Ok(Some(Snapshot { meta, snapshot: SnapshotData::Reader(reader) }))
     }
 
-    /// What openraft gets where there is none to send: an error it would take for the end, and no snapshot, too, if it needs one.
+    /// Returns a snapshot without data. openraft treats both an error and `None` as fatal when it needs a snapshot.
     fn missing_snapshot(&self) -> Snapshot {
         let stored = self.stored.lock().clone();
         let meta = SnapshotMeta { last_log_id: stored.applied, last_membership: stored.membership };
@@ -274,12 +274,12 @@ impl Office {
     }
 }
 
-/// openraft's handle on an [`Office`]; clones share it.
-pub struct StateMachine(pub Arc<Office>);
+/// Implements openraft's state machine trait over a shared [`StateStore`].
+pub struct StateMachineHandle(pub Arc<StateStore>);
 
-impl RaftStateMachine<TypeConfig> for StateMachine {
+impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = CheckpointBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok(self.0.applied())
@@ -289,33 +289,33 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let office = &*self.0;
+        let state = &*self.0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let id = entry.log_id;
             {
-                let mut post_office = office.post_office.lock();
+                let mut state_machine = state.state_machine.lock();
                 let mut servers_changed = false;
                 match entry.payload {
                     EntryPayload::Blank => {}
                     EntryPayload::Normal(EntryBody(body)) => {
-                        let repeats = post_office.repeats();
-                        let mut told = runtime::wants_entry(id.index).then(String::new);
-                        let applied = post_office.apply_entry(id.index, &body, &mut |effect| {
-                            if let Some(told) = &mut told {
-                                told.push_str(&format!("\n{effect:?}"));
+                        let repeats = state_machine.duplicates();
+                        let mut effect_log = runtime::wants_entry(id.index).then(String::new);
+                        let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
+                            if let Some(effect_log) = &mut effect_log {
+                                effect_log.push_str(&format!("\n{effect:?}"));
                             }
                             servers_changed |= effect.changes_servers();
-                            place_of(&effect).into_iter().for_each(runtime::probe);
-                            office.listener.effect(effect);
+                            probe_of(&effect).into_iter().for_each(runtime::probe);
+                            state.listener.effect(effect);
                         });
                         applied.map_err(|e| {
                             io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {e}", id.index))
                         })?;
-                        if let Some(told) = told {
-                            runtime::observe(|| describe_entry(&post_office, &body, &told));
+                        if let Some(effect_log) = effect_log {
+                            runtime::observe(|| describe_entry(&state_machine, &body, &effect_log));
                         }
-                        if post_office.repeats() > repeats {
+                        if state_machine.duplicates() > repeats {
                             runtime::probe("a repeated send got its first outcome");
                         }
                     }
@@ -324,19 +324,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                             runtime::probe("two memberships at once");
                         }
                         let quotas = membership.nodes().find_map(|(_, member)| member.quotas);
-                        runtime::observe(|| describe_founding(post_office.applied(), quotas, &membership));
-                        post_office.founded_by(members_of(&membership), quotas);
-                        office.position.lock().membership = StoredMembership::new(Some(id), membership);
+                        runtime::observe(|| describe_bootstrap(state_machine.applied(), quotas, &membership));
+                        state_machine.bootstrap(members_of(&membership), quotas);
+                        state.applied_state.lock().membership = StoredMembership::new(Some(id), membership);
                         servers_changed = true;
                     }
                 }
-                office.position.lock().id = Some(id);
-                office.listener.applied(&post_office, id);
+                state.applied_state.lock().id = Some(id);
+                state.listener.applied(&state_machine, id);
                 if servers_changed {
-                    runtime::observe(|| office.describe_servers(&post_office, id));
+                    runtime::observe(|| state.describe_servers(&state_machine, id));
                 }
             }
-            runtime::observe(|| Event { kind: "apply", who: None, detail: office.describe(id) });
+            runtime::observe(|| Event { kind: "apply", who: None, detail: state.describe(id) });
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -344,63 +344,64 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<CheckpointBuilder> {
         if !force && self.0.damage().is_some() {
             return None;
         }
-        // A checkpoint that finds no room would end Raft. It is put off instead: the log keeps what it would have had.
-        if force { Some(self.0.cut()) } else { self.0.cut_if_room().await }
+        // Running out of space in a snapshot would stop Raft, so postpone it. The log keeps the entries.
+        if force { Some(self.0.take_delta()) } else { self.0.take_delta_if_space().await }
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        self.0.cut()
+    async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
+        self.0.take_delta()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let SnapshotData::Received(sealed) = snapshot else {
-            // openraft installs the current snapshot at a start if it is ahead of what is applied. Ours is never:
-            // the state machine starts out from it.
+            // At startup openraft installs the current snapshot if it is ahead of the applied state. That never applies
+            // here, because the state is loaded from it.
             return Ok(());
         };
-        let office = self.0.clone();
-        let _writing = office.writing.lock().await;
+        let state = self.0.clone();
+        let _writing = state.writing.lock().await;
         let meta = CheckpointMeta { applied: meta.last_log_id, membership: meta.last_membership.clone() };
         let (meta_id, stored) = (meta.applied, meta.clone());
-        let checkpoint = office.checkpoint.clone();
+        let checkpoint = state.checkpoint.clone();
         let installed = runtime::blocking(move || {
             sealed.install()?;
             load(&checkpoint)
         });
-        let post_office = office.trouble.note(installed.await)?;
-        let mut current = office.post_office.lock();
-        let mut position = office.position.lock();
-        *office.stored.lock() = stored;
-        *current = post_office;
-        *position = Applied { id: meta.applied, membership: meta.membership, generation: position.generation + 1 };
-        drop(position);
-        office.listener.installed(&current, meta_id);
+        let state_machine = state.failure.track(installed.await)?;
+        let mut current = state.state_machine.lock();
+        let mut applied_state = state.applied_state.lock();
+        *state.stored.lock() = stored;
+        *current = state_machine;
+        *applied_state =
+            AppliedState { id: meta.applied, membership: meta.membership, generation: applied_state.generation + 1 };
+        drop(applied_state);
+        state.listener.installed(&current, meta_id);
         if let Some(id) = meta_id {
             runtime::observe(|| Event { kind: "snapshot.installed", who: None, detail: format!("index={}", id.index) });
-            runtime::observe(|| office.describe_servers(&current, id));
+            runtime::observe(|| state.describe_servers(&current, id));
         }
         drop(current);
         runtime::probe("a snapshot installed");
         if let Some(id) = meta_id {
             let detail = format!("index={} term={}", id.index, id.leader_id);
             runtime::observe(|| Event { kind: "install", who: None, detail });
-            runtime::observe(|| Event { kind: "apply", who: None, detail: office.describe(id) });
+            runtime::observe(|| Event { kind: "apply", who: None, detail: state.describe(id) });
         }
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let current = self.0.trouble.note(Office::snapshot_of(&self.0.checkpoint));
-        // On a full disk the file is opened again after a flush found no room: openraft asks again.
-        let given_up = |error: &io::Error| {
-            matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(StorageError::GivenUp))
+        let current = self.0.failure.track(StateStore::snapshot_of(&self.0.checkpoint));
+        // The file is being reopened after a flush ran out of space. openraft will ask again.
+        let is_detached = |error: &io::Error| {
+            matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(StorageError::Detached))
         };
         match current {
-            Err(error) if given_up(&error) || self.0.damage().is_some() => {
+            Err(error) if is_detached(&error) || self.0.damage().is_some() => {
                 runtime::probe("a snapshot asked of a checkpoint that cannot be read");
                 Ok(Some(self.0.missing_snapshot()))
             }
@@ -409,48 +410,54 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Reads a post office out of a checkpoint. Blocks.
+/// Loads the state machine from a checkpoint. Blocks.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`] for damage, and the disk's.
-pub fn load(checkpoint: &Checkpoint) -> io::Result<PostOffice> {
-    // One record after the other: all of them at once may be far larger than memory.
+/// [`io::ErrorKind::InvalidData`] for damage, or any other I/O error.
+pub fn load(checkpoint: &Checkpoint) -> io::Result<StateMachine> {
+    // Stream the records: together they may be far larger than memory.
     let mut failed = None;
     let reader = checkpoint.snapshot()?;
     let records = reader.records(None)?.map_while(|record| record.map_err(|error| failed = Some(error)).ok());
-    let loaded = PostOffice::load(records);
+    let loaded = StateMachine::load(records);
     if let Some(error) = failed {
         return Err(error.into());
     }
-    let mut office = loaded.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-    // A state out of a backup lists no servers. Its first ones are those that found a cluster with it.
+    let mut state = loaded.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+    // A restored state lists no servers, so take them from the bootstrap membership.
     if let Some(meta) = reader.meta()? {
-        office.founded_by(members_of(CheckpointMeta::decode(&meta)?.membership.membership()), None);
+        state.bootstrap(members_of(CheckpointMeta::decode(&meta)?.membership.membership()), None);
     }
-    Ok(office)
+    Ok(state)
 }
 
-/// The rarer of what entries bring about, for whoever watches.
-fn place_of(effect: &Effect<'_>) -> Option<&'static str> {
+/// Returns the coverage probe for a rare effect.
+fn probe_of(effect: &Effect<'_>) -> Option<&'static str> {
     Some(match effect {
-        Effect::Batch { verdict: BatchVerdict::Repeat, .. } => "a batch repeated",
-        Effect::Batch { verdict: BatchVerdict::Gap { .. }, .. } => "a batch after a gap",
-        Effect::Sent { result: Ok(SendOutcome::Refused(SendRefusal::NoSuchClient)), .. } => "a send to nobody refused",
-        Effect::Sent { result: Ok(SendOutcome::Refused(SendRefusal::InboxFull)), .. } => "a full inbox refused a send",
+        Effect::Batch { outcome: BatchOutcome::Duplicate, .. } => "a batch repeated",
+        Effect::Batch { outcome: BatchOutcome::Gap { .. }, .. } => "a batch after a gap",
+        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::NoSuchClient)), .. } => {
+            "a send to nobody refused"
+        }
+        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::InboxFull)), .. } => {
+            "a full inbox refused a send"
+        }
         Effect::Sent { result: Err(SendFailure::Gap { .. }), .. } => "a send after a gap",
-        Effect::Sent { result: Err(SendFailure::StreamClosed), .. } => "a send on a closed stream",
-        Effect::Sent { result: Err(SendFailure::AlreadyAnswered), .. } => "a send whose answer was confirmed",
-        Effect::Sent { result: Err(SendFailure::WindowFull { .. }), .. } => "a full window refused a send",
-        Effect::Answered { answer: Answer::Refused(_), .. } => "a request refused",
-        Effect::Answered { answer: Answer::Enrolled { .. }, .. } => "an incarnation given",
-        Effect::Answered { answer: Answer::Detached, .. } => "a reader detached",
+        Effect::Sent { result: Err(SendFailure::ProducerClosed), .. } => "a send on a closed stream",
+        Effect::Sent { result: Err(SendFailure::AlreadyConfirmed), .. } => "a send whose answer was confirmed",
+        Effect::Sent { result: Err(SendFailure::TooManyInFlight { .. }), .. } => "a full window refused a send",
+        Effect::Responded { response: Response::Rejected(_), .. } => "a request refused",
+        Effect::Responded { response: Response::Joined { .. }, .. } => "an incarnation given",
+        Effect::Responded { response: Response::Detached, .. } => "a reader detached",
         Effect::Fenced { by: Some(_), .. } => "a reader fenced",
         Effect::Fenced { by: None, .. } => "a reader's registration ended",
-        Effect::StreamClosed { .. } => "a stream closed",
+        Effect::ProducerClosed { .. } => "a stream closed",
         Effect::Sent { result: Ok(SendOutcome::Reached { full: 1.., .. }), .. } => "a full inbox was passed over",
         Effect::Sent { result: Ok(SendOutcome::Reached { .. }), .. } => "a message went to many",
-        Effect::Sent { result: Ok(SendOutcome::Refused(SendRefusal::Recipients(_))), .. } => "a recipient was missing",
-        Effect::Delivered { .. } => "a delivered receipt told",
+        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::Recipients(_))), .. } => {
+            "a recipient was missing"
+        }
+        Effect::DeliveryReceipt { .. } => "a delivered receipt told",
         Effect::Withdrawn { dropped: true, .. } => "a message made room for a later one",
         Effect::Withdrawn { .. } => "a message expired",
         Effect::Sent { result: Ok(SendOutcome::Scheduled(_)), .. } => "a message was accepted for later",
@@ -458,36 +465,44 @@ fn place_of(effect: &Effect<'_>) -> Option<&'static str> {
     })
 }
 
-/// The last entry and what came of it, a line for each effect, for whoever watches; and how much there is by then.
-fn describe_entry(office: &PostOffice, entry: &Bytes, told: &str) -> Event {
-    let (index, time, counts) = (office.applied(), office.time().0, describe_counts(office));
-    let detail = format!("index={index} time={time} entry={} {counts}{told}", STANDARD.encode(entry));
+/// Builds an event with the last entry, one line per effect, and the resulting object counts.
+fn describe_entry(state: &StateMachine, entry: &Bytes, effect_log: &str) -> Event {
+    let (index, time, counts) = (state.applied(), state.time().0, describe_counts(state));
+    let detail = format!("index={index} time={time} entry={} {counts}{effect_log}", STANDARD.encode(entry));
     Event { kind: "entry", who: None, detail }
 }
 
-/// How much there is of what has to go some day, and when something is to be done by the clock.
-fn describe_counts(office: &PostOffice) -> String {
-    let due = office.next_due().map_or(u64::MAX, |due| due.0);
-    let Totals { clients, streams, channels, waiting, waiting_bytes, messages, .. } = office.totals();
-    let Totals { tracked, scheduled, expiring, keeping, .. } = office.totals();
+/// Describes the object counts that must eventually drain, and the next timer deadline.
+fn describe_counts(state: &StateMachine) -> String {
+    let due = state.next_due().map_or(u64::MAX, |due| due.0);
+    let Totals {
+        clients,
+        producers: streams,
+        topics: channels,
+        backlog: waiting,
+        backlog_bytes: waiting_bytes,
+        messages,
+        ..
+    } = state.totals();
+    let Totals { tracked, scheduled, expiring, retained_with_ttl: keeping, .. } = state.totals();
     format!(
         "clients={clients} streams={streams} channels={channels} waiting={waiting} bytes={waiting_bytes} \
          messages={messages} tracked={tracked} scheduled={scheduled} expiring={expiring} keeping={keeping} due={due}"
     )
 }
 
-/// Who founds a cluster with what, for whoever watches. `applied`: the last entry that the state has already.
-fn describe_founding(applied: u64, quotas: Option<Quotas>, membership: &Membership) -> Event {
+/// Builds an event with a membership's servers and quotas. `applied` is the state's last applied index.
+fn describe_bootstrap(applied: u64, quotas: Option<Quotas>, membership: &Membership) -> Event {
     let mut detail = format!("applied={applied}");
     if let Some(quotas) = quotas {
         detail.push_str(&format!(" quotas={}", STANDARD.encode(frame::encode(&quotas))));
     }
-    for (incarnation, name, address) in members_of(membership) {
-        detail.push_str(&format!("\n{incarnation} {name} {address}"));
+    for (replica_id, name, address) in members_of(membership) {
+        detail.push_str(&format!("\n{replica_id} {name} {address}"));
     }
     Event { kind: "founded", who: None, detail }
 }
 
-fn members_of(membership: &Membership) -> impl Iterator<Item = (Incarnation, Name, String)> {
-    membership.nodes().map(|(incarnation, member)| (*incarnation, member.name.clone(), member.address.clone()))
+fn members_of(membership: &Membership) -> impl Iterator<Item = (ReplicaId, Name, String)> {
+    membership.nodes().map(|(replica_id, member)| (*replica_id, member.name.clone(), member.address.clone()))
 }

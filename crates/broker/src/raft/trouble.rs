@@ -1,4 +1,5 @@
-//! What the storage said when it failed. openraft passes on a text only, and not every error is told to it.
+//! Records storage errors for the server's shutdown logic. openraft reduces errors to text and does not see all of
+//! them.
 
 use std::io;
 use std::sync::Arc;
@@ -8,97 +9,97 @@ use tokio::sync::Notify;
 
 use restante_storage::{StorageError, is_full};
 
-/// The first error of the disk that the log or the state met, for whoever decides what becomes of the server. Clones
-/// share it.
+/// The first storage error of the WAL or checkpoint. Clones share the same record.
 #[derive(Debug, Clone, Default)]
-pub struct Trouble(Arc<Inner>);
+pub struct StorageFailure(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    first: Mutex<Option<Cause>>,
+    first: Mutex<Option<FailureCause>>,
     checkpoint: Mutex<Option<String>>,
-    noted: Notify,
+    notify: Notify,
 }
 
-/// What the disk did.
+/// The class of a storage failure, with its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cause {
-    /// It gave back something else than was written: the text says what.
+pub enum FailureCause {
+    /// The disk returned different data than was written.
     Damage(String),
-    /// It had no room for what cannot wait: the text says for what.
+    /// The disk was full during a write that cannot be postponed.
     Full(String),
-    /// It failed: the text says at what.
+    /// Any other I/O error.
     Failure(String),
 }
 
-impl Trouble {
-    /// Keeps what went wrong, if something did, and gives the result on.
+impl StorageFailure {
+    /// Records the error in `result`, if any, and returns `result`.
     ///
     /// # Errors
-    /// Those of `result`.
-    pub fn note<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    /// Returns the error of `result` unchanged.
+    pub fn track<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result {
-            self.meet(error);
+            self.record(error);
         }
         result
     }
 
-    /// Keeps an error.
-    pub fn meet(&self, error: &io::Error) {
-        // A snapshot that came out of order is no fault of this disk, and whoever writes to a file that is given up says why.
+    /// Records an error.
+    pub fn record(&self, error: &io::Error) {
+        // These are not faults of this disk. For a detached file, the failed writer reports the real cause.
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<StorageError>());
-        if matches!(inner, Some(StorageError::BadChunk(_) | StorageError::GivenUp | StorageError::NewerFormat { .. })) {
+        if matches!(inner, Some(StorageError::BadChunk(_) | StorageError::Detached | StorageError::NewerFormat { .. }))
+        {
             return;
         }
-        // Nor is it one that somebody else was too slow for it.
-        if matches!(inner, Some(StorageError::TooSlow)) {
+        // A slow snapshot reader is not a disk fault either.
+        if matches!(inner, Some(StorageError::ReaderTooSlow)) {
             return;
         }
         let text = error.to_string();
         if let Some(StorageError::Damaged { .. }) = inner {
             self.0.checkpoint.lock().get_or_insert(text);
-            self.0.noted.notify_one();
+            self.0.notify.notify_one();
             return;
         }
-        // A file that ends before what was written to it is damage, too.
+        // A file shorter than what was written also counts as damage.
         let damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
         let cause = if damage {
-            Cause::Damage(text)
+            FailureCause::Damage(text)
         } else if is_full(error) {
-            Cause::Full(text)
+            FailureCause::Full(text)
         } else {
-            Cause::Failure(text)
+            FailureCause::Failure(text)
         };
         self.0.first.lock().get_or_insert(cause);
-        self.0.noted.notify_one();
+        self.0.notify.notify_one();
     }
 
-    /// Keeps why the state on this disk is not to be relied on, though it is as it was written. That counts as a
-    /// damaged checkpoint.
-    pub fn distrust(&self, reason: &str) {
+    /// Marks the state as unreliable although its checksums match. This is handled like a damaged checkpoint.
+    pub fn mark_untrusted(&self, reason: &str) {
         self.0.checkpoint.lock().get_or_insert_with(|| reason.to_owned());
-        self.0.noted.notify_one();
+        self.0.notify.notify_one();
     }
 
-    /// What was met first, if anything was: why Raft has stopped, if it has.
-    pub fn met(&self) -> Option<Cause> {
+    /// Returns the first recorded failure, which explains why Raft stopped if it did.
+    pub fn cause(&self) -> Option<FailureCause> {
         let first = self.0.first.lock().clone();
-        first.or_else(|| self.checkpoint_damage().map(Cause::Damage))
+        first.or_else(|| self.checkpoint_damage().map(FailureCause::Damage))
     }
 
-    /// Whether the server can only end. It can go on for a while with a damaged checkpoint, since the state is in memory but for bodies that have left it.
-    pub fn is_final(&self) -> bool {
+    /// Returns whether the server must stop. Checkpoint damage is not fatal at once, because all state but evicted
+    /// payloads is in memory.
+    pub fn is_fatal(&self) -> bool {
         self.0.first.lock().is_some()
     }
 
-    /// What was found damaged in the checkpoint, if anything was.
+    /// Returns the damage found in the checkpoint, if any.
     pub fn checkpoint_damage(&self) -> Option<String> {
         self.0.checkpoint.lock().clone()
     }
 
-    /// Waits until something is met. May be dropped and called again.
-    pub async fn noted(&self) {
-        self.0.noted.notified().await;
+    /// Waits until a failure is recorded. Cancel-safe.
+    pub async fn wait(&self) {
+        self.0.notify.notified().await;
     }
 }
 
@@ -107,17 +108,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_error_of_the_disk_counts_and_damage_is_told_from_failure() {
-        let trouble = Trouble::default();
-        assert!(trouble.note(Err::<(), _>(StorageError::BadChunk("out of order").into())).is_err());
-        assert_eq!(trouble.met(), None);
+    fn keeps_first_error_and_classifies_damage() {
+        let failure = StorageFailure::default();
+        assert!(failure.track(Err::<(), _>(StorageError::BadChunk("out of order").into())).is_err());
+        assert_eq!(failure.cause(), None);
         let damage = StorageError::damaged(b"k", "bad");
-        assert!(trouble.note(Err::<(), _>(damage.into())).is_err());
-        assert!(matches!(trouble.met(), Some(Cause::Damage(_))));
-        assert!(!trouble.is_final(), "the state in memory is whole");
-        assert!(trouble.note(Err::<(), _>(io::Error::from(io::ErrorKind::UnexpectedEof))).is_err());
-        assert!(trouble.note(Err::<(), _>(io::Error::other("input/output error"))).is_err());
-        assert!(matches!(trouble.met(), Some(Cause::Damage(_))));
-        assert!(trouble.is_final(), "it is the log's");
+        assert!(failure.track(Err::<(), _>(damage.into())).is_err());
+        assert!(matches!(failure.cause(), Some(FailureCause::Damage(_))));
+        assert!(!failure.is_fatal(), "checkpoint damage is not fatal");
+        assert!(failure.track(Err::<(), _>(io::Error::from(io::ErrorKind::UnexpectedEof))).is_err());
+        assert!(failure.track(Err::<(), _>(io::Error::other("input/output error"))).is_err());
+        assert!(matches!(failure.cause(), Some(FailureCause::Damage(_))));
+        assert!(failure.is_fatal(), "WAL damage is fatal");
     }
 }

@@ -1,4 +1,4 @@
-//! The types that openraft is told to use.
+//! The concrete types used with openraft.
 
 use std::fmt;
 
@@ -8,13 +8,13 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
 use super::async_runtime::RaftRuntime;
-use restante_proto::{Incarnation, Name, Quotas};
+use restante_proto::{Name, Quotas, ReplicaId};
 
-/// openraft's type configuration over the world `W`.
+/// openraft's type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-/// A log entry's payload: an encoded entry of batches ([`restante_proto::batch`]), opaque to Raft.
+/// A log entry's payload: encoded command batches, opaque to Raft.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryBody(pub Bytes);
 
@@ -30,50 +30,50 @@ impl fmt::Display for EntryBody {
     }
 }
 
-/// A member, as the membership lists it under its incarnation.
+/// A server in the Raft membership, keyed by its replica id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The server's name.
     pub name: Name,
-    /// Where others reach it, `host:port`.
+    /// The address that peers connect to, as `host:port`.
     pub address: String,
-    /// The quotas that the cluster begins with. Only founders bring them, in the first membership and each the same ones:
-    /// so they are in force before anything else is.
+    /// The cluster's initial quotas. Set only in the bootstrap membership, identically on every member, so that they
+    /// apply before any command.
     pub quotas: Option<Quotas>,
 }
 
-/// Standard Raft: one leader a term, so a log id is term and index.
-pub type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, Incarnation>;
+/// Standard Raft leader id: one leader per term, so a log id is a term and an index.
+pub type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, ReplicaId>;
 /// A committed leader's id: its term.
 pub type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
-/// A vote.
+/// A Raft vote.
 pub type Vote = openraft::impls::Vote<LeaderId>;
 /// Term and index of an entry.
 pub type LogId = openraft::LogId<CommittedLeaderId>;
-/// The entry that a restored state stands for: none was ever written there, so it has a term before the first.
+/// Returns the log id of a restored state. No entry exists at `index`, so it uses term 0.
 pub fn restored_at(index: u64) -> LogId {
     LogId::new(LeaderId::new(0, 0).to_committed(), index)
 }
 
-/// Who votes and who learns.
-pub type Membership = openraft::Membership<Incarnation, Member>;
-/// A membership and the entry it came with.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Incarnation, Member>;
-/// What an entry holds.
-pub type Payload = EntryPayload<EntryBody, Incarnation, Member>;
+/// The voters and learners.
+pub type Membership = openraft::Membership<ReplicaId, Member>;
+/// A membership and the id of the entry that set it.
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, ReplicaId, Member>;
+/// The payload of a Raft entry.
+pub type Payload = EntryPayload<EntryBody, ReplicaId, Member>;
 /// A log entry.
 pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
-/// What a snapshot is of.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, Incarnation, Member>;
-/// A snapshot.
-pub type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, Incarnation, Member, super::SnapshotData>;
+/// A snapshot's last log id and membership.
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, ReplicaId, Member>;
+/// A Raft snapshot.
+pub type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, ReplicaId, Member, super::SnapshotData>;
 /// The Raft handle.
-pub type Raft = openraft::Raft<TypeConfig, super::StateMachine>;
+pub type Raft = openraft::Raft<TypeConfig, super::StateMachineHandle>;
 
 impl RaftTypeConfig for TypeConfig {
     type D = EntryBody;
     type R = ();
-    type NodeId = Incarnation;
+    type NodeId = ReplicaId;
     type Node = Member;
     type Term = u64;
     type LeaderId = LeaderId;

@@ -1,152 +1,159 @@
-//! What a client asks of its server, and of no log.
+//! Native requests that are answered without a log entry of their own.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Session;
-use crate::node::BARRIER;
+use super::NativeConnection;
+use crate::node::READ_BARRIER_TIMEOUT;
 use crate::{operator, peek, presence, status};
 use restante_proto::client::{Delivery, Reply, Request};
 use restante_proto::limits;
-use restante_proto::{Name, Nonce, Position, Refusal, RegistrationId};
+use restante_proto::{ErrorCode, Name, Offset, RegistrationId, RequestId};
 use restante_runtime as runtime;
-use restante_state::PostOffice;
+use restante_state::StateMachine;
 
-impl Session {
-    pub(super) async fn answer(&self, request: Request) {
-        // A small question of these may have a large answer.
+impl NativeConnection {
+    pub(super) async fn handle(&self, request: Request) {
+        // These requests can have large replies, so reserve memory first.
         let large = match &request {
-            Request::Who { nonce, .. }
-            | Request::Channels { nonce, .. }
-            | Request::Members { nonce, .. }
-            | Request::History { nonce, .. } => Some(*nonce),
+            Request::ListClients { request_id, .. }
+            | Request::ListTopics { request_id, .. }
+            | Request::ListSubscribers { request_id, .. }
+            | Request::ListRetained { request_id, .. } => Some(*request_id),
             _ => None,
         };
-        let mut room = None;
-        if let Some(nonce) = large {
-            let Ok(found) = runtime::timeout(BARRIER, self.node.hub.room_to_answer()).await else {
-                // What its client says next, its acknowledgements too, is not read before this is answered.
-                let reply = Reply::Refused { nonce: Some(nonce), refusal: Refusal::Busy };
-                return self.node.hub.reply(self.id, &reply, &[]);
+        let mut permit = None;
+        if let Some(request_id) = large {
+            let Ok(found) = runtime::timeout(READ_BARRIER_TIMEOUT, self.node.registry.reserve_reply()).await else {
+                // Do not wait longer: the client's later frames, including acks, are not read until this is answered.
+                let reply = Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::Busy };
+                return self.node.registry.reply(self.id, &reply, &[]);
             };
-            room = found;
+            permit = found;
         }
         let reply = match request {
-            Request::Status { nonce, detail } => {
+            Request::Status { request_id, detail } => {
                 let mut status = Box::new(status::of_node(&self.node, detail).await);
-                // Who asks is not told of itself.
+                // Exclude the requesting session.
                 status.sessions = status.sessions.saturating_sub(1);
-                Reply::Status { nonce, status }
+                Reply::Status { request_id, status }
             }
-            Request::Who { nonce, after, limit } => {
-                self.read(nonce, |office| {
-                    let (clients, more) = office.who(after.as_ref(), self.rows(limit));
-                    Ok(Reply::Who { nonce, clients, more })
+            Request::ListClients { request_id, after, limit } => {
+                self.read(request_id, |state| {
+                    let (clients, more) = state.list_clients(after.as_ref(), self.page_size(limit));
+                    Ok(Reply::Clients { request_id, clients, more })
                 })
                 .await
             }
-            Request::AddServer { nonce, .. }
-            | Request::RemoveServer { nonce, .. }
-            | Request::SetDrained { nonce, .. }
-            | Request::TransferLeadership { nonce, .. } => match operator::carry_out(&self.node, request).await {
-                Ok(()) => Reply::Done { nonce },
-                Err(refusal) => Reply::Refused { nonce: Some(nonce), refusal },
+            Request::AddServer { request_id, .. }
+            | Request::RemoveServer { request_id, .. }
+            | Request::SetDrained { request_id, .. }
+            | Request::TransferLeadership { request_id, .. } => match operator::execute(&self.node, request).await {
+                Ok(()) => Reply::Done { request_id },
+                Err(code) => Reply::Rejected { request_id: Some(request_id), error_code: code },
             },
-            Request::Channels { nonce, after, limit } => {
-                self.read(nonce, |office| {
-                    let (channels, more) = office.channels(after.as_ref(), self.rows(limit));
-                    Ok(Reply::Channels { nonce, channels, more })
+            Request::ListTopics { request_id, after, limit } => {
+                self.read(request_id, |state| {
+                    let (topics, more) = state.list_topics(after.as_ref(), self.page_size(limit));
+                    Ok(Reply::Topics { request_id, topics, more })
                 })
                 .await
             }
-            Request::Members { nonce, channel, after, limit } => {
-                self.read(nonce, |office| {
-                    let found = office.members(&channel, after, self.rows(limit));
-                    let (members, more) = found.ok_or(Refusal::NoSuchChannel)?;
-                    Ok(Reply::Members { nonce, members, more })
+            Request::ListSubscribers { request_id, topic, after, limit } => {
+                self.read(request_id, |state| {
+                    let found = state.list_subscribers(&topic, after, self.page_size(limit));
+                    let (subscribers, more) = found.ok_or(ErrorCode::NoSuchTopic)?;
+                    Ok(Reply::Subscribers { request_id, subscribers, more })
                 })
                 .await
             }
-            Request::History { nonce, client, from, limit } => {
-                return self.history(room, nonce, &client, from, limit).await;
+            Request::ListRetained { request_id, client, from, limit } => {
+                return self.reply_retained(permit, request_id, &client, from, limit).await;
             }
-            Request::Inbox { nonce, client } => {
-                self.read(nonce, |office| {
-                    let held = office.registration(&client).zip(office.inbox_settings_of(&client));
-                    let (view, (settings, kept)) = held.ok_or(Refusal::NotRegistered)?;
-                    Ok(Reply::Inbox { nonce, registration: view.registration, settings, kept })
+            Request::Inbox { request_id, client } => {
+                self.read(request_id, |state| {
+                    let held = state.registration(&client).zip(state.inbox_settings_of(&client));
+                    let (view, (settings, retained)) = held.ok_or(ErrorCode::NotRegistered)?;
+                    Ok(Reply::Inbox { request_id, registration: view.registration, settings, retained })
                 })
                 .await
             }
-            // These take long, and the client's other requests are not to wait for it.
-            Request::Presence { nonce, since, wait_ms } => {
+            // These run in the background, so that they do not block the client's other requests.
+            Request::Presence { request_id, since, wait_ms } => {
                 let wait = Duration::from_millis(wait_ms.into());
-                return presence::answer(&self.node, self.id, &self.watching, nonce, since, wait);
+                return presence::answer(&self.node, self.id, &self.presence_polls, request_id, since, wait);
             }
             Request::Backup { .. } | Request::ReadBackup { .. } => {
-                return self.backups.ask(&self.node, self.id, request);
+                return self.backups.submit(&self.node, self.id, request);
             }
-            Request::Hello { .. } | Request::Ping(_) | Request::Hurry | Request::Goodbye => return,
+            Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => return,
         };
-        self.node.hub.reply_within(room, self.id, &reply, &[]);
+        self.node.registry.reply_reserved(permit, self.id, &reply, &[]);
     }
 
-    /// A reply out of the state as of now: what was so before the question is in it.
-    async fn read(&self, nonce: Nonce, read: impl FnOnce(&PostOffice) -> Result<Reply, Refusal>) -> Reply {
-        let reply = match self.barrier().await {
-            Some(()) => read(&self.node.office.post_office.lock()),
-            None => Err(Refusal::NoLeader),
+    /// Builds a reply from a linearizable read of the state.
+    async fn read(&self, request_id: RequestId, read: impl FnOnce(&StateMachine) -> Result<Reply, ErrorCode>) -> Reply {
+        let reply = match self.read_barrier().await {
+            Some(()) => read(&self.node.store.state_machine.lock()),
+            None => Err(ErrorCode::NoLeader),
         };
-        reply.unwrap_or_else(|refusal| Reply::Refused { nonce: Some(nonce), refusal })
+        reply.unwrap_or_else(|code| Reply::Rejected { request_id: Some(request_id), error_code: code })
     }
 
-    /// How many rows one answer lists.
-    fn rows(&self, asked: u32) -> usize {
-        self.node.settings.portions.answer_rows.min(asked as usize)
+    /// Caps a requested page size.
+    fn page_size(&self, requested: u32) -> usize {
+        self.node.settings.batch_limits.response_rows.min(requested as usize)
     }
 
-    /// What an inbox has kept.
-    async fn history(&self, room: peek::Room, nonce: Nonce, client: &Name, from: Position, limit: u32) {
+    /// Replies with a page of an inbox's retained messages.
+    async fn reply_retained(
+        &self,
+        permit: peek::Permit,
+        request_id: RequestId,
+        client: &Name,
+        from: Offset,
+        limit: u32,
+    ) {
         let mut contents = BytesMut::new();
-        let reply = match self.kept(client, from, limit).await {
-            Err(refusal) => Reply::Refused { nonce: Some(nonce), refusal },
+        let reply = match self.read_retained(client, from, limit).await {
+            Err(code) => Reply::Rejected { request_id: Some(request_id), error_code: code },
             Ok((registration, found, more)) => {
                 found.iter().for_each(|(_, content)| contents.extend_from_slice(content));
                 let messages = found.into_iter().map(|(message, _)| message).collect();
-                Reply::History { nonce, registration, messages, more }
+                Reply::Retained { request_id, registration, messages, more }
             }
         };
-        self.node.hub.reply_within(room, self.id, &reply, &contents);
+        self.node.registry.reply_reserved(permit, self.id, &reply, &contents);
     }
 
-    async fn kept(
+    async fn read_retained(
         &self,
         client: &Name,
-        from: Position,
+        from: Offset,
         limit: u32,
-    ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool), Refusal> {
-        let until = runtime::now() + BARRIER;
-        self.barrier().await.ok_or(Refusal::NoLeader)?;
-        let most = (limit.max(1) as usize).min(limits::HTTP_INBOX_MESSAGES_MAX);
-        let bytes = self.node.settings.portions.answer_bytes;
+    ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool), ErrorCode> {
+        let deadline = runtime::now() + READ_BARRIER_TIMEOUT;
+        self.read_barrier().await.ok_or(ErrorCode::NoLeader)?;
+        let max = (limit.max(1) as usize).min(limits::HTTP_INBOX_MESSAGES_MAX);
+        let bytes = self.node.settings.batch_limits.response_bytes;
         loop {
-            let kept = self.node.office.post_office.lock().history(client, from, most, bytes);
-            let (registration, kept, more) = kept.ok_or(Refusal::NotRegistered)?;
-            let is_empty = kept.is_empty();
-            let found = peek::contents(&self.node, kept).await.ok_or(Refusal::Stopping)?;
-            // All of it may be forgotten before it is read. Then others are kept, and an empty page would be taken for the last one.
+            let retained = self.node.store.state_machine.lock().retained(client, from, max, bytes);
+            let (registration, retained, more) = retained.ok_or(ErrorCode::NotRegistered)?;
+            let is_empty = retained.is_empty();
+            let found = peek::load_contents(&self.node, retained).await.ok_or(ErrorCode::Stopping)?;
+            // Retry if the whole page expired while loading, because an empty page would look like the end.
             if is_empty || !found.is_empty() {
                 return Ok((registration, found, more));
             }
-            if runtime::now() >= until {
-                return Err(Refusal::Busy);
+            if runtime::now() >= deadline {
+                return Err(ErrorCode::Busy);
             }
         }
     }
 
-    /// Everything that anybody was told before now is applied here.
-    async fn barrier(&self) -> Option<()> {
-        runtime::timeout(BARRIER, self.node.catch_up()).await.ok()?.ok()
+    /// Waits until every operation acked before now is applied here.
+    async fn read_barrier(&self) -> Option<()> {
+        runtime::timeout(READ_BARRIER_TIMEOUT, self.node.read_barrier()).await.ok()?.ok()
     }
 }

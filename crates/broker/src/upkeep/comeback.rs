@@ -1,33 +1,33 @@
-//! A leader that was started again asks at once whether it may lead again.
+//! A restarted leader campaigns immediately.
 //!
-//! After a power cut nobody leads, and everybody would wait an election timeout to find that out. It is a pre-vote
-//! (Ongaro's dissertation, §9.6), which whoever has a leader refuses: it disturbs no cluster that has gone on. The
-//! others do not ask, so that the votes are not split.
+//! After a power cut this saves an election timeout. It uses a pre-vote (Ongaro's dissertation, §9.6), so it cannot
+//! disturb a cluster that already has a leader. Only the former leader does it, which avoids split votes.
 
 use std::sync::Arc;
 
 use crate::node::Node;
 use restante_runtime as runtime;
 
-/// Asks until a new term has begun, or the usual timeouts are about to do it: the others may take a little longer to
-/// start, or to give up on this server's last life.
-pub(super) async fn come_back(node: Arc<Node>) {
-    // Founders have voted for themselves, too, all of them.
-    let is_new = node.office.applied().0.is_none();
-    if is_new || node.office.post_office.lock().is_drained(&node.me.name) {
+/// Campaigns until a new term starts or the normal election timeout takes over. It retries because peers may start
+/// later or still honour the old lease.
+pub(super) async fn campaign_after_restart(node: Arc<Node>) {
+    // In a new cluster every initial member has voted for itself.
+    let is_new = node.store.applied().0.is_none();
+    if is_new || node.store.state_machine.lock().is_drained(&node.me.name) {
         return;
     }
-    let until = runtime::now() + node.settings.election_timeout.1 + node.settings.heartbeat;
-    let mut found = None;
-    // Not out of the metrics: they tell of an election only when its vote is synced, and asking again would spoil it.
+    let deadline = runtime::now() + node.settings.election_timeout.1 + node.settings.heartbeat;
+    let mut first_term = None;
+    // Read the vote from Raft's state. The metrics show an election only after its vote is synced, and campaigning
+    // again would abort it.
     while let Ok(vote) = node.raft.with_raft_state(|state| state.vote_ref().leader_id).await
-        && vote.voted_for == node.me.incarnation
-        && *found.get_or_insert(vote.term) == vote.term
-        && runtime::now() < until
+        && vote.voted_for == node.me.replica_id
+        && *first_term.get_or_insert(vote.term) == vote.term
+        && runtime::now() < deadline
     {
         runtime::probe("a leader that is back asked for votes");
         let pre_vote = true;
-        // An error says that Raft has stopped, which the node notices by itself.
+        // An error means that Raft has stopped, which the node detects.
         let _ = node.raft.trigger().elect(pre_vote).await;
         runtime::sleep(node.settings.heartbeat / 2).await;
     }

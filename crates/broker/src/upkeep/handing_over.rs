@@ -1,153 +1,153 @@
-//! When a leader lets another server lead by itself: its disk hangs or is full, it is drained, or its checkpoint is
-//! damaged.
+//! Automatic leadership transfer when the leader is drained, or its disk is stalled, full or damaged.
 
 use std::time::Duration;
 
-use crate::disk_watch::DiskWatch;
+use crate::disk_watch::StallDetector;
 use crate::node::Node;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant};
 
-/// A drained server stands for election after a silence of so many longest election timeouts. The others stand after
-/// one to two, and lead before, if they can.
-const LAST_RESORT: u32 = 4;
-/// The first pause before a leader whose disk stays full or damaged tries again to let another one lead.
-const PAUSE: Duration = Duration::from_secs(5);
-/// The longest one.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A drained server campaigns only after this many maximum election timeouts. Other servers campaign after one or two.
+const LAST_RESORT_TIMEOUTS: u32 = 4;
+/// Initial delay between transfers by a leader whose disk stays full or damaged.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+/// Maximum delay between those transfers.
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
-/// A disk that hangs.
+/// Detects a stalled disk and gives up leadership.
 #[derive(Debug, Default)]
-pub(super) struct HangingDisk {
-    watch: DiskWatch,
-    /// When leadership was last handed over for it.
-    handed_over: Option<Instant>,
+pub(super) struct StalledDisk {
+    watch: StallDetector,
+    last_transfer: Option<Instant>,
 }
 
-impl HangingDisk {
-    /// Notes whether it hangs. `round` is the usual time between two looks.
-    pub fn look(&mut self, node: &Node, round: Duration) {
-        let hangs = self.watch.look(node.log.progress(), runtime::now(), round) > node.settings.disk_patience;
-        if hangs != node.health.hangs() {
-            node.health.set_hangs(hangs);
-            if hangs {
-                tracing::error!("the disk does nothing any more: this server leads no more and serves nobody");
+impl StalledDisk {
+    /// Updates the stall flag. `interval` is the usual time between calls.
+    pub fn tick(&mut self, node: &Node, interval: Duration) {
+        let stalled =
+            self.watch.observe(node.log.progress(), runtime::now(), interval) > node.settings.disk_stall_timeout;
+        if stalled != node.health.stalled() {
+            node.health.set_stalled(stalled);
+            if stalled {
+                tracing::error!("disk stalled; this server has stopped leading and serving clients");
             } else {
-                tracing::warn!("the disk answers again");
+                tracing::warn!("disk is responding again");
             }
-            // While Raft waits for the disk, as with a vote, its ticks stay in a queue. When that is full, after some
-            // minutes, Raft would wait for room there that only itself can make: for ever, also when the disk answers
-            // again.
-            node.raft.runtime_config().tick(!hangs);
-            runtime::observe(|| Event { kind: "disk", who: None, detail: format!("hangs={hangs}") });
+            // Stop Raft's ticks during a stall. They queue up while Raft waits for the disk, and a full queue would
+            // deadlock it even after the disk recovers.
+            node.raft.runtime_config().tick(!stalled);
+            runtime::observe(|| Event { kind: "disk", who: None, detail: format!("hangs={stalled}") });
         }
     }
 
-    /// Lets another server lead as long as it hangs, and says whether it does.
-    pub async fn hand_over(&mut self, node: &Node, leads: bool) -> bool {
-        if !node.health.hangs() {
-            self.handed_over = None;
+    /// Transfers leadership if the disk is stalled. Returns whether it is stalled.
+    pub async fn step_down_if_stalled(&mut self, node: &Node, leads: bool) -> bool {
+        if !node.health.stalled() {
+            self.last_transfer = None;
             return false;
         }
-        // Once it has heard of a newer leader, Raft waits for the disk to write that down: what it says of itself is
-        // of before, and it is not to be asked anything all the time.
-        if leads && self.handed_over.is_none_or(|at| runtime::now() > at + node.settings.patience()) {
-            self.handed_over = Some(runtime::now());
-            tracing::warn!("the disk hangs: handing leadership over");
-            node.hand_over().await;
+        // Rate-limit the transfer: Raft blocks on persisting the new leader's vote, so it keeps reporting itself as
+        // leader.
+        if leads && self.last_transfer.is_none_or(|at| runtime::now() > at + node.settings.contact_timeout()) {
+            self.last_transfer = Some(runtime::now());
+            tracing::warn!("disk stalled; transferring leadership");
+            node.transfer_leadership().await;
         }
         true
     }
 }
 
-/// A disk that is full. Another server's may have room.
+/// Gives up leadership when the disk is full, since another server may have space.
 #[derive(Debug, Default)]
 pub(super) struct FullDisk {
-    tries: Tries,
+    backoff: Backoff,
 }
 
 impl FullDisk {
-    /// Lets another server lead, as the leader.
-    pub async fn look(&mut self, node: &Node) {
+    /// Call only on the leader.
+    pub async fn tick(&mut self, node: &Node) {
         let led_since = *node.led_since.lock();
         let settled = led_since.is_some_and(|since| runtime::now() > since + node.settings.election_timeout.1);
-        if settled && self.tries.again(node.log.disk_full(), runtime::now()) {
+        if settled && self.backoff.should_retry(node.log.disk_full(), runtime::now()) {
             runtime::probe("leadership handed over for a full disk");
-            tracing::warn!("the disk is full: handing leadership over");
-            node.hand_over().await;
+            tracing::warn!("disk full; transferring leadership");
+            node.transfer_leadership().await;
         }
     }
 }
 
-/// What a drained server does about it, and one whose checkpoint is damaged: it has the state in memory, but cannot
-/// send it to another server, nor deliver what has left memory.
+/// Keeps a drained server from leading or serving. A server with a damaged checkpoint is treated the same, because it
+/// can neither send snapshots nor deliver evicted payloads.
 pub(super) struct Drain {
-    /// When upkeep began: a server that has only just started has not been waiting for a leader yet.
-    begun: Instant,
-    /// When leadership was last handed over for it.
-    handed_over: Option<Instant>,
-    /// When it may be tried again with a damaged checkpoint: the other one may be no better off, and nobody here knows
-    /// its disk.
-    tries: Tries,
-    /// It leads although it is drained.
+    /// When maintenance started. The wait for a leader is measured from here at the earliest.
+    started: Instant,
+    last_transfer: Option<Instant>,
+    /// Backoff for transfers due to damage, since the successor may be damaged too.
+    backoff: Backoff,
+    /// Whether this server leads despite being drained.
     last_resort: bool,
 }
 
 impl Drain {
-    /// Nothing was done about it yet.
     pub fn new() -> Self {
-        Self { begun: runtime::now(), handed_over: None, tries: Tries::default(), last_resort: false }
+        Self { started: runtime::now(), last_transfer: None, backoff: Backoff::default(), last_resort: false }
     }
 
-    /// Keeps a drained server from leading, and says whether it is to serve nobody. It leads only while no other could,
-    /// and whoever leads serves: draining must not cost the cluster its service.
-    pub async fn look(&mut self, node: &Node) -> bool {
+    /// Returns whether this server should stop serving clients. A drained server still leads and serves if no other
+    /// can, so that draining never causes an outage.
+    pub async fn tick(&mut self, node: &Node) -> bool {
         let longest = node.settings.election_timeout.1;
-        let damaged = node.office.damage().is_some();
-        let drained = damaged || node.office.post_office.lock().is_drained(&node.me.name);
-        let heard = node.heard.last().map_or(self.begun, |at| at.max(self.begun));
-        // The others get a long start when there is no leader. They may all be down, or lack what this one has.
-        let stands = !drained || runtime::now().saturating_duration_since(heard) > longest * LAST_RESORT;
-        node.raft.runtime_config().elect(stands);
+        let damaged = node.store.damage().is_some();
+        let drained = damaged || node.store.state_machine.lock().is_drained(&node.me.name);
+        let heard = node.leader_contact.last().map_or(self.started, |at| at.max(self.started));
+        // Give the other servers a head start, but campaign eventually: they may all be down or behind.
+        let may_campaign = !drained || runtime::now().saturating_duration_since(heard) > longest * LAST_RESORT_TIMEOUTS;
+        node.raft.runtime_config().elect(may_campaign);
         if !drained || !node.raft.is_leader() {
             self.last_resort = false;
             return drained;
         }
-        // Who has been asked needs a moment; one that cannot after all is asked again, or another one.
-        let asked = self.handed_over.is_some_and(|at| runtime::now() <= at + longest * LAST_RESORT);
-        if !asked && node.ready_besides(&node.me.name) > 0 && (!damaged || self.tries.again(true, runtime::now())) {
-            self.handed_over = Some(runtime::now());
-            tracing::info!("this server is drained or damaged: handing leadership over");
-            node.hand_over().await;
-        } else if !asked && !self.last_resort {
+        // Give a pending transfer time to complete before trying again.
+        let transfer_pending =
+            self.last_transfer.is_some_and(|at| runtime::now() <= at + longest * LAST_RESORT_TIMEOUTS);
+        if !transfer_pending
+            && node.ready_voters_except(&node.me.name) > 0
+            && (!damaged || self.backoff.should_retry(true, runtime::now()))
+        {
+            self.last_transfer = Some(runtime::now());
+            tracing::info!("this server is drained or damaged; transferring leadership");
+            node.transfer_leadership().await;
+        } else if !transfer_pending && !self.last_resort {
             self.last_resort = true;
             runtime::probe("a drained leader serves, since nobody else could");
-            tracing::warn!("this server is drained or damaged, but leads and serves: no other one could");
+            tracing::warn!(
+                "this server is drained or damaged, but keeps leading and serving because no other server can"
+            );
         }
         false
     }
 }
 
-/// When a leader whose disk is full or damaged hands over. Another one may be no better off, and each election takes
-/// some of the room that is left, so that it is tried again after longer and longer pauses.
+/// Exponential backoff for leadership transfers. The successor may be no better off, and every election uses disk
+/// space.
 #[derive(Debug, Default)]
-struct Tries {
-    /// Not before, and the pause after the next time.
+struct Backoff {
+    /// The earliest next attempt, and the delay that follows it.
     next: Option<(Instant, Duration)>,
 }
 
-impl Tries {
-    /// Whether it is tried now, as long as the disk is `bad`.
-    fn again(&mut self, bad: bool, now: Instant) -> bool {
+impl Backoff {
+    /// Whether to attempt a transfer now. Resets when the disk is no longer `bad`.
+    fn should_retry(&mut self, bad: bool, now: Instant) -> bool {
         if !bad {
             self.next = None;
             return false;
         }
-        let (due, pause) = self.next.unwrap_or((now, PAUSE));
+        let (due, pause) = self.next.unwrap_or((now, BACKOFF_MIN));
         if now < due {
             return false;
         }
-        self.next = Some((now + pause, (pause * 2).min(PAUSE_MAX)));
+        self.next = Some((now + pause, (pause * 2).min(BACKOFF_MAX)));
         true
     }
 }
@@ -157,18 +157,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_lets_others_lead_less_and_less_often_until_it_has_room() {
+    fn backoff_doubles_until_the_disk_recovers() {
         let begin = runtime::now();
         let after = |seconds| begin + Duration::from_secs(seconds);
-        let mut full = Tries::default();
-        assert!(!full.again(false, begin));
-        assert!(full.again(true, begin));
-        assert!(!full.again(true, after(4)));
-        assert!(full.again(true, after(5)));
-        assert!(!full.again(true, after(14)));
-        assert!(full.again(true, after(15)));
-        assert!(!full.again(false, after(16)));
-        assert!(full.again(true, after(17)), "it was emptied, and is full anew");
-        (0..20).for_each(|n| assert!(full.again(true, after(1000 + n * 300))));
+        let mut full = Backoff::default();
+        assert!(!full.should_retry(false, begin));
+        assert!(full.should_retry(true, begin));
+        assert!(!full.should_retry(true, after(4)));
+        assert!(full.should_retry(true, after(5)));
+        assert!(!full.should_retry(true, after(14)));
+        assert!(full.should_retry(true, after(15)));
+        assert!(!full.should_retry(false, after(16)));
+        assert!(full.should_retry(true, after(17)), "the backoff was reset");
+        (0..20).for_each(|n| assert!(full.should_retry(true, after(1000 + n * 300))));
     }
 }

@@ -1,4 +1,4 @@
-//! Whether this server is in touch with the leader. If not, it serves nobody.
+//! Stops serving clients while this server has no working contact with a leader.
 
 use std::time::Duration;
 
@@ -6,39 +6,37 @@ use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 
 use crate::node::Node;
-use restante_proto::Refusal;
+use restante_proto::ErrorCode;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-/// A leader whose entries were refused for want of room tries again within this time.
-const REFUSED: Duration = Duration::from_secs(2);
-/// The least time after which a follower that applies what is committed too late counts as out of touch. A disk may
-/// well take a second for a sync while others write to it.
-const LATE: Duration = Duration::from_secs(2);
-/// The least time after which a home counts as out of touch that hears the leader and does not reach it. It may have to
-/// look for it at several addresses.
-const OUT_OF_REACH: Duration = Duration::from_secs(4);
+/// A rejected append counts as current for this long. The leader retries within it.
+const APPEND_REJECTED_WINDOW: Duration = Duration::from_secs(2);
+/// Minimum apply lag that counts as lost contact. A single fsync can take a second on a busy disk.
+const APPLY_LAG_MIN: Duration = Duration::from_secs(2);
+/// Minimum time that the leader must be unreachable, while its heartbeats still arrive, to count as lost contact.
+/// Several addresses may have to be tried.
+const UNREACHABLE_MIN: Duration = Duration::from_secs(4);
 
-/// A home that has not heard of a leader for too long may be behind without knowing: it delivers nothing more and sends
-/// its clients elsewhere. So does one whose disk hangs, is too slow, or has no room for a leader's entries: it hears
-/// the leader, and falls behind none the less; and one that hears the leader and finds no way to it.
+/// Redirects clients when this server's state may be stale: it hears no leader, cannot connect to the leader, or has a
+/// disk that is stalled, full or too slow.
 #[derive(Debug, Default)]
-pub(super) struct Touch {
-    /// When it last heard of a leader, or a majority answered it. Kept over a change of leader: who led until now has
-    /// heard of no leader for long, and who leads since now has not yet had an answer.
+pub(super) struct ContactMonitor {
+    /// The last contact with a leader or, as leader, with a quorum. Kept across leader changes, because the new role's
+    /// own timestamp is stale at first.
     last: Option<Instant>,
     lag: Lag,
-    alone: Alone,
+    isolation: Isolation,
 }
 
-impl Touch {
-    /// Serves clients or sends them elsewhere, also if this server `idles` for another reason.
-    pub fn look(&mut self, node: &Node, idles: bool) {
-        let patience = node.settings.patience();
-        let (acknowledged, alone, leads) = {
+impl ContactMonitor {
+    /// Updates the server's availability. `is_draining` also stops it from serving.
+    pub fn tick(&mut self, node: &Node, is_draining: bool) {
+        let timeout = node.settings.contact_timeout();
+        let (acked, alone, leads) = {
             let metrics = node.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let leads = metrics.current_leader == Some(node.me.incarnation);
+            let leads = metrics.current_leader == Some(node.me.replica_id);
             let voters = metrics.membership_config.membership().voter_ids().count();
             (
                 metrics.last_quorum_acked.filter(|_| leads).map(|at| runtime::now() - at.elapsed()),
@@ -46,68 +44,69 @@ impl Touch {
                 leads,
             )
         };
-        self.last = self.last.max(node.heard.last()).max(acknowledged).max(alone.then(runtime::now));
-        let in_touch = self.last.is_some_and(|at| runtime::now().saturating_duration_since(at) <= patience);
-        let is_alone = self.alone.is_for_long(leads && !in_touch, runtime::now(), patience.max(LATE));
-        node.raft.runtime_config().heartbeat(!is_alone);
-        let left_behind =
-            node.health.refused().is_some_and(|at| runtime::now().saturating_duration_since(at) <= REFUSED);
-        let committed = node.heard.committed();
-        let applied = if leads { committed } else { node.office.applied().0.map_or(0, |id| id.index) };
-        let late = self.lag.is_late(committed, applied, runtime::now(), patience.max(LATE));
-        // While it leads, the way to the leader before means nothing.
-        let lost_way = node.heard.out_of_reach().filter(|_| !leads);
-        let lost_way =
-            lost_way.is_some_and(|since| runtime::now().saturating_duration_since(since) > patience.max(OUT_OF_REACH));
-        let in_touch = in_touch && !left_behind && !late && !lost_way && !node.health.hangs();
-        let closed = node.hub.lock().closed_for.clone();
-        let close_for = match (in_touch, idles) {
-            (false, _) => Some(Refusal::NoLeader),
-            (true, true) => Some(Refusal::Drained),
+        self.last = self.last.max(node.leader_contact.last()).max(acked).max(alone.then(runtime::now));
+        let in_contact = self.last.is_some_and(|at| runtime::now().saturating_duration_since(at) <= timeout);
+        let is_isolated = self.isolation.has_lasted(leads && !in_contact, runtime::now(), timeout.max(APPLY_LAG_MIN));
+        node.raft.runtime_config().heartbeat(!is_isolated);
+        let append_rejected = node
+            .health
+            .append_rejected_at()
+            .is_some_and(|at| runtime::now().saturating_duration_since(at) <= APPEND_REJECTED_WINDOW);
+        let committed = node.leader_contact.committed();
+        let applied = if leads { committed } else { node.store.applied().0.map_or(0, |id| id.index) };
+        let late = self.lag.is_late(committed, applied, runtime::now(), timeout.max(APPLY_LAG_MIN));
+        // The reachability of the previous leader is irrelevant while this server leads.
+        let leader_unreachable = node.leader_contact.unreachable_since().filter(|_| !leads);
+        let leader_unreachable = leader_unreachable
+            .is_some_and(|since| runtime::now().saturating_duration_since(since) > timeout.max(UNREACHABLE_MIN));
+        let in_contact = in_contact && !append_rejected && !late && !leader_unreachable && !node.health.stalled();
+        let current = node.registry.lock().unavailable.clone();
+        let reason = match (in_contact, is_draining) {
+            (false, _) => Some(ErrorCode::NoLeader),
+            (true, true) => Some(ErrorCode::Drained),
             (true, false) => None,
         };
-        // A server that stops does so for good.
-        if closed == close_for || closed == Some(Refusal::Stopping) {
+        // Shutdown is final.
+        if current == reason || current == Some(ErrorCode::Stopping) {
             return;
         }
-        match &close_for {
-            None if closed == Some(Refusal::Drained) => tracing::info!("serving clients again"),
+        match &reason {
+            None if current == Some(ErrorCode::Drained) => tracing::info!("serving clients again"),
             None => runtime::probe("a home in touch again"),
-            Some(Refusal::Drained) => {
+            Some(ErrorCode::Drained) => {
                 runtime::probe("a home drained");
-                tracing::info!("this server is drained or damaged: clients are sent elsewhere");
+                tracing::info!("this server is drained or damaged; redirecting clients");
             }
             Some(_) => {
                 runtime::probe("a home out of touch");
                 tracing::warn!(
-                    left_behind,
+                    append_rejected,
                     late,
-                    lost_way,
-                    hangs = node.health.hangs(),
-                    "out of touch with the leader, behind it, or without a disk: clients are sent elsewhere"
+                    leader_unreachable,
+                    hangs = node.health.stalled(),
+                    "lost contact with the leader, fell behind, or the disk stalled; redirecting clients"
                 );
             }
         }
-        node.hub.close_for(close_for);
+        node.registry.set_unavailable(reason);
     }
 }
 
-/// How long a follower takes to apply what it was told is committed. With a slow disk it hears the leader, and falls
-/// behind none the less.
+/// Tracks how long a follower takes to apply committed entries.
 #[derive(Debug, Default)]
 struct Lag {
-    /// An index that was committed, and when that was heard.
+    /// A commit index and when it was learned.
     target: Option<(u64, Instant)>,
     late: bool,
 }
 
 impl Lag {
-    /// Whether it takes longer than `patience`, or did so the last time that it got there.
-    fn is_late(&mut self, committed: u64, applied: u64, now: Instant, patience: Duration) -> bool {
+    /// Whether reaching the current target, or the previous one, took longer than `timeout`.
+    fn is_late(&mut self, committed: u64, applied: u64, now: Instant, timeout: Duration) -> bool {
         match self.target {
-            Some((target, since)) if applied < target => self.late |= now.saturating_duration_since(since) > patience,
+            Some((target, since)) if applied < target => self.late |= now.saturating_duration_since(since) > timeout,
             reached => {
-                self.late &= reached.is_some_and(|(_, since)| now.saturating_duration_since(since) > patience);
+                self.late &= reached.is_some_and(|(_, since)| now.saturating_duration_since(since) > timeout);
                 self.target = (applied < committed).then_some((committed, now));
             }
         }
@@ -115,18 +114,19 @@ impl Lag {
     }
 }
 
-/// A leader whom no majority answers. After a while it falls silent. Whoever hears it serves clients in vain, and votes
-/// for nobody else: a majority that needs that vote would have no leader.
+/// Tracks how long a leader has been without a quorum. It eventually stops sending heartbeats, because followers that
+/// hear it keep serving in vain and refuse to vote for another server.
 #[derive(Debug, Default)]
-struct Alone {
+struct Isolation {
     since: Option<Instant>,
 }
 
-impl Alone {
-    /// Whether it has been so for longer than `patience`. A time in which this server stood still does not count.
-    fn is_for_long(&mut self, cut_off: bool, now: Instant, patience: Duration) -> bool {
-        self.since = if cut_off { self.since.or(Some(now)) } else { None };
-        self.since.is_some_and(|since| now.saturating_duration_since(since) > patience)
+impl Isolation {
+    /// Whether isolation has lasted longer than `timeout`, counted from its first observation so that a process pause
+    /// is excluded.
+    fn has_lasted(&mut self, isolated: bool, now: Instant, timeout: Duration) -> bool {
+        self.since = if isolated { self.since.or(Some(now)) } else { None };
+        self.since.is_some_and(|since| now.saturating_duration_since(since) > timeout)
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_is_late_until_it_has_caught_up_in_time() {
+    fn follower_is_late_until_it_catches_up_in_time() {
         let begin = runtime::now();
         let mut lag = Lag::default();
         let mut is_late = |seconds, committed, applied| {
@@ -143,26 +143,26 @@ mod tests {
         };
         assert!(!is_late(0, 10, 10));
         assert!(!is_late(1, 20, 10));
-        assert!(!is_late(4, 30, 19), "it has three seconds");
+        assert!(!is_late(4, 30, 19), "within the three-second timeout");
         assert!(is_late(5, 40, 19));
-        assert!(is_late(6, 40, 20), "it has come to 20 too late, and 40 is the next");
+        assert!(is_late(6, 40, 20), "reached 20 too late; the next target is 40");
         assert!(is_late(8, 50, 39));
-        assert!(!is_late(9, 50, 40), "that took no longer than it may");
+        assert!(!is_late(9, 50, 40), "reached 40 in time");
         assert!(!is_late(10, 50, 50));
-        assert!(!is_late(99, 51, 50), "nothing was to be applied until now");
+        assert!(!is_late(99, 51, 50), "nothing was pending until now");
         assert!(!is_late(102, 51, 50));
         assert!(is_late(103, 51, 50));
-        assert!(is_late(104, 51, 51), "the last time it was late");
+        assert!(is_late(104, 51, 51), "the previous target was reached late");
         assert!(!is_late(105, 51, 51));
     }
 
     #[test]
-    fn a_leader_is_alone_for_long_only_while_it_is_awake() {
+    fn process_pause_does_not_count_as_isolation() {
         let begin = runtime::now();
-        let (mut alone, patience) = (Alone::default(), Duration::from_secs(2));
-        let mut long = |cut_off, seconds| alone.is_for_long(cut_off, begin + Duration::from_secs(seconds), patience);
+        let (mut alone, timeout) = (Isolation::default(), Duration::from_secs(2));
+        let mut long = |isolated, seconds| alone.has_lasted(isolated, begin + Duration::from_secs(seconds), timeout);
         assert!(!long(false, 0));
-        assert!(!long(true, 99), "it stood still, and the others may answer in a moment");
+        assert!(!long(true, 99), "the process was paused");
         assert!(!long(true, 101));
         assert!(long(true, 102));
         assert!(!long(false, 103));

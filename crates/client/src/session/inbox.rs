@@ -1,4 +1,4 @@
-//! One inbox that is read: what was delivered, what the application has, what it acknowledged.
+//! The state of one consumer: delivered, taken and acked offsets.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use super::ranges::Ranges;
 use crate::{Delivery, Error};
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::{Epoch, Name, Position, RegistrationId};
+use restante_proto::{Epoch, Name, Offset, RegistrationId};
 
-/// Where a reader is in its life.
+/// A consumer's lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// A request to attach waits, for the first time or again after the connection died.
+    /// An `Attach` is outstanding, initially or after a reconnect.
     Attaching,
-    /// It reads, at its epoch.
+    /// Receiving messages.
     Attached,
-    /// A request to detach waits.
+    /// A `Detach` is outstanding.
     Detaching,
-    /// It reads no more.
+    /// Detached, fenced or failed.
     Ended,
 }
 
-/// Acknowledgements whose durability somebody waits for.
+/// A caller waiting for acks to become durable.
 #[derive(Debug)]
 pub(super) struct Flush {
     pub(super) token: Token,
@@ -33,55 +33,55 @@ pub(super) struct Flush {
     pub(super) deadline: Duration,
 }
 
-/// See the module. Positions: `floor <= sent <= acknowledged <= handed <= delivered`.
+/// One consumer. Invariant: `ack_floor <= sent <= acked <= taken <= delivered`.
 #[derive(Debug)]
-pub(super) struct Inbox {
+pub(super) struct ConsumerState {
     pub(super) name: Name,
-    pub(super) window: u32,
+    pub(super) prefetch: u32,
     pub(super) state: State,
-    /// Known once it was attached for the first time.
+    /// Known after the first attach.
     pub(super) registration: Option<RegistrationId>,
-    /// The epoch it has, or at first the one it expects to follow.
+    /// The consumer's epoch. Before the first attach, the epoch it expects to replace.
     pub(super) epoch: Epoch,
-    /// Attempts to attach that found another epoch.
+    /// Attach attempts rejected because the epoch had changed.
     pub(super) attempts: u32,
-    /// It is attached on this very connection.
+    /// The consumer is attached on the current connection.
     pub(super) live: bool,
-    /// What the application has not taken yet: never more than the window, since the server waits for room.
+    /// Messages the application has not taken yet. Bounded by the prefetch.
     pub(super) queue: VecDeque<Delivery>,
-    /// The last position that was delivered: what comes at or below it is a repeat.
+    /// The highest offset received. Deliveries at or below it are duplicates.
     pub(super) delivered: u64,
-    /// The last position that the application took.
-    pub(super) handed: u64,
-    /// The application acknowledged everything up to here, and `ranges` above.
-    pub(super) acknowledged: u64,
+    /// The highest offset the application has taken.
+    pub(super) taken: u64,
+    /// The application has acked everything up to this offset, plus `ranges` above it.
+    pub(super) acked: u64,
     pub(super) ranges: Ranges,
-    /// What of it was sent on this connection: everything up to here, and `ranges` without `unsent`.
+    /// Acks sent on this connection: everything up to this offset, plus `ranges` minus `unsent`.
     pub(super) sent: u64,
     pub(super) unsent: Ranges,
-    /// What of it is durable.
-    pub(super) floor: u64,
-    /// Since when an acknowledgement is held back for others to join it.
+    /// Acks are durable up to this offset.
+    pub(super) ack_floor: u64,
+    /// When the pending ack started lingering.
     pub(super) held_since: Option<Duration>,
-    /// It is in the queue of inboxes with something to send.
+    /// The consumer is in the transmit queue.
     pub(super) ready: bool,
     pub(super) flushes: Vec<Flush>,
-    /// The server is to be told that somebody waits.
-    pub(super) hurry: bool,
-    /// Why it ended, until the application was told.
+    /// A `Flush` request must be sent, so that the server commits the acks without lingering.
+    pub(super) request_flush: bool,
+    /// Why the consumer ended, until the application has seen the error.
     pub(super) error: Option<Error>,
-    /// The application wants it detached; the token is that of whoever waits for it.
+    /// `Some` once the application has asked to detach, with the token of the waiting future if there is one.
     pub(super) closing: Option<Option<Token>>,
 }
 
-/// The longest that an acknowledgement waits for the one before to be durable, so that others join it.
-pub(super) const HOLD: Duration = Duration::from_millis(50);
+/// Maximum time an ack is held back for coalescing while an earlier ack is in flight.
+pub(super) const ACK_LINGER: Duration = Duration::from_millis(50);
 
-impl Inbox {
-    pub(super) fn new(name: Name, window: u32) -> Self {
+impl ConsumerState {
+    pub(super) fn new(name: Name, prefetch: u32) -> Self {
         Self {
             name,
-            window,
+            prefetch,
             state: State::Attaching,
             registration: None,
             epoch: Epoch(0),
@@ -89,116 +89,116 @@ impl Inbox {
             live: false,
             queue: VecDeque::new(),
             delivered: 0,
-            handed: 0,
-            acknowledged: 0,
+            taken: 0,
+            acked: 0,
             ranges: Ranges::default(),
             sent: 0,
             unsent: Ranges::default(),
-            floor: 0,
+            ack_floor: 0,
             held_since: None,
             ready: false,
             flushes: Vec::new(),
-            hurry: false,
+            request_flush: false,
             error: None,
             closing: None,
         }
     }
 
-    /// It reads on this connection now.
-    pub(super) fn attach(&mut self, registration: RegistrationId, epoch: Epoch, acknowledged: u64) {
+    /// Marks the consumer as attached on the current connection.
+    pub(super) fn attach(&mut self, registration: RegistrationId, epoch: Epoch, acked: u64) {
         self.registration = Some(registration);
         self.epoch = epoch;
         self.state = State::Attached;
         self.live = true;
         self.attempts = 0;
-        self.rise(acknowledged);
-        self.handed = self.handed.max(acknowledged);
-        // The server delivers again what is not acknowledged. What of it the application has not taken may have been withdrawn
-        // meanwhile, which was told to nobody.
+        self.raise_ack_floor(acked);
+        self.taken = self.taken.max(acked);
+        // Discard the queue: the server redelivers all unacked messages, and queued ones may have been withdrawn while
+        // disconnected.
         self.queue.clear();
-        self.delivered = self.handed;
+        self.delivered = self.taken;
     }
 
-    /// Everything up to `floor` is durable.
-    pub(super) fn rise(&mut self, floor: u64) {
-        self.floor = self.floor.max(floor);
-        self.acknowledge_up_to(self.floor);
-        self.sent = self.sent.max(self.floor);
+    /// Records that acks are durable up to `ack_floor`.
+    pub(super) fn raise_ack_floor(&mut self, ack_floor: u64) {
+        self.ack_floor = self.ack_floor.max(ack_floor);
+        self.ack_up_to(self.ack_floor);
+        self.sent = self.sent.max(self.ack_floor);
     }
 
-    /// The application acknowledges everything up to `position`.
-    pub(super) fn acknowledge_up_to(&mut self, position: u64) {
-        self.acknowledged = self.acknowledged.max(position);
-        self.ranges.remove_up_to(self.acknowledged);
-        self.join();
+    /// Records a cumulative ack.
+    pub(super) fn ack_up_to(&mut self, offset: u64) {
+        self.acked = self.acked.max(offset);
+        self.ranges.remove_up_to(self.acked);
+        self.merge_ranges();
     }
 
-    /// The application acknowledges one position.
-    pub(super) fn acknowledge_one(&mut self, position: u64) {
-        if position > self.acknowledged {
-            self.ranges.insert(position, position);
-            self.unsent.insert(position, position);
-            self.join();
+    /// Records an ack of a single offset.
+    pub(super) fn ack_one(&mut self, offset: u64) {
+        if offset > self.acked {
+            self.ranges.insert(offset, offset);
+            self.unsent.insert(offset, offset);
+            self.merge_ranges();
         }
     }
 
-    /// A range that begins where the cumulative acknowledgement ends becomes part of it.
-    fn join(&mut self) {
-        while let Some(end) = self.ranges.take_at(self.acknowledged + 1) {
-            self.acknowledged = end;
+    /// Merges ranges adjacent to the cumulative ack into it.
+    fn merge_ranges(&mut self) {
+        while let Some(end) = self.ranges.take_at(self.acked + 1) {
+            self.acked = end;
         }
-        self.unsent.remove_up_to(self.acknowledged);
+        self.unsent.remove_up_to(self.acked);
     }
 
-    /// Whether it has acknowledgements that were not sent on this connection.
-    pub(super) fn is_behind(&self) -> bool {
-        self.live && (self.acknowledged > self.sent || !self.unsent.is_empty())
+    /// Whether there are acks not yet sent on this connection.
+    pub(super) fn has_unsent_acks(&self) -> bool {
+        self.live && (self.acked > self.sent || !self.unsent.is_empty())
     }
 
-    /// Whether the next acknowledgement waits. While one is on its way it does, so that others join it and the log is
-    /// spared; but not if that could starve the reader, nor if somebody waits for it.
-    pub(super) fn may_wait(&self, now: Duration) -> bool {
+    /// Whether to hold back the next ack. Acks are coalesced while one is in flight to save log entries, unless a
+    /// caller is waiting or the prefetch could run out.
+    pub(super) fn should_linger(&self, now: Duration) -> bool {
         let urgent = !self.flushes.is_empty() || self.closing.is_some();
-        let waited = self.held_since.is_some_and(|since| since + HOLD <= now);
-        let on_its_way = self.sent > self.floor;
-        let many = self.acknowledged - self.sent >= u64::from(self.window / 4).max(1);
-        on_its_way && !(urgent || waited || many)
+        let waited = self.held_since.is_some_and(|since| since + ACK_LINGER <= now);
+        let in_flight = self.sent > self.ack_floor;
+        let many = self.acked - self.sent >= u64::from(self.prefetch / 4).max(1);
+        in_flight && !(urgent || waited || many)
     }
 
-    /// Appends the acknowledgements that were not sent yet.
+    /// Appends the unsent acks to `out`.
     pub(super) fn transmit(&mut self, out: &mut BytesMut) {
         let Some(registration) = self.registration else { return };
         loop {
-            let ranges = self.unsent.take(limits::ACKNOWLEDGE_RANGES_MAX);
-            Command::Acknowledge {
+            let ranges = self.unsent.take(limits::ACK_RANGES_MAX);
+            Command::Ack {
                 registration,
                 epoch: self.epoch,
-                up_to: Position(self.acknowledged),
-                ranges: ranges.into_iter().map(|(low, high)| (Position(low), Position(high))).collect(),
+                up_to: Offset(self.acked),
+                ranges: ranges.into_iter().map(|(low, high)| (Offset(low), Offset(high))).collect(),
             }
             .put(out, &[]);
             if self.unsent.is_empty() {
                 break;
             }
         }
-        self.sent = self.acknowledged;
+        self.sent = self.acked;
         self.held_since = None;
     }
 
-    /// The connection is gone: what was sent on it and is not durable may be lost.
-    pub(super) fn unlink(&mut self) {
+    /// Marks all non-durable acks as unsent, since they may have been lost with the connection.
+    pub(super) fn on_disconnect(&mut self) {
         self.live = false;
-        self.sent = self.floor;
+        self.sent = self.ack_floor;
         self.unsent = self.ranges.clone();
-        self.hurry = !self.flushes.is_empty();
+        self.request_flush = !self.flushes.is_empty();
     }
 
-    /// It reads no more, for this reason.
+    /// Ends the consumer, with an error for the application if there is one.
     pub(super) fn end(&mut self, error: Option<Error>) {
         self.state = State::Ended;
         self.live = false;
         self.error = error;
-        // Whoever reads now gets these: they are not ours to hand out any more.
+        // Queued messages now belong to the next consumer and must not reach the application.
         self.queue.clear();
         self.ranges.clear();
         self.unsent.clear();

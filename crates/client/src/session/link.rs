@@ -1,28 +1,28 @@
-//! The connection: greeting, silence, and moving to another server.
+//! The connection lifecycle: handshake, heartbeats and failover.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::pace::Pace;
+use super::pace::BandwidthEstimate;
 use super::servers::Servers;
 use super::{Error, Output, Session};
 use crate::ClientSettings;
 use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, Name, Refusal, ServerAddress, frame};
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, ErrorCode, Name, ServerAddress, frame};
 
 #[derive(Debug)]
 enum Phase {
-    /// No connection; the next attempt is made then.
+    /// Disconnected until the next attempt at `at`.
     Waiting { at: Duration },
-    /// The driver opens one.
+    /// The driver is opening a connection.
     Connecting { deadline: Duration },
-    /// It is open, Hello is sent, Welcome is awaited.
-    Greeting { deadline: Duration },
-    /// Attached.
+    /// `Hello` was sent, and `Welcome` is outstanding.
+    Handshake { deadline: Duration },
+    /// The handshake is complete.
     Up { since: Duration, server: ServerAddress },
-    /// Nothing more happens.
-    Over,
+    /// The session has ended.
+    Closed,
 }
 
 /// The connection's state.
@@ -31,29 +31,29 @@ pub(super) struct Link {
     phase: Phase,
     pub(super) servers: Servers,
     cluster: Option<ClusterId>,
-    heard: Duration,
-    spoke: Duration,
-    pace: Pace,
-    /// When something passed last that was no ping and no answer to one.
-    used: Duration,
-    pinged: Duration,
-    /// A ping that is to be sent.
+    last_received: Duration,
+    last_sent: Duration,
+    bandwidth: BandwidthEstimate,
+    /// When a frame other than a ping or pong was last sent or received.
+    last_activity: Duration,
+    last_ping: Duration,
+    /// The id of a ping waiting to be sent.
     ping: Option<u64>,
-    /// Pings since anything was heard.
+    /// Pings sent since the server last showed any activity.
     unanswered: u32,
     pings: u64,
     /// Why the last connection or attempt ended.
     pub(super) cause: String,
-    /// The home was chosen once: from then on the client stays where it is.
-    home_chosen: bool,
-    /// Until when it is gone back to if it does not serve yet: counted from the first time that it answered.
-    home_awaited: Option<Duration>,
+    /// The preferred server has been tried. The client does not go back to it afterwards.
+    preferred_chosen: bool,
+    /// Until when to retry a preferred server that has no leader, counted from its first `Welcome`.
+    preferred_deadline: Option<Duration>,
 }
 
-/// An attachment that held for so long was a good one: the next loss starts from the shortest pause again.
-const SETTLED: Duration = Duration::from_secs(1);
-/// The longest time between two pings. Servers let go of clients that say nothing for much longer.
-const QUIET_MAX: Duration = Duration::from_secs(10);
+/// A connection that lasts this long resets the reconnect backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// Maximum time between pings. It must stay well below the server's idle timeout.
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 impl Link {
     pub(super) fn new(settings: &ClientSettings) -> Self {
@@ -61,17 +61,17 @@ impl Link {
             phase: Phase::Waiting { at: Duration::ZERO },
             servers: Servers::new(&settings.servers, settings.backoff_min, settings.backoff_max),
             cluster: settings.cluster,
-            heard: Duration::ZERO,
-            spoke: Duration::ZERO,
-            pace: Pace::default(),
-            used: Duration::ZERO,
-            pinged: Duration::ZERO,
+            last_received: Duration::ZERO,
+            last_sent: Duration::ZERO,
+            bandwidth: BandwidthEstimate::default(),
+            last_activity: Duration::ZERO,
+            last_ping: Duration::ZERO,
             ping: None,
             unanswered: 0,
             pings: 0,
-            cause: "no server was tried yet".to_owned(),
-            home_chosen: settings.home.is_none(),
-            home_awaited: None,
+            cause: "no connection attempt has finished yet".to_owned(),
+            preferred_chosen: settings.preferred_server.is_none(),
+            preferred_deadline: None,
         }
     }
 
@@ -81,7 +81,7 @@ impl Link {
 
     /// Whether frames may be exchanged.
     pub(super) fn is_open(&self) -> bool {
-        matches!(self.phase, Phase::Up { .. } | Phase::Greeting { .. })
+        matches!(self.phase, Phase::Up { .. } | Phase::Handshake { .. })
     }
 
     pub(super) fn server(&self) -> Option<&ServerAddress> {
@@ -91,87 +91,93 @@ impl Link {
         }
     }
 
-    /// The name of the server that is attached to; replies are looked at only while there is one.
+    /// The connected server's name. Panics if the handshake is not complete.
     pub(super) fn server_name(&self) -> &Name {
-        &self.server().expect("requests are put and answered only while attached").name
+        &self.server().expect("requests are sent and replies handled only while connected").name
     }
 
-    pub(super) fn heard(&mut self, now: Duration) {
-        self.is_there(now);
-        self.pace.heard(now);
+    pub(super) fn last_received(&mut self, now: Duration) {
+        self.mark_alive(now);
+        self.bandwidth.heard(now);
     }
 
-    /// The other end takes what is sent, or says something.
-    pub(super) fn is_there(&mut self, now: Duration) {
-        self.heard = now;
+    /// Records that the server is alive because it sent or accepted bytes.
+    pub(super) fn mark_alive(&mut self, now: Duration) {
+        self.last_received = now;
         self.unanswered = 0;
     }
 
-    pub(super) fn spoke(&mut self, now: Duration, bytes: usize) {
-        self.spoke = now;
-        self.pace.sent(now, bytes);
+    pub(super) fn last_sent(&mut self, now: Duration, bytes: usize) {
+        self.last_sent = now;
+        self.bandwidth.sent(now, bytes);
     }
 
-    /// A ping was answered. Number 0 is none: the server says by itself that it is there.
-    pub(super) fn answered(&mut self, now: Duration, ping: u64) {
+    /// Handles a pong. Id 0 is an unsolicited keepalive, which says nothing about bandwidth.
+    pub(super) fn on_pong(&mut self, now: Duration, ping: u64) {
         if ping > 0 {
-            self.pace.answered(now, ping);
+            self.bandwidth.on_pong(now, ping);
         }
     }
 
-    /// Something passed that was no ping and no answer to one.
-    pub(super) fn used(&mut self, now: Duration) {
-        self.used = now;
+    /// Records traffic other than pings and pongs.
+    pub(super) fn last_activity(&mut self, now: Duration) {
+        self.last_activity = now;
     }
 
-    /// Appends the ping that is due, if one is.
+    /// Appends the pending ping, if any.
     pub(super) fn transmit_ping(&mut self, now: Duration, out: &mut BytesMut) {
-        if let Some(number) = self.ping.take() {
-            self.spoke = now;
-            self.pace.pinged(number);
-            frame::put(out, REQUEST_KIND, &Request::Ping(number), &[]);
+        if let Some(ping) = self.ping.take() {
+            self.last_sent = now;
+            self.bandwidth.on_ping(ping);
+            frame::put(out, REQUEST_KIND, &Request::Ping(ping), &[]);
         }
     }
 
-    pub(super) fn over(&mut self) {
-        self.phase = Phase::Over;
+    pub(super) fn close(&mut self) {
+        self.phase = Phase::Closed;
     }
 
     pub(super) fn goodbye(&self, control: &mut BytesMut) {
         frame::put(control, REQUEST_KIND, &Request::Goodbye, &[]);
     }
 
-    /// When the next ping is due: a third of the silence after the last sign of life in either direction. Where nothing else has
-    /// passed for long it may be a tenth of that time: those who only wait are many, and would keep their servers busy.
+    /// When the next ping is due: a third of the heartbeat timeout after the last activity. On idle connections the
+    /// interval grows to a tenth of the idle time, so that many idle clients do not load the servers.
     fn ping_due(&self, settings: &ClientSettings) -> Duration {
-        let soon = settings.silence / 3;
+        let base_interval = settings.heartbeat_timeout / 3;
         let pause = match self.unanswered {
-            0 => (self.pinged.saturating_sub(self.used) / 10).min(settings.silence * 5).max(soon),
-            _ => soon,
+            0 => (self.last_ping.saturating_sub(self.last_activity) / 10)
+                .min(settings.heartbeat_timeout * 5)
+                .max(base_interval),
+            _ => base_interval,
         };
-        // Servers do not wait for ever, either.
-        let pause = pause.min(QUIET_MAX);
-        let quiet_since = if self.pace.is_slow() { self.pinged } else { self.heard.min(self.spoke).max(self.pinged) };
+        // Stay below the server's idle timeout.
+        let pause = pause.min(PING_INTERVAL_MAX);
+        let quiet_since = if self.bandwidth.is_slow() {
+            self.last_ping
+        } else {
+            self.last_received.min(self.last_sent).max(self.last_ping)
+        };
         quiet_since + pause
     }
 
     pub(super) fn next_tick(&self, settings: &ClientSettings) -> Option<Duration> {
         match self.phase {
             Phase::Waiting { at } => Some(at),
-            Phase::Connecting { deadline } | Phase::Greeting { deadline } => Some(deadline),
+            Phase::Connecting { deadline } | Phase::Handshake { deadline } => Some(deadline),
             Phase::Up { .. } => Some(self.ping_due(settings)),
-            Phase::Over => None,
+            Phase::Closed => None,
         }
     }
 }
 
 impl Session {
-    /// The connection that was asked for is open.
+    /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
         let Phase::Connecting { deadline } = self.link.phase else { return };
-        self.link.phase = Phase::Greeting { deadline };
-        self.link.heard(now);
-        self.link.pace.begin(now);
+        self.link.phase = Phase::Handshake { deadline };
+        self.link.last_received(now);
+        self.link.bandwidth.begin(now);
         self.control.clear();
         self.control.extend_from_slice(&CLIENT_MAGIC);
         let hello =
@@ -179,36 +185,39 @@ impl Session {
         frame::put(&mut self.control, REQUEST_KIND, &hello, &[]);
     }
 
-    /// The connection is gone, or could not be opened.
+    /// Handles a lost connection or a failed connection attempt.
     pub fn disconnected(&mut self, now: Duration, cause: impl Into<String>) {
-        if !matches!(self.link.phase, Phase::Over | Phase::Waiting { .. }) {
+        if !matches!(self.link.phase, Phase::Closed | Phase::Waiting { .. }) {
             self.next_server(now, cause.into());
         }
     }
 
-    /// This connection is of no use any more: on to the next server.
+    /// Closes the connection and fails over to the next server.
     pub(super) fn drop_link(&mut self, now: Duration, cause: String) {
-        if !matches!(self.link.phase, Phase::Over | Phase::Waiting { .. }) {
+        if !matches!(self.link.phase, Phase::Closed | Phase::Waiting { .. }) {
             self.outputs.push_back(Output::Disconnect);
             self.next_server(now, cause);
         }
     }
 
-    /// The server sends its clients elsewhere. A home that has only just started knows no leader for a moment: whoever chose
-    /// it is better off there than where the moment sent them, for there they would stay.
-    pub(super) fn told_to_move(&mut self, now: Duration, reason: &Refusal) {
-        let here = self.link.server().map(|server| &server.name);
-        let awaited = here == self.settings.home.as_ref() && self.link.home_awaited.is_some_and(|until| now < until);
-        self.drop_link(now, format!("it told the client to move: {reason}"));
-        if let Some(home) = self.settings.home.as_ref().filter(|_| awaited && *reason == Refusal::NoLeader) {
-            self.link.servers.choose(home);
+    /// Handles a redirect. A preferred server that has just started briefly has no leader; it is retried, because the
+    /// client would otherwise stay on another server permanently.
+    pub(super) fn on_redirect(&mut self, now: Duration, reason: &ErrorCode) {
+        let current = self.link.server().map(|server| &server.name);
+        let awaited = current == self.settings.preferred_server.as_ref()
+            && self.link.preferred_deadline.is_some_and(|until| now < until);
+        self.drop_link(now, format!("redirected by the server: {reason}"));
+        if let Some(preferred) =
+            self.settings.preferred_server.as_ref().filter(|_| awaited && *reason == ErrorCode::NoLeader)
+        {
+            self.link.servers.choose(preferred);
         }
     }
 
     fn next_server(&mut self, now: Duration, cause: String) {
         self.link.cause = format!("{}: {cause}", self.link.servers.address());
         if let Phase::Up { since, .. } = self.link.phase {
-            if now.saturating_sub(since) >= SETTLED {
+            if now.saturating_sub(since) >= STABLE_AFTER {
                 self.link.servers.settled();
             }
             self.outputs.push_back(Output::Attached(None));
@@ -216,20 +225,21 @@ impl Session {
         self.link.servers.lost(now);
         let at = now + self.link.servers.advance(&mut self.rng);
         self.link.phase = Phase::Waiting { at };
-        self.forget_link();
+        self.reset_connection_state();
     }
 
-    /// The server said its name, its cluster and who the others are.
-    pub(super) fn welcome(
+    /// Completes the handshake: checks the cluster id, learns the server list and switches to the preferred server if
+    /// needed.
+    pub(super) fn on_welcome(
         &mut self,
         now: Duration,
         cluster: Option<ClusterId>,
         server: Name,
         servers: &[ServerAddress],
     ) -> Result<(), &'static str> {
-        let Phase::Greeting { .. } = self.link.phase else { return Err("it said Welcome twice") };
+        let Phase::Handshake { .. } = self.link.phase else { return Err("duplicate Welcome") };
         let address = self.link.servers.address().to_owned();
-        // A server that belongs to no cluster yet names none.
+        // A server that has not joined a cluster yet sends no cluster id.
         if let Some(cluster) = cluster {
             let expected = *self.link.cluster.get_or_insert(cluster);
             if expected != cluster {
@@ -239,14 +249,17 @@ impl Session {
             }
         }
         self.link.servers.learn(&server, servers);
-        if let Some(home) = self.settings.home.clone().filter(|_| !self.link.home_chosen) {
-            self.link.home_chosen = true;
-            if home != server {
-                let is_known = self.link.servers.choose(&home);
+        if let Some(preferred) = self.settings.preferred_server.clone().filter(|_| !self.link.preferred_chosen) {
+            self.link.preferred_chosen = true;
+            if preferred != server {
+                let is_known = self.link.servers.choose(&preferred);
                 if !is_known && cluster.is_none() {
-                    // It is out of touch, or has only just started, and may list those of long ago.
-                    self.link.home_chosen = false;
-                    self.drop_link(now, format!("it is out of touch, and knows no server named {home}"));
+                    // This server is isolated or has just started, so its server list may be stale.
+                    self.link.preferred_chosen = false;
+                    self.drop_link(
+                        now,
+                        format!("the server is not in contact with the cluster and knows no server named {preferred}"),
+                    );
                     return Ok(());
                 }
                 self.outputs.push_back(Output::Disconnect);
@@ -255,33 +268,33 @@ impl Session {
                     self.control.clear();
                 } else {
                     let names = servers.iter().map(|s| s.name.as_str()).collect::<Vec<_>>().join(", ");
-                    self.end(Error::NoSuchHome { home, servers: names });
+                    self.end(Error::NoSuchServer { name: preferred, servers: names });
                 }
                 return Ok(());
             }
         }
-        if self.settings.home.as_ref() == Some(&server) {
-            self.link.home_awaited.get_or_insert(now + self.settings.connect_timeout);
+        if self.settings.preferred_server.as_ref() == Some(&server) {
+            self.link.preferred_deadline.get_or_insert(now + self.settings.connect_timeout);
         }
         let server = ServerAddress { name: server, address };
         self.outputs.push_back(Output::Attached(Some(server.clone())));
         self.link.phase = Phase::Up { since: now, server };
-        self.link.spoke = now;
-        self.link.used = now;
-        self.link.pinged = now;
+        self.link.last_sent = now;
+        self.link.last_activity = now;
+        self.link.last_ping = now;
         self.link.ping = None;
         self.resend_all();
         Ok(())
     }
 
-    pub(super) fn connection_refused(&mut self, now: Duration, refusal: Refusal) {
-        match refusal {
-            Refusal::WrongCluster { actual, expected } => {
+    pub(super) fn on_connection_rejected(&mut self, now: Duration, error_code: ErrorCode) {
+        match error_code {
+            ErrorCode::WrongCluster { actual, expected } => {
                 let address = self.link.servers.address().to_owned();
                 self.outputs.push_back(Output::Disconnect);
                 self.end(Error::WrongCluster { address, actual, expected });
             }
-            refusal => self.drop_link(now, refusal.to_string()),
+            error_code => self.drop_link(now, error_code.to_string()),
         }
     }
 
@@ -292,23 +305,23 @@ impl Session {
                 self.outputs.push_back(Output::Connect { address: self.link.servers.address().to_owned() });
             }
             Phase::Connecting { deadline } if deadline <= now => {
-                self.drop_link(now, format!("no connection within {:?}", self.settings.connect_timeout));
+                self.drop_link(now, format!("connect timed out after {:?}", self.settings.connect_timeout));
             }
-            Phase::Greeting { deadline } if deadline <= now => {
-                self.drop_link(now, format!("it said nothing within {:?}", self.settings.connect_timeout));
+            Phase::Handshake { deadline } if deadline <= now => {
+                self.drop_link(now, format!("handshake timed out after {:?}", self.settings.connect_timeout));
             }
             Phase::Up { .. } if self.link.ping_due(&self.settings) <= now => {
-                // A process that was itself held up finds old times here; two pings, with time to answer each, tell
-                // that from a server that is silent.
-                let since = self.link.heard.max(self.link.pace.clear_at());
-                let silent = now.saturating_sub(since) >= self.settings.silence;
+                // Require two unanswered pings as well as the timeout: if this process was paused, the timestamps are
+                // old although the server is healthy.
+                let since = self.link.last_received.max(self.link.bandwidth.clear_at());
+                let silent = now.saturating_sub(since) >= self.settings.heartbeat_timeout;
                 if silent && self.link.unanswered >= 2 {
-                    self.link.pace.gave_up(self.streams.pending);
-                    return self.drop_link(now, format!("it was silent for {:?}", self.settings.silence));
+                    self.link.bandwidth.on_timeout(self.producers.pending);
+                    return self.drop_link(now, format!("no response for {:?}", self.settings.heartbeat_timeout));
                 }
                 self.link.pings += 1;
                 self.link.unanswered += 1;
-                self.link.pinged = now;
+                self.link.last_ping = now;
                 self.link.ping = Some(self.link.pings);
             }
             _ => {}

@@ -1,17 +1,10 @@
-//! The client's session: what to send next, what a reply means, when to move to another server.
+//! The client's protocol state machine.
 //!
-//! A [`Session`] is a plain value: no I/O, no async, no clock. Whoever drives it tells it what happened (with the time
-//! since the session began) and carries out its [`Output`]s; frames to send are taken with [`Session::transmit`].
+//! A [`Session`] has no I/O, async code or clock. Its driver reports events with the time since the session started,
+//! executes its [`Output`]s, and collects frames with [`Session::transmit`].
 //!
-//! * here: inputs, outputs, and the way of a frame
-//! * [`link`]: the connection: greeting, silence, moving; [`pace`]: how much of a silence is a slow link's
-//! * [`servers`]: which server is next
-//! * [`requests`]: what has one answer, found by its nonce
-//! * [`sending`], [`reopening`], [`tracking`] and [`stream`]: send streams
-//! * [`reading`] and [`inbox`]: inboxes
-//!
-//! What is unanswered when a connection dies is sent again on the next one, in order. That is safe for everything:
-//! sends have numbers, other commands have nonces or only ever grow (acknowledgements, confirmations).
+//! Operations that are unanswered when a connection is lost are resent in order on the next one. This is safe because
+//! sends have sequence numbers, requests have request ids, and acks and confirmations are monotonic.
 
 mod inbox;
 mod link;
@@ -35,84 +28,86 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use self::link::Link;
-use self::reading::Inboxes;
+use self::reading::Consumers;
 pub use self::reading::Next;
-use self::requests::{Ask, Requests};
-pub use self::requests::{Change, Look, Operation, Sharing};
-pub use self::sending::Sending;
-use self::sending::Streams;
-use super::message::{Delivery, Receipt, Registration};
-use super::{ClientSettings, Doubt, Error, NoDelivery, SendError};
-use restante_proto::client::{ChannelRow, ClientRow, Member, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail};
+pub use self::requests::{AdminRequest, ClientChange, Query, TopicRequest};
+use self::requests::{RequestKind, Requests};
+use self::sending::Producers;
+pub use self::sending::SendAttempt;
+use super::message::{Delivery, PublishAck, Registration};
+use super::{AbortReason, ClientSettings, Error, ReceiptError, SendError};
+use restante_proto::client::{
+    ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, Subscriber, TopicInfo,
+};
 use restante_proto::frame::{self, Frame};
-use restante_proto::sharing::{Fate, InboxSettings};
-use restante_proto::{Name, Nonce, Number, Refusal, ServerAddress};
+use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
+use restante_proto::{ErrorCode, Name, RequestId, Sequence, ServerAddress};
 
-/// Names a future of the driver that waits for an answer or a receipt. The session only hands it back.
+/// Identifies a waiting future. The session returns it unchanged in an [`Output`].
 pub type Token = usize;
 
-/// What the driver is to carry out.
+/// An action or result for the driver.
 #[derive(Debug)]
 pub enum Output {
     /// Open a connection to this address, then call [`Session::connected`] or [`Session::disconnected`].
     Connect { address: String },
-    /// Drop the connection, or the attempt to open one. It is not reported back.
+    /// Close the connection or cancel the attempt, without calling [`Session::disconnected`].
     Disconnect,
-    /// The client is attached to that server now, or to none.
+    /// The connected server has changed.
     Attached(Option<ServerAddress>),
-    /// A request is answered.
-    Answered { token: Token, result: Result<Answer, Error> },
-    /// A send is answered, or given up. `token` is `None` if nobody waits for it.
-    Receipt { token: Option<Token>, number: Number, result: Result<Receipt, SendError> },
-    /// What became of a send at its recipients, or why that is not told here.
-    Delivered { token: Token, result: Result<Fate, NoDelivery> },
-    /// That stream, or with `None` any stream, may have room for another send, or has ended.
-    Room(Option<usize>),
-    /// That inbox has deliveries, or has ended.
+    /// A request has completed.
+    Response { token: Token, result: Result<Response, Error> },
+    /// A send has completed or was aborted. `token` is `None` if its future has already timed out.
+    PublishAck { token: Option<Token>, sequence: Sequence, result: Result<PublishAck, SendError> },
+    /// A delivery receipt has arrived, or will not arrive on this producer.
+    DeliveryReceipt { token: Token, result: Result<DeliveryOutcome, ReceiptError> },
+    /// Blocked sends should retry: those of one producer, or all of them for `None`.
+    Capacity(Option<usize>),
+    /// The consumer has new messages or has ended.
     Arrived(usize),
-    /// Acknowledgements of that inbox are durable up to here.
-    Acknowledged { inbox: usize, up_to: u64 },
-    /// The session is over: send what [`Session::transmit`] gives, then close the connection.
+    /// The consumer's acks are durable up to this offset.
+    Acked { consumer: usize, up_to: u64 },
+    /// The session has ended: write the output of [`Session::transmit`], then close the connection.
     Finish,
 }
 
-/// The answer to a request.
+/// The result of a successful request.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Response {
     Started,
     Registered(Registration),
-    StreamOpened(usize),
-    Listening(usize),
-    /// Done, and there is nothing to tell.
+    ProducerOpened(usize),
+    ConsumerAttached(usize),
+    /// Success without a value.
     Done,
-    Who {
-        clients: Vec<ClientRow>,
+    Clients {
+        clients: Vec<ClientInfo>,
         more: bool,
     },
     Status(Box<Status>),
-    Channels {
-        channels: Vec<ChannelRow>,
+    Topics {
+        topics: Vec<TopicInfo>,
         more: bool,
     },
-    Members {
-        members: Vec<Member>,
+    Subscribers {
+        subscribers: Vec<Subscriber>,
         more: bool,
     },
-    History {
+    Retained {
         messages: Vec<Delivery>,
         more: bool,
     },
     Inbox {
         registration: restante_proto::RegistrationId,
         settings: InboxSettings,
-        kept: u64,
+        retained: u64,
     },
     Presence {
         up_to: u64,
         events: Option<Vec<PresenceEvent>>,
     },
-    /// By which name the backup is read.
-    BackupBegun(Nonce),
+    /// The id with which to read the backup.
+    BackupStarted(RequestId),
     BackupPart {
         offset: u64,
         bytes: bytes::Bytes,
@@ -120,42 +115,43 @@ pub enum Answer {
     },
 }
 
-/// How many bytes [`Session::transmit`] gives at once. More waits in the session, where it is resent from anyway.
+/// Soft limit on the bytes that one [`Session::transmit`] call produces. The rest stays in the session, which keeps it
+/// for retries anyway.
 const TRANSMIT_BYTES: usize = 256 << 10;
-/// With thousands of streams something is due all the time, and each look is at all of them: there is a pause after it,
-/// so long for each thousand.
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
-/// The pause before something that a server could not do for now is asked again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum time between timer scans, per thousand producers. Each scan visits every producer, and with thousands of
+/// them some timer is always due.
+const SCAN_PAUSE: Duration = Duration::from_millis(1);
+/// Delay before retrying a request after a transient error.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The protocol state of one client.
 pub struct Session {
     settings: ClientSettings,
     rng: StdRng,
     link: Link,
     requests: Requests,
-    streams: Streams,
-    inboxes: Inboxes,
-    /// Frames of requests, to be sent ahead of sends.
+    producers: Producers,
+    consumers: Consumers,
+    /// Encoded request frames, which are transmitted ahead of sends.
     control: BytesMut,
     outputs: VecDeque<Output>,
-    /// When something that is not the connection's is due at the earliest.
+    /// The earliest timer deadline, excluding the connection's own timers.
     due: Option<Duration>,
-    /// Closing in good order, until then at the latest.
+    /// The deadline of a graceful close in progress.
     closing: Option<Duration>,
     ended: Option<Error>,
 }
 
 impl Session {
-    /// A session that connects at its first tick. `seed` feeds its nonces and pauses.
+    /// Creates a session that connects on its first tick. `seed` determines its request ids and backoff jitter.
     pub fn new(settings: ClientSettings, seed: [u8; 32]) -> Self {
         Self {
             link: Link::new(&settings),
             settings,
             rng: StdRng::from_seed(seed),
             requests: Requests::default(),
-            streams: Streams::default(),
-            inboxes: Inboxes::default(),
+            producers: Producers::default(),
+            consumers: Consumers::default(),
             control: BytesMut::new(),
             outputs: VecDeque::new(),
             due: None,
@@ -164,140 +160,184 @@ impl Session {
         }
     }
 
-    /// The next thing to carry out.
+    /// Takes the next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Something arrived, be it a part of a frame: a large one may take long.
-    pub fn heard(&mut self, now: Duration) {
-        self.link.heard(now);
+    /// Records that bytes arrived. Partial frames count as activity, since a large frame may take long.
+    pub fn on_bytes_received(&mut self, now: Duration) {
+        self.link.last_received(now);
     }
 
-    /// What was sent had to wait, and goes on: the other end takes some of it.
-    pub fn sending(&mut self, now: Duration) {
-        self.link.is_there(now);
+    /// Records that a stalled write made progress, which shows that the server is alive.
+    pub fn on_write_progress(&mut self, now: Duration) {
+        self.link.mark_alive(now);
     }
 
-    /// A frame arrived.
+    /// Handles a received frame.
     pub fn received(&mut self, now: Duration, frame: &Frame) {
         if !self.link.is_open() {
             return;
         }
-        self.link.heard(now);
+        self.link.last_received(now);
         if frame.kind != REPLY_KIND {
-            return self.drop_link(now, format!("the server sent a frame of the unknown kind {}", frame.kind));
+            return self.drop_link(now, format!("the server sent a frame of unknown kind {}", frame.kind));
         }
         match frame::take::<Reply>(&frame.payload) {
             Ok((reply, rest)) => {
                 let contents = frame.payload.slice(frame.payload.len() - rest.len()..);
-                if let Err(violation) = self.reply(now, reply, contents) {
-                    self.drop_link(now, format!("the server broke the protocol: {violation}"));
+                if let Err(violation) = self.on_reply(now, reply, contents) {
+                    self.drop_link(now, format!("protocol violation by the server: {violation}"));
                 }
             }
-            Err(error) => self.drop_link(now, format!("the server sent a frame that does not decode: {error}")),
+            Err(error) => self.drop_link(now, format!("cannot decode a frame from the server: {error}")),
         }
         self.close_if_done();
     }
 
-    /// What a reply means. An error is a violation of the protocol, after which the connection is of no use.
-    fn reply(&mut self, now: Duration, reply: Reply, contents: bytes::Bytes) -> Result<(), &'static str> {
+    /// Dispatches a reply. An error is a protocol violation, after which the connection must be dropped.
+    fn on_reply(&mut self, now: Duration, reply: Reply, contents: bytes::Bytes) -> Result<(), &'static str> {
         match (&reply, self.link.is_up()) {
-            (Reply::Welcome { .. }, false) | (Reply::Refused { nonce: None, .. } | Reply::Move { .. }, _) => {}
+            (Reply::Welcome { .. }, false) | (Reply::Rejected { request_id: None, .. } | Reply::Redirect { .. }, _) => {
+            }
             (_, true) => {}
-            (_, false) => return Err("it answered before it said Welcome"),
+            (_, false) => return Err("reply before Welcome"),
         }
         if !matches!(reply, Reply::Pong(_)) {
-            self.link.used(now);
+            self.link.last_activity(now);
         }
         match reply {
-            Reply::Welcome { cluster, server, servers } => self.welcome(now, cluster, server, &servers)?,
-            Reply::Pong(number) => self.link.answered(now, number),
-            Reply::Move { reason } => self.told_to_move(now, &reason),
-            Reply::Refused { nonce: None, refusal } => self.connection_refused(now, refusal),
-            Reply::Refused { nonce: Some(nonce), refusal } => self.request_refused(now, nonce, refusal),
-            Reply::Registered { nonce, registration } => {
-                let asked = self.requests.take_as(nonce, |ask| matches!(ask, Ask::Register { .. }))?;
-                if let Some((token, Ask::Register { name })) = asked.map(|asked| (asked.token, asked.ask)) {
+            Reply::Welcome { cluster, server, servers } => self.on_welcome(now, cluster, server, &servers)?,
+            Reply::Pong(sequence) => self.link.on_pong(now, sequence),
+            Reply::Redirect { reason } => self.on_redirect(now, &reason),
+            Reply::Rejected { request_id: None, error_code } => self.on_connection_rejected(now, error_code),
+            Reply::Rejected { request_id: Some(request_id), error_code } => {
+                self.on_request_rejected(now, request_id, error_code)
+            }
+            Reply::Registered { request_id, registration } => {
+                let request = self.requests.take_as(request_id, |kind| matches!(kind, RequestKind::Register { .. }))?;
+                if let Some((token, RequestKind::Register { name })) =
+                    request.map(|request| (request.token, request.kind))
+                {
                     let home = self.link.server_name().clone();
-                    self.answer(token, Ok(Answer::Registered(Registration { name, id: registration, home })));
+                    self.respond(
+                        token,
+                        Ok(Response::Registered(Registration { name, id: registration, server: home })),
+                    );
                 }
             }
-            Reply::Deregistered { nonce } => self.take_done(nonce, |ask| matches!(ask, Ask::Deregister { .. }))?,
-            Reply::StreamClosed { nonce } => {
-                self.take_done(nonce, |ask| matches!(ask, Ask::CloseStream { .. } | Ask::Barrier { .. }))?;
+            Reply::Deregistered { request_id } => {
+                self.take_done(request_id, |kind| matches!(kind, RequestKind::Deregister { .. }))?
             }
-            Reply::Detached { nonce } => self.take_done(nonce, |ask| matches!(ask, Ask::Detach { .. }))?,
-            Reply::StreamOpened { nonce, stream, registration } => {
-                self.stream_opened(now, nonce, stream, registration)?;
+            Reply::ProducerClosed { request_id } => {
+                self.take_done(request_id, |kind| {
+                    matches!(kind, RequestKind::CloseProducer { .. } | RequestKind::Barrier { .. })
+                })?;
             }
-            Reply::Receipts { stream, first, outcomes } => self.receipts(now, stream, first, &outcomes)?,
-            Reply::SendFailed { stream, number, reason } => self.send_failed(now, stream, number, reason)?,
-            Reply::Attached { nonce, registration, epoch, acknowledged } => {
-                self.attached(nonce, registration, epoch, acknowledged)?;
+            Reply::Detached { request_id } => {
+                self.take_done(request_id, |kind| matches!(kind, RequestKind::Detach { .. }))?
+            }
+            Reply::ProducerOpened { request_id, producer, registration } => {
+                self.on_producer_opened(now, request_id, producer, registration)?;
+            }
+            Reply::PublishAcks { producer, first, outcomes } => {
+                self.on_publish_acks(now, producer, first, &outcomes)?
+            }
+            Reply::SendFailed { producer, sequence, reason } => self.on_send_failed(now, producer, sequence, reason)?,
+            Reply::Attached { request_id, registration, epoch, acked } => {
+                self.on_attached(request_id, registration, epoch, acked)?;
             }
             Reply::Deliver { registration, epoch, deliveries } => {
-                self.deliver(registration, epoch, deliveries, contents)?;
+                self.on_deliver(registration, epoch, deliveries, contents)?;
             }
-            Reply::Acknowledged { registration, epoch, up_to } => self.acknowledged(registration, epoch, up_to),
-            Reply::Withdrawn { registration, epoch, position } => self.withdrawn(registration, epoch, position),
-            Reply::Fenced { registration, epoch, by } => self.fenced(registration, epoch, by),
-            Reply::Who { nonce, clients, more } => {
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Who { .. }), Answer::Who { clients, more })?;
+            Reply::Acked { registration, epoch, up_to } => self.on_acked(registration, epoch, up_to),
+            Reply::Withdrawn { registration, epoch, offset: position } => {
+                self.on_withdrawn(registration, epoch, position)
             }
-            Reply::Status { nonce, status } => {
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Status(_)), Answer::Status(status))?;
+            Reply::Fenced { registration, epoch, by } => self.on_fenced(registration, epoch, by),
+            Reply::Clients { request_id, clients, more } => {
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::ListClients { .. }),
+                    Response::Clients { clients, more },
+                )?;
             }
-            Reply::Done { nonce } => self.take_done(nonce, |ask| matches!(ask, Ask::Operate(_) | Ask::Share(_)))?,
-            Reply::BackupBegun { nonce } => {
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Backup), Answer::BackupBegun(nonce))?;
+            Reply::Status { request_id, status } => {
+                self.respond_to(request_id, |kind| matches!(kind, RequestKind::Status(_)), Response::Status(status))?;
             }
-            Reply::BackupPart { nonce, offset, last } => {
-                let part = Answer::BackupPart { offset, bytes: contents, last };
-                self.answer_as(nonce, |ask| matches!(ask, Ask::ReadBackup { .. }), part)?;
+            Reply::Done { request_id } => {
+                self.take_done(request_id, |kind| matches!(kind, RequestKind::Admin(_) | RequestKind::Topic(_)))?
             }
-            Reply::Delivered { stream, sequence, number, fate } => {
-                self.delivered(now, stream, sequence, number, fate)?;
+            Reply::BackupStarted { request_id } => {
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Backup),
+                    Response::BackupStarted(request_id),
+                )?;
             }
-            Reply::Channels { nonce, channels, more } => {
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Channels { .. }), Answer::Channels { channels, more })?;
+            Reply::BackupPart { request_id, offset, last } => {
+                let part = Response::BackupPart { offset, bytes: contents, last };
+                self.respond_to(request_id, |kind| matches!(kind, RequestKind::ReadBackup { .. }), part)?;
             }
-            Reply::Members { nonce, members, more } => {
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Members { .. }), Answer::Members { members, more })?;
+            Reply::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
+                self.on_delivery_receipt(now, producer, receipt_index, sequence, outcome)?;
             }
-            Reply::History { nonce, messages, more, .. } => {
-                let history = Answer::History { messages: reading::unpack_all(messages, contents)?, more };
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Look(Look::History { .. })), history)?;
+            Reply::Topics { request_id, topics, more } => {
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Topics { .. }),
+                    Response::Topics { topics, more },
+                )?;
             }
-            Reply::Inbox { nonce, registration, settings, kept } => {
-                let inbox = Answer::Inbox { registration, settings, kept };
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Look(Look::Inbox(_))), inbox)?;
+            Reply::Subscribers { request_id, subscribers, more } => {
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Subscribers { .. }),
+                    Response::Subscribers { subscribers, more },
+                )?;
             }
-            Reply::Presence { nonce, up_to, events } => {
-                let changed = Answer::Presence { up_to, events };
-                self.answer_as(nonce, |ask| matches!(ask, Ask::Look(Look::Presence { .. })), changed)?;
+            Reply::Retained { request_id, messages, more, .. } => {
+                let retained = Response::Retained { messages: reading::unpack_all(messages, contents)?, more };
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Query(Query::Retained { .. })),
+                    retained,
+                )?;
+            }
+            Reply::Inbox { request_id, registration, settings, retained: kept } => {
+                let inbox = Response::Inbox { registration, settings, retained: kept };
+                self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Inbox(_))), inbox)?;
+            }
+            Reply::Presence { request_id, up_to, events } => {
+                let changed = Response::Presence { up_to, events };
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Query(Query::Presence { .. })),
+                    changed,
+                )?;
             }
             Reply::Servers { servers } => {
-                let here = self.link.server_name().clone();
-                self.link.servers.learn(&here, &servers);
+                let current = self.link.server_name().clone();
+                self.link.servers.learn(&current, &servers);
             }
         }
         Ok(())
     }
 
-    /// Time has passed: to be called when [`Session::next_tick`] comes, and harmless at any other time.
+    /// Runs expired timers. Call it at [`Session::next_tick`]; extra calls are harmless.
     pub fn tick(&mut self, now: Duration) {
         self.tick_link(now);
         if self.due.is_some_and(|due| due <= now) {
-            // Each of these arms what is due next.
+            // Each of the following calls re-arms its own next deadline.
             self.due = None;
             self.tick_requests(now);
-            self.tick_streams(now);
+            self.tick_producers(now);
             self.tick_tracking(now);
-            self.tick_inboxes(now);
-            let thousands = (self.streams.all.len() / 1000) as u32;
+            self.tick_consumers(now);
+            let thousands = (self.producers.all.len() / 1000) as u32;
             if thousands > 0 {
-                self.due = self.due.map(|due| due.max(now + LOOK_PAUSE * thousands));
+                self.due = self.due.map(|due| due.max(now + SCAN_PAUSE * thousands));
             }
         }
         if self.closing.is_some_and(|until| until <= now) {
@@ -306,7 +346,7 @@ impl Session {
         self.close_if_done();
     }
 
-    /// When [`Session::tick`] wants to be called next, whatever happens before.
+    /// The time at which [`Session::tick`] must next be called.
     pub fn next_tick(&self) -> Option<Duration> {
         [self.link.next_tick(&self.settings), self.due, self.closing.filter(|_| self.ended.is_none())]
             .into_iter()
@@ -314,7 +354,7 @@ impl Session {
             .min()
     }
 
-    /// Appends the frames to send now to `out`, up to a bound: call again when they are written.
+    /// Appends frames to `out`, up to about [`TRANSMIT_BYTES`]. Call it again once they are written.
     pub fn transmit(&mut self, now: Duration, out: &mut BytesMut) {
         let before = out.len();
         if self.link.is_open() || self.ended.is_some() {
@@ -322,37 +362,37 @@ impl Session {
             self.control.clear();
         }
         if self.link.is_up() {
-            self.transmit_acknowledgements(now, out);
+            self.transmit_acks(now, out);
             self.transmit_sends(out);
         }
         if out.len() > before {
-            self.link.used(now);
-            self.link.spoke(now, out.len() - before);
+            self.link.last_activity(now);
+            self.link.last_sent(now, out.len() - before);
         }
         if self.link.is_up() {
             self.link.transmit_ping(now, out);
         }
     }
 
-    /// Begins to close: no new sends, readers detach, streams close once their receipts came; then Goodbye, and
-    /// [`Output::Finish`].
+    /// Starts a graceful close: rejects new sends, detaches consumers, closes producers once their sends complete, then
+    /// sends `Goodbye` and outputs [`Output::Finish`].
     pub fn close(&mut self, now: Duration) {
         if self.ended.is_some() || self.closing.is_some() {
             return;
         }
         self.closing = Some(now + self.settings.close_timeout);
-        self.close_inboxes();
-        self.close_streams(now);
+        self.close_consumers();
+        self.close_producers(now);
         self.close_if_done();
     }
 
-    /// Whoever carries the frames is gone, so that nothing will be answered any more.
+    /// Ends the session immediately because its driver is gone.
     pub fn abandon(&mut self) {
         self.end(Error::Closed);
     }
 
     fn close_if_done(&mut self) {
-        if self.closing.is_some() && self.ended.is_none() && self.requests.is_empty() && self.streams.is_idle() {
+        if self.closing.is_some() && self.ended.is_none() && self.requests.is_empty() && self.producers.is_idle() {
             if self.link.is_up() {
                 self.confirm_all();
                 self.link.goodbye(&mut self.control);
@@ -361,75 +401,82 @@ impl Session {
         }
     }
 
-    /// The session is over: whoever waits is told.
+    /// Ends the session and fails everything outstanding with `error`.
     fn end(&mut self, error: Error) {
         if self.ended.is_some() {
             return;
         }
         self.ended = Some(error.clone());
-        self.link.over();
-        for asked in self.requests.take_all() {
-            self.answer(asked.token, Err(error.clone()));
+        self.link.close();
+        for request in self.requests.take_all() {
+            self.respond(request.token, Err(error.clone()));
         }
-        let doubt = if error == Error::Closed { Doubt::Closed } else { Doubt::Ended(Box::new(error.clone())) };
-        self.end_streams(&error, &doubt);
-        self.end_inboxes(&error);
+        let abort_reason =
+            if error == Error::Closed { AbortReason::Closed } else { AbortReason::Ended(Box::new(error.clone())) };
+        self.end_producers(&error, &abort_reason);
+        self.end_consumers(&error);
         self.outputs.push_back(Output::Attached(None));
         self.outputs.push_back(Output::Finish);
     }
 
-    /// The connection is gone: what is unanswered becomes what is to be sent again.
-    fn forget_link(&mut self) {
+    /// Marks unanswered operations for resending after a disconnect, and fails those that are unsafe to retry.
+    fn reset_connection_state(&mut self) {
         self.control.clear();
-        self.rewind_streams();
-        self.unlink_inboxes();
-        for asked in self.requests.unlink() {
-            self.answer(asked.token, Err(Error::Unknown { what: asked.ask.what() }));
+        self.rewind_producers();
+        self.disconnect_consumers();
+        for request in self.requests.on_disconnect() {
+            self.respond(request.token, Err(Error::Unknown { operation: request.kind.description() }));
         }
     }
 
-    /// A server was found that serves: everything that waits goes out.
+    /// Resends everything outstanding after a successful handshake.
     fn resend_all(&mut self) {
-        self.resume_inboxes();
+        self.resume_consumers();
         for id in self.requests.ids() {
             self.put_request(id);
         }
-        self.ready_streams();
-        // A confirmation may be lost with the connection, and an idle stream would not say it again by itself.
-        let mut streams = self.streams.all.iter().map(|(_, stream)| stream);
-        if streams.any(|stream| stream.tracking.is_due(Duration::ZERO) || stream.is_unconfirmed()) {
+        self.ready_producers();
+        // Schedule a tick: a confirmation may have been lost with the old connection, and an idle producer has no send
+        // to carry it.
+        let mut producers = self.producers.all.iter().map(|(_, producer)| producer);
+        if producers.any(|producer| producer.tracking.is_due(Duration::ZERO) || producer.is_unconfirmed()) {
             self.arm(Duration::ZERO);
         }
-        for asked in self.requests.take_starts() {
-            self.answer(asked.token, Ok(Answer::Started));
+        for request in self.requests.take_starts() {
+            self.respond(request.token, Ok(Response::Started));
         }
         self.close_if_done();
     }
 
-    fn answer(&mut self, token: Option<Token>, result: Result<Answer, Error>) {
+    fn respond(&mut self, token: Option<Token>, result: Result<Response, Error>) {
         if let Some(token) = token {
-            self.outputs.push_back(Output::Answered { token, result });
+            self.outputs.push_back(Output::Response { token, result });
         }
     }
 
-    /// The answer to a request came.
-    fn answer_as(&mut self, nonce: Nonce, fits: fn(&Ask) -> bool, answer: Answer) -> Result<(), &'static str> {
-        if let Some(asked) = self.requests.take_as(nonce, fits)? {
-            self.answer(asked.token, Ok(answer));
+    /// Completes the request with this id. Fails if the reply does not match the request's kind.
+    fn respond_to(
+        &mut self,
+        request_id: RequestId,
+        matches: fn(&RequestKind) -> bool,
+        response: Response,
+    ) -> Result<(), &'static str> {
+        if let Some(request) = self.requests.take_as(request_id, matches)? {
+            self.respond(request.token, Ok(response));
         }
         Ok(())
     }
 
-    /// Makes sure that a tick comes at `due` or before.
+    /// Ensures that a tick happens no later than `due`.
     fn arm(&mut self, due: Duration) {
         self.due = Some(self.due.map_or(due, |d| d.min(due)));
     }
 
-    fn draw_nonce(&mut self) -> Nonce {
+    fn next_request_id(&mut self) -> RequestId {
         u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64())
     }
 
-    /// Why nothing new can be asked, if so.
+    /// The error for new operations if the session is closing or has ended.
     fn unusable(&self) -> Option<Error> {
         match &self.ended {
             Some(error) => Some(error.clone()),
@@ -438,19 +485,19 @@ impl Session {
         }
     }
 
-    // What the application asks. The answer comes as `Output::Answered` with its token.
+    // Application requests. Each completes with an `Output::Response` that carries its token.
 
-    /// Answered when the client is first attached to a server.
+    /// Completes when the first handshake succeeds.
     pub fn start(&mut self, now: Duration, token: Token) {
-        // The driver runs already, and may have been faster.
+        // The driver is already running and may have connected first.
         if self.link.is_up() && self.unusable().is_none() {
-            return self.answer(Some(token), Ok(Answer::Started));
+            return self.respond(Some(token), Ok(Response::Started));
         }
-        self.ask(now, Ask::Start, token);
+        self.request(now, RequestKind::Start, token);
     }
 
     pub fn register(&mut self, now: Duration, name: &Name, token: Token) {
-        self.ask(now, Ask::Register { name: name.clone() }, token);
+        self.request(now, RequestKind::Register { name: name.clone() }, token);
     }
 
     pub fn deregister(
@@ -460,54 +507,54 @@ impl Session {
         exactly: Option<restante_proto::RegistrationId>,
         token: Token,
     ) {
-        self.ask(now, Ask::Deregister { name: name.clone(), registration: exactly }, token);
+        self.request(now, RequestKind::Deregister { name: name.clone(), registration: exactly }, token);
     }
 
-    pub fn who(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
-        self.ask(now, Ask::Who { after, limit }, token);
+    pub fn list_clients(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
+        self.request(now, RequestKind::ListClients { after, limit }, token);
     }
 
-    pub fn share(&mut self, now: Duration, sharing: Sharing, token: Token) {
-        self.ask(now, Ask::Share(sharing), token);
+    pub fn topic_request(&mut self, now: Duration, request: TopicRequest, token: Token) {
+        self.request(now, RequestKind::Topic(request), token);
     }
 
-    pub fn channels(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
-        self.ask(now, Ask::Channels { after, limit }, token);
+    pub fn topics(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
+        self.request(now, RequestKind::Topics { after, limit }, token);
     }
 
-    pub fn members(
+    pub fn subscribers(
         &mut self,
         now: Duration,
-        channel: Name,
+        topic: Name,
         after: Option<restante_proto::RegistrationId>,
         limit: u32,
         token: Token,
     ) {
-        self.ask(now, Ask::Members { channel, after, limit }, token);
+        self.request(now, RequestKind::Subscribers { topic, after, limit }, token);
     }
 
-    pub fn operate(&mut self, now: Duration, operation: Operation, token: Token) {
-        self.ask(now, Ask::Operate(operation), token);
+    pub fn admin_request(&mut self, now: Duration, operation: AdminRequest, token: Token) {
+        self.request(now, RequestKind::Admin(operation), token);
     }
 
-    pub fn look(&mut self, now: Duration, look: Look, token: Token) {
-        self.ask(now, Ask::Look(look), token);
+    pub fn query(&mut self, now: Duration, query: Query, token: Token) {
+        self.request(now, RequestKind::Query(query), token);
     }
 
     pub fn backup(&mut self, now: Duration, token: Token) {
-        self.ask(now, Ask::Backup, token);
+        self.request(now, RequestKind::Backup, token);
     }
 
-    pub fn read_backup(&mut self, now: Duration, backup: Nonce, offset: u64, token: Token) {
-        self.ask(now, Ask::ReadBackup { backup, offset }, token);
+    pub fn read_backup(&mut self, now: Duration, backup: RequestId, offset: u64, token: Token) {
+        self.request(now, RequestKind::ReadBackup { backup, offset }, token);
     }
 
     pub fn status(&mut self, now: Duration, detail: StatusDetail, token: Token) {
-        self.ask(now, Ask::Status(detail), token);
+        self.request(now, RequestKind::Status(detail), token);
     }
 }
 
-/// Whether a refusal only says that this server cannot do it for now, so that nothing was decided.
-fn is_passing(refusal: &Refusal) -> bool {
-    matches!(refusal, Refusal::Stopping | Refusal::NoLeader | Refusal::DiskFull)
+/// Whether an error means that the server is temporarily unavailable and did not process the request.
+fn is_transient(error_code: &ErrorCode) -> bool {
+    matches!(error_code, ErrorCode::Stopping | ErrorCode::NoLeader | ErrorCode::DiskFull)
 }

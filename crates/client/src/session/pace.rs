@@ -1,90 +1,90 @@
-//! How long what was sent may be on its way before its silence counts.
+//! Extends the heartbeat timeout on slow links.
 //!
-//! An answer waits behind everything that was sent before it. On a link that takes seconds for a large message, a client that
-//! left for the silence would send the same again to the next server, for ever. So after each connection that is left with much
-//! on its way, the link is taken to be slower, until answers show that it is not.
+//! A pong queues behind all bytes sent before its ping. If a large message takes seconds to transfer, the client would
+//! time out and resend it to the next server forever. Each timeout with many bytes in flight therefore lowers the
+//! estimated bandwidth, until pongs show that the link is faster.
 
 use std::time::Duration;
 
-/// Less than this is no reason for a silence.
-const MUCH: u64 = 16 << 10;
-/// The first pace that is tried, in bytes a second, and the slowest that is allowed for.
-const FIRST: u64 = 512 << 10;
-const SLOWEST: u64 = 32 << 10;
-/// What is sent later than this after the last sign of life is no reason for the silence that it is sent into.
-const SOON: Duration = Duration::from_millis(300);
+/// Fewer bytes in flight than this cannot explain a timeout.
+const SIGNIFICANT_BYTES: u64 = 16 << 10;
+/// The estimate after the first timeout, in bytes per second. Later timeouts halve it, down to [`MIN_RATE`].
+const INITIAL_RATE: u64 = 512 << 10;
+const MIN_RATE: u64 = 32 << 10;
+/// Only bytes sent within this time of the server's last activity extend the timeout.
+const CREDIT_PERIOD: Duration = Duration::from_millis(300);
 
-/// See the module.
+/// A lower bound on the link's bandwidth.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
-    /// Bytes a second that the link takes at least; `None` while nothing says that it is slow.
+pub(super) struct BandwidthEstimate {
+    /// Bytes per second, or `None` if the link is not known to be slow.
     rate: Option<u64>,
-    /// When everything that was sent has arrived, at that rate.
+    /// When all bytes sent so far will have arrived at the estimated rate.
     clear_at: Duration,
     heard: Duration,
-    /// Since when the bytes are counted that a ping is to prove.
+    /// The start of the current measurement.
     since: Duration,
     sent: u64,
-    /// Such a ping, and the bytes before it.
-    proof: Option<(u64, u64)>,
+    /// The ping that ends the current measurement, and the bytes sent before it.
+    probe: Option<(u64, u64)>,
 }
 
-impl Pace {
-    /// A connection is open, on which nothing is on its way.
+impl BandwidthEstimate {
+    /// Resets the measurement for a new connection, keeping the estimated rate.
     pub(super) fn begin(&mut self, now: Duration) {
         *self = Self { rate: self.rate, clear_at: now, heard: now, since: now, ..Self::default() };
     }
 
-    /// Whether the link was found to be slow: then it is to be asked also while it is busy.
+    /// Whether the link is considered slow. Slow links are pinged even while busy, to update the estimate.
     pub(super) fn is_slow(&self) -> bool {
         self.rate.is_some()
     }
 
-    /// Something arrived.
+    /// Records received bytes.
     pub(super) fn heard(&mut self, now: Duration) {
         self.heard = now;
     }
 
-    /// Bytes go out.
+    /// Records sent bytes.
     pub(super) fn sent(&mut self, now: Duration, bytes: usize) {
         self.sent += bytes as u64;
-        if now < self.heard + SOON {
-            self.clear_at = self.clear_at.max(now) + self.takes(bytes as u64);
+        if now < self.heard + CREDIT_PERIOD {
+            self.clear_at = self.clear_at.max(now) + self.transfer_time(bytes as u64);
         }
     }
 
-    /// A ping goes out behind all that.
-    pub(super) fn pinged(&mut self, ping: u64) {
-        self.proof.get_or_insert((ping, self.sent));
+    /// Records a ping sent after the bytes counted so far.
+    pub(super) fn on_ping(&mut self, ping: u64) {
+        self.probe.get_or_insert((ping, self.sent));
     }
 
-    /// A ping was answered: what was sent before it has arrived.
-    pub(super) fn answered(&mut self, now: Duration, ping: u64) {
-        let Some((_, sent)) = self.proof.take_if(|(proof, _)| *proof <= ping) else { return };
+    /// Updates the estimate: a pong proves that all bytes before its ping have arrived.
+    pub(super) fn on_pong(&mut self, now: Duration, ping: u64) {
+        let Some((_, sent)) = self.probe.take_if(|(probe, _)| *probe <= ping) else { return };
         if let Some(rate) = self.rate
-            && sent >= MUCH
+            && sent >= SIGNIFICANT_BYTES
         {
             let took = now.saturating_sub(self.since).as_secs_f64().max(0.001);
             let seen = (sent as f64 / took) as u64;
-            self.rate = if seen > FIRST { None } else { Some(rate.max(seen)) };
+            self.rate = if seen > INITIAL_RATE { None } else { Some(rate.max(seen)) };
         }
         (self.since, self.sent) = (now, self.sent - sent);
-        self.clear_at = now + self.takes(self.sent);
+        self.clear_at = now + self.transfer_time(self.sent);
     }
 
-    /// The server was silent for too long, with so many bytes of sends that it has not answered. What was heard since they went out
-    /// says nothing about them: it may have been on its way before.
-    pub(super) fn gave_up(&mut self, unanswered: usize) {
-        if unanswered as u64 >= MUCH {
-            self.rate = Some(self.rate.map_or(FIRST, |rate| (rate / 2).max(SLOWEST)));
+    /// Lowers the estimate after a heartbeat timeout with `unanswered` bytes of sends outstanding. Frames received
+    /// since those sends prove nothing, as they may have been in transit already.
+    pub(super) fn on_timeout(&mut self, unanswered: usize) {
+        if unanswered as u64 >= SIGNIFICANT_BYTES {
+            self.rate = Some(self.rate.map_or(INITIAL_RATE, |rate| (rate / 2).max(MIN_RATE)));
         }
     }
 
-    fn takes(&self, bytes: u64) -> Duration {
+    fn transfer_time(&self, bytes: u64) -> Duration {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(bytes as f64 / rate as f64))
     }
 
-    /// Since when an answer could have come.
+    /// The earliest time at which a reply could have been expected.
     pub(super) fn clear_at(&self) -> Duration {
         self.clear_at
     }
@@ -97,61 +97,65 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const LARGE: usize = 1 << 20;
 
-    /// After some attempts that came to nothing.
-    fn slow(attempts: u32) -> (Pace, Vec<u64>) {
-        let mut pace = Pace::default();
+    /// Returns the estimate after `attempts` timeouts, and the seconds allowed for each attempt.
+    fn slow(attempts: u32) -> (BandwidthEstimate, Vec<u64>) {
+        let mut estimate = BandwidthEstimate::default();
         let allowed = (0..attempts).map(|attempt| {
             let now = SECOND * 100 * attempt;
-            pace.begin(now);
-            pace.sent(now, LARGE);
-            let allowed = (pace.clear_at() - now).as_secs();
-            pace.gave_up(LARGE);
+            estimate.begin(now);
+            estimate.sent(now, LARGE);
+            let allowed = (estimate.clear_at() - now).as_secs();
+            estimate.on_timeout(LARGE);
             allowed
         });
         let allowed = allowed.collect();
-        (pace, allowed)
+        (estimate, allowed)
     }
 
     #[test]
-    fn a_large_message_has_as_long_as_it_takes_after_some_attempts() {
+    fn allowance_for_large_message_doubles_after_each_timeout() {
         assert_eq!(slow(7).1, [0, 2, 4, 8, 16, 32, 32]);
     }
 
     #[test]
-    fn only_with_much_on_its_way_a_silence_may_be_the_links() {
-        let mut pace = Pace::default();
-        pace.begin(SECOND);
-        pace.sent(SECOND, LARGE);
-        pace.heard(SECOND);
-        pace.gave_up(1000);
-        assert!(!pace.is_slow());
-        pace.gave_up(LARGE);
-        assert!(pace.is_slow());
+    fn timeout_with_few_bytes_in_flight_does_not_mark_link_slow() {
+        let mut estimate = BandwidthEstimate::default();
+        estimate.begin(SECOND);
+        estimate.sent(SECOND, LARGE);
+        estimate.heard(SECOND);
+        estimate.on_timeout(1000);
+        assert!(!estimate.is_slow());
+        estimate.on_timeout(LARGE);
+        assert!(estimate.is_slow());
     }
 
-    /// Who goes on sending to a server that is dead is not to wait for it the longer.
+    /// Continuing to send to a dead server must not delay the failover.
     #[test]
-    fn what_is_sent_into_a_silence_prolongs_nothing() {
-        let (mut pace, _) = slow(9);
-        pace.begin(SECOND);
-        (0..100).for_each(|n| pace.sent(SECOND + SECOND * n / 10, 5000));
-        assert!(pace.clear_at() < SECOND * 2, "{:?}", pace.clear_at());
+    fn sending_to_silent_server_does_not_extend_timeout() {
+        let (mut estimate, _) = slow(9);
+        estimate.begin(SECOND);
+        (0..100).for_each(|n| estimate.sent(SECOND + SECOND * n / 10, 5000));
+        assert!(estimate.clear_at() < SECOND * 2, "{:?}", estimate.clear_at());
     }
 
     #[test]
-    fn answers_that_come_soon_show_that_the_link_is_quick() {
-        let (mut pace, _) = slow(4);
-        pace.begin(SECOND * 300);
+    fn fast_pongs_clear_the_slow_estimate() {
+        let (mut estimate, _) = slow(4);
+        estimate.begin(SECOND * 300);
         let mut ask = |ping, at, took| {
-            pace.heard(at);
-            pace.sent(at, LARGE);
-            pace.pinged(ping);
-            let allowed = pace.clear_at().saturating_sub(at);
-            pace.answered(at + took, ping);
+            estimate.heard(at);
+            estimate.sent(at, LARGE);
+            estimate.on_ping(ping);
+            let allowed = estimate.clear_at().saturating_sub(at);
+            estimate.on_pong(at + took, ping);
             allowed.as_secs()
         };
         assert_eq!(ask(1, SECOND * 301, SECOND * 7), 16);
-        assert_eq!(ask(2, SECOND * 320, SECOND / 10), 8, "it took eight seconds, and pauses say nothing");
+        assert_eq!(
+            ask(2, SECOND * 320, SECOND / 10),
+            8,
+            "the last transfer took eight seconds, and idle time does not raise the estimate"
+        );
         assert_eq!(ask(3, SECOND * 320 + SECOND / 5, SECOND / 10), 8);
         assert_eq!(ask(4, SECOND * 321, SECOND / 10), 0);
     }

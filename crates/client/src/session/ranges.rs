@@ -1,8 +1,8 @@
-//! A set of positions, kept as ranges.
+//! A set of offsets stored as ranges.
 
 use std::collections::BTreeMap;
 
-/// A set of positions as ranges apart from each other, both ends included.
+/// Inclusive ranges that neither overlap nor touch, as a map from start to end.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ranges(BTreeMap<u64, u64>);
 
@@ -15,7 +15,7 @@ impl Ranges {
         self.0.clear();
     }
 
-    /// Adds `low..=high`, joining what touches.
+    /// Adds `low..=high`, merging it with overlapping and adjacent ranges.
     pub(super) fn insert(&mut self, mut low: u64, mut high: u64) {
         while let Some((&start, &end)) = self.0.range(..=high.saturating_add(1)).next_back() {
             if end.saturating_add(1) < low {
@@ -28,20 +28,20 @@ impl Ranges {
         self.0.insert(low, high);
     }
 
-    /// Removes everything up to `position`.
-    pub(super) fn remove_up_to(&mut self, position: u64) {
+    /// Removes all offsets up to and including `offset`.
+    pub(super) fn remove_up_to(&mut self, offset: u64) {
         while let Some((&start, &end)) = self.0.first_key_value() {
-            if start > position {
+            if start > offset {
                 break;
             }
             self.0.remove(&start);
-            if end > position {
-                self.0.insert(position + 1, end);
+            if end > offset {
+                self.0.insert(offset + 1, end);
             }
         }
     }
 
-    /// Removes the lowest range if it starts at `start`, and says where it ended.
+    /// Removes the range that begins at `start`, if any, and returns its end.
     pub(super) fn take_at(&mut self, start: u64) -> Option<u64> {
         self.0.remove(&start)
     }
@@ -67,7 +67,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_are_the_set(steps in prop::collection::vec((any::<bool>(), 1u64..60, 0u64..6), 0..60)) {
+        fn ranges_match_a_set_model(steps in prop::collection::vec((any::<bool>(), 1u64..60, 0u64..6), 0..60)) {
             let (mut ranges, mut set) = (Ranges::default(), BTreeSet::new());
             for (add, low, length) in steps {
                 if add {
@@ -77,10 +77,10 @@ mod tests {
                     ranges.remove_up_to(low);
                     set = set.split_off(&(low + 1));
                 }
-                let kept: Vec<(u64, u64)> = ranges.0.iter().map(|(&a, &b)| (a, b)).collect();
-                prop_assert!(kept.windows(2).all(|w| w[0].1 + 1 < w[1].0), "apart: {kept:?}");
-                let members: BTreeSet<u64> = kept.iter().flat_map(|&(a, b)| a..=b).collect();
-                prop_assert_eq!(&members, &set);
+                let stored: Vec<(u64, u64)> = ranges.0.iter().map(|(&a, &b)| (a, b)).collect();
+                prop_assert!(stored.windows(2).all(|w| w[0].1 + 1 < w[1].0), "ranges touch: {stored:?}");
+                let elements: BTreeSet<u64> = stored.iter().flat_map(|&(a, b)| a..=b).collect();
+                prop_assert_eq!(&elements, &set);
             }
         }
     }

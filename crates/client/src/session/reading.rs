@@ -1,4 +1,4 @@
-//! Inboxes: attaching, deliveries, acknowledgements, and who was fenced.
+//! Consumers: attaching, deliveries, acks and fencing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,482 +7,491 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::inbox::{Flush, HOLD, Inbox, State};
-use super::requests::{Ask, Asked};
-use super::{Answer, Error, Output, Session, TRANSMIT_BYTES, Token};
+use super::inbox::{ACK_LINGER, ConsumerState, Flush, State};
+use super::requests::{PendingRequest, RequestKind};
+use super::{Error, Output, Response, Session, TRANSMIT_BYTES, Token};
 use crate::Delivery;
 use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::command::{Command, decode_content};
-use restante_proto::{Epoch, Name, Nonce, Position, Refusal, RegistrationId, client, frame};
+use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, client, frame};
 
-/// The inboxes that are read, by the key that the handle holds.
+/// All consumers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
-pub(super) struct Inboxes {
-    all: Slab<Inbox>,
-    readers: FxHashMap<(RegistrationId, Epoch), usize>,
-    /// Inboxes with something to send.
+pub(super) struct Consumers {
+    all: Slab<ConsumerState>,
+    by_epoch: FxHashMap<(RegistrationId, Epoch), usize>,
+    /// Keys of consumers with frames to transmit.
     ready: VecDeque<usize>,
 }
 
-/// What an inbox has for the application.
+/// The result of polling a consumer.
 #[derive(Debug)]
 pub enum Next {
     Delivery(Delivery),
-    /// Nothing for now: try again after the next [`Output::Arrived`].
-    Nothing,
-    /// It reads no more; why is told once.
+    /// No message yet. Poll again after the next [`Output::Arrived`].
+    Pending,
+    /// The consumer has ended. The error, if any, is returned only once.
     Ended(Option<Error>),
 }
 
-/// Attempts to attach that find the epoch moved: more than that many readers that attach at the same time.
+/// Maximum attach retries after `EpochMoved`. It is reached only when many consumers attach concurrently.
 const ATTACH_ATTEMPTS: u32 = 16;
 
-impl Inboxes {
-    pub(super) fn attach_command<'a>(&'a self, key: usize, nonce: Nonce, home: &'a str) -> Option<Command<'a>> {
-        let inbox = self.all.get(key)?;
+impl Consumers {
+    pub(super) fn attach_command<'a>(
+        &'a self,
+        key: usize,
+        request_id: RequestId,
+        server: &'a str,
+    ) -> Option<Command<'a>> {
+        let consumer = self.all.get(key)?;
         Some(Command::Attach {
-            nonce,
-            name: &inbox.name,
-            home,
-            expected: inbox.epoch,
-            resumes: inbox.registration,
-            window: inbox.window,
+            request_id,
+            name: &consumer.name,
+            server,
+            expected: consumer.epoch,
+            resumes: consumer.registration,
+            prefetch: consumer.prefetch,
         })
     }
 
-    pub(super) fn detach_command(&self, key: usize, nonce: Nonce) -> Option<Command<'static>> {
-        let inbox = self.all.get(key)?;
-        let (epoch, delivered) = (inbox.epoch, Some(Position(inbox.handed)));
-        Some(Command::Detach { nonce, registration: inbox.registration?, epoch, delivered })
+    pub(super) fn detach_command(&self, key: usize, request_id: RequestId) -> Option<Command<'static>> {
+        let consumer = self.all.get(key)?;
+        let (epoch, delivered) = (consumer.epoch, Some(Offset(consumer.taken)));
+        Some(Command::Detach { request_id, registration: consumer.registration?, epoch, delivered })
     }
 
     pub(super) fn make_ready(&mut self, key: usize) {
-        if let Some(inbox) = self.all.get_mut(key).filter(|inbox| !inbox.ready) {
-            inbox.ready = true;
+        if let Some(consumer) = self.all.get_mut(key).filter(|consumer| !consumer.ready) {
+            consumer.ready = true;
             self.ready.push_back(key);
         }
     }
 
     pub(super) fn remove(&mut self, key: usize) {
-        if let Some(inbox) = self.all.try_remove(key) {
-            self.forget_reader(&inbox);
+        if let Some(consumer) = self.all.try_remove(key) {
+            self.unindex(&consumer);
         }
     }
 
-    fn forget_reader(&mut self, inbox: &Inbox) {
-        if let Some(registration) = inbox.registration {
-            self.readers.remove(&(registration, inbox.epoch));
+    fn unindex(&mut self, consumer: &ConsumerState) {
+        if let Some(registration) = consumer.registration {
+            self.by_epoch.remove(&(registration, consumer.epoch));
         }
     }
 }
 
 impl Session {
-    /// Becomes the reader of an inbox. Answered with [`Answer::Listening`].
-    pub fn attach(&mut self, now: Duration, name: &Name, window: u32, token: Token) {
+    /// Attaches a consumer. Completes with [`Response::ConsumerAttached`].
+    pub fn attach(&mut self, now: Duration, name: &Name, prefetch: u32, token: Token) {
         if let Some(error) = self.unusable() {
-            return self.answer(Some(token), Err(error));
+            return self.respond(Some(token), Err(error));
         }
-        let inbox = self.inboxes.all.insert(Inbox::new(name.clone(), window));
-        self.ask(now, Ask::Attach { inbox }, token);
+        let consumer = self.consumers.all.insert(ConsumerState::new(name.clone(), prefetch));
+        self.request(now, RequestKind::Attach { consumer }, token);
     }
 
-    /// The registration of an inbox, once it was attached.
+    /// The consumer's registration, known after its first attach.
     pub fn registration_of(&self, key: usize) -> Option<RegistrationId> {
-        self.inboxes.all.get(key)?.registration
+        self.consumers.all.get(key)?.registration
     }
 
-    /// Whether an inbox is read no more.
     pub fn has_ended(&self, key: usize) -> bool {
-        self.inboxes.all.get(key).is_none_or(|inbox| inbox.state == State::Ended)
+        self.consumers.all.get(key).is_none_or(|consumer| consumer.state == State::Ended)
     }
 
-    /// The client reads an inbox now, or again.
-    pub(super) fn attached(
+    /// Handles the reply to an `Attach`, whether initial or after a reconnect.
+    pub(super) fn on_attached(
         &mut self,
-        nonce: Nonce,
+        request_id: RequestId,
         registration: RegistrationId,
         epoch: Epoch,
-        acknowledged: Position,
+        acked: Offset,
     ) -> Result<(), &'static str> {
-        let asked = self.requests.take_as(nonce, |ask| matches!(ask, Ask::Attach { .. }))?;
-        let Some(asked) = asked else {
-            // Whoever asked has given up meanwhile: nobody else would make room for another reader.
-            if !self.inboxes.readers.contains_key(&(registration, epoch)) {
-                let delivered = Some(acknowledged);
-                self.put_stray(|nonce| Command::Detach { nonce, registration, epoch, delivered });
+        let request = self.requests.take_as(request_id, |kind| matches!(kind, RequestKind::Attach { .. }))?;
+        let Some(request) = request else {
+            // The request has timed out, so no handle will ever detach this consumer. Detach it here.
+            if !self.consumers.by_epoch.contains_key(&(registration, epoch)) {
+                let delivered = Some(acked);
+                self.put_cleanup(|request_id| Command::Detach { request_id, registration, epoch, delivered });
             }
             return Ok(());
         };
-        let Ask::Attach { inbox: key } = asked.ask else { unreachable!("it was looked at") };
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return Ok(()) };
-        if let Some(before) = inbox.registration {
-            self.inboxes.readers.remove(&(before, inbox.epoch));
+        let RequestKind::Attach { consumer: key } = request.kind else { unreachable!("the request kind was checked") };
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return Ok(()) };
+        if let Some(before) = consumer.registration {
+            self.consumers.by_epoch.remove(&(before, consumer.epoch));
             if before != registration {
-                // Servers refuse that. Whatever this one means by it, that inbox is not the one that was read.
-                let error = Error::RegistrationEnded { name: inbox.name.clone() };
-                self.end_inbox(key, Some(error));
-                self.put_stray(|nonce| Command::Detach { nonce, registration, epoch, delivered: Some(acknowledged) });
+                // Servers never resume under another registration. If one does, it is a different inbox, so end the
+                // consumer.
+                let error = Error::RegistrationEnded { name: consumer.name.clone() };
+                self.end_consumer(key, Some(error));
+                self.put_cleanup(|request_id| Command::Detach {
+                    request_id,
+                    registration,
+                    epoch,
+                    delivered: Some(acked),
+                });
                 return Ok(());
             }
         }
-        let (resumes, before) = (inbox.registration.is_some(), inbox.floor);
-        inbox.attach(registration, epoch, acknowledged.0);
-        let rose = resumes && inbox.floor > before;
-        self.inboxes.readers.insert((registration, epoch), key);
-        self.inboxes.make_ready(key);
-        if rose {
-            // The connection died before it could tell so: nothing else will.
-            self.floor_rose(key);
+        let (resumes, before) = (consumer.registration.is_some(), consumer.ack_floor);
+        consumer.attach(registration, epoch, acked.0);
+        let raised = resumes && consumer.ack_floor > before;
+        self.consumers.by_epoch.insert((registration, epoch), key);
+        self.consumers.make_ready(key);
+        if raised {
+            // The `Acked` reply was lost with the old connection, so complete the waiting flushes here.
+            self.on_ack_floor_raised(key);
         }
-        self.answer(asked.token, Ok(Answer::Listening(key)));
+        self.respond(request.token, Ok(Response::ConsumerAttached(key)));
         self.detach_if_wanted(key);
         Ok(())
     }
 
-    pub(super) fn attach_refused(&mut self, asked: Asked, key: usize, refusal: Refusal) {
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return };
-        if inbox.registration.is_some() {
-            let (name, epoch) = (inbox.name.clone(), inbox.epoch);
-            let error = match refusal {
-                // This very process held the epoch: whoever moved it is another reader.
-                Refusal::EpochMoved { current } => Error::Fenced { name, epoch, by: Some(current) },
-                Refusal::NotRegistered | Refusal::RegistrationEnded => Error::RegistrationEnded { name },
-                refusal => Error::Refused(refusal),
+    pub(super) fn on_attach_rejected(&mut self, request: PendingRequest, key: usize, error_code: ErrorCode) {
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return };
+        if consumer.registration.is_some() {
+            let (name, epoch) = (consumer.name.clone(), consumer.epoch);
+            let error = match error_code {
+                // This consumer held the previous epoch, so another consumer must have advanced it.
+                ErrorCode::EpochMismatch { current } => Error::Fenced { name, epoch, by: Some(current) },
+                ErrorCode::NotRegistered | ErrorCode::RegistrationEnded => Error::RegistrationEnded { name },
+                error_code => Error::Rejected(error_code),
             };
-            return self.end_inbox(key, Some(error));
+            return self.end_consumer(key, Some(error));
         }
-        match refusal {
-            Refusal::EpochMoved { current } if inbox.attempts < ATTACH_ATTEMPTS => {
-                inbox.attempts += 1;
-                inbox.epoch = current;
-                self.ask_anew(asked);
+        match error_code {
+            ErrorCode::EpochMismatch { current } if consumer.attempts < ATTACH_ATTEMPTS => {
+                consumer.attempts += 1;
+                consumer.epoch = current;
+                self.retry_with_new_id(request);
             }
-            refusal => {
-                self.inboxes.remove(key);
-                self.answer(asked.token, Err(Error::Refused(refusal)));
+            error_code => {
+                self.consumers.remove(key);
+                self.respond(request.token, Err(Error::Rejected(error_code)));
             }
         }
     }
 
-    /// Messages arrived.
-    pub(super) fn deliver(
+    /// Queues delivered messages for the application, skipping duplicates.
+    pub(super) fn on_deliver(
         &mut self,
         registration: RegistrationId,
         epoch: Epoch,
         deliveries: Vec<client::Delivery>,
         mut contents: Bytes,
     ) -> Result<(), &'static str> {
-        let Some(&key) = self.inboxes.readers.get(&(registration, epoch)) else { return Ok(()) };
-        let inbox = &mut self.inboxes.all[key];
-        if !inbox.live {
+        let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) else { return Ok(()) };
+        let consumer = &mut self.consumers.all[key];
+        if !consumer.live {
             return Ok(());
         }
-        let before = inbox.queue.len();
+        let before = consumer.queue.len();
         let mut last = 0;
         for delivery in deliveries {
             if contents.len() < delivery.content_bytes as usize {
-                return Err("a delivery's content is cut off");
+                return Err("truncated delivery content");
             }
             let content = contents.split_to(delivery.content_bytes as usize);
-            if delivery.position.0 <= last {
+            if delivery.offset.0 <= last {
                 return Err("deliveries out of order");
             }
-            last = delivery.position.0;
-            if last <= inbox.delivered {
+            last = delivery.offset.0;
+            if last <= consumer.delivered {
                 continue;
             }
-            if inbox.queue.len() >= inbox.window as usize {
-                return Err("more deliveries than the reader's window");
+            if consumer.queue.len() >= consumer.prefetch as usize {
+                return Err("more deliveries than the prefetch allows");
             }
-            inbox.delivered = last;
-            if inbox.state == State::Attached && inbox.closing.is_none() {
-                inbox.queue.push_back(unpack(delivery, content));
+            consumer.delivered = last;
+            if consumer.state == State::Attached && consumer.closing.is_none() {
+                consumer.queue.push_back(unpack(delivery, content));
             }
         }
-        if inbox.queue.len() > before {
+        if consumer.queue.len() > before {
             self.outputs.push_back(Output::Arrived(key));
         }
         Ok(())
     }
 
-    /// A message that was delivered waits no more: if the application has not taken it, it is not to get it any more.
-    pub(super) fn withdrawn(&mut self, registration: RegistrationId, epoch: Epoch, position: Position) {
-        if let Some(&key) = self.inboxes.readers.get(&(registration, epoch)) {
-            let queue = &mut self.inboxes.all[key].queue;
-            // Positions ascend. Mostly it is the first one, with thousands behind it.
-            if let Ok(place) = queue.binary_search_by_key(&position, |delivery| delivery.position) {
-                queue.remove(place);
+    /// Drops a message that expired or was evicted, unless the application has already taken it.
+    pub(super) fn on_withdrawn(&mut self, registration: RegistrationId, epoch: Epoch, offset: Offset) {
+        if let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) {
+            let queue = &mut self.consumers.all[key].queue;
+            // The queue is sorted by offset and may hold thousands of messages.
+            if let Ok(index) = queue.binary_search_by_key(&offset, |delivery| delivery.offset) {
+                queue.remove(index);
             }
         }
     }
 
-    /// The next thing that an inbox has for the application, which takes it.
+    /// Takes the consumer's next message for the application.
     pub fn next_delivery(&mut self, key: usize) -> Next {
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return Next::Ended(None) };
-        match inbox.queue.pop_front() {
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return Next::Ended(None) };
+        match consumer.queue.pop_front() {
             Some(delivery) => {
-                inbox.handed = delivery.position.0;
+                consumer.taken = delivery.offset.0;
                 Next::Delivery(delivery)
             }
-            None if inbox.state == State::Ended || inbox.closing.is_some() => Next::Ended(inbox.error.take()),
-            None => Next::Nothing,
+            None if consumer.state == State::Ended || consumer.closing.is_some() => Next::Ended(consumer.error.take()),
+            None => Next::Pending,
         }
     }
 
-    /// The application has done with everything up to `position`, of what it took.
-    pub fn acknowledge(&mut self, key: usize, position: Position) {
-        self.acknowledge_with(key, |inbox| inbox.acknowledge_up_to(position.0.min(inbox.handed)));
+    /// Acks everything up to `offset`, clamped to what the application has taken.
+    pub fn ack_up_to(&mut self, key: usize, offset: Offset) {
+        self.ack_with(key, |consumer| consumer.ack_up_to(offset.0.min(consumer.taken)));
     }
 
-    /// The application has done with one delivery that it took.
-    pub fn acknowledge_one(&mut self, key: usize, position: Position) {
-        self.acknowledge_with(key, |inbox| {
-            if position.0 <= inbox.handed {
-                inbox.acknowledge_one(position.0);
+    /// Acks one message. Ignored if the application has not taken it.
+    pub fn ack_one(&mut self, key: usize, offset: Offset) {
+        self.ack_with(key, |consumer| {
+            if offset.0 <= consumer.taken {
+                consumer.ack_one(offset.0);
             }
         });
     }
 
-    fn acknowledge_with(&mut self, key: usize, acknowledge: impl FnOnce(&mut Inbox)) {
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return };
-        if inbox.state == State::Ended {
+    fn ack_with(&mut self, key: usize, ack: impl FnOnce(&mut ConsumerState)) {
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return };
+        if consumer.state == State::Ended {
             return;
         }
-        acknowledge(inbox);
-        self.inboxes.make_ready(key);
+        ack(consumer);
+        self.consumers.make_ready(key);
     }
 
-    /// Answered when everything acknowledged so far is durable.
+    /// Completes when all acks so far are durable.
     pub fn flush(&mut self, now: Duration, key: usize, token: Token) {
         if let Some(error) = self.unusable() {
-            return self.answer(Some(token), Err(error));
+            return self.respond(Some(token), Err(error));
         }
-        let Some(inbox) = self.inboxes.all.get_mut(key).filter(|inbox| inbox.state != State::Ended) else {
-            // The application may not have heard yet why it reads no more.
-            let why = self.inboxes.all.get(key).and_then(|inbox| inbox.error.clone());
-            return self.answer(Some(token), Err(why.unwrap_or(Error::Closed)));
+        let Some(consumer) = self.consumers.all.get_mut(key).filter(|consumer| consumer.state != State::Ended) else {
+            // Report why the consumer ended, if the application has not seen the error yet.
+            let reason = self.consumers.all.get(key).and_then(|consumer| consumer.error.clone());
+            return self.respond(Some(token), Err(reason.unwrap_or(Error::Closed)));
         };
-        let (up_to, deadline) = (inbox.acknowledged, now + self.settings.timeout);
-        if !inbox.ranges.is_empty() {
-            self.ask(now, Ask::Barrier { inbox: key }, token);
-        } else if up_to <= inbox.floor {
-            return self.answer(Some(token), Ok(Answer::Done));
+        let (up_to, deadline) = (consumer.acked, now + self.settings.timeout);
+        if !consumer.ranges.is_empty() {
+            self.request(now, RequestKind::Barrier { consumer: key }, token);
+        } else if up_to <= consumer.ack_floor {
+            return self.respond(Some(token), Ok(Response::Done));
         } else {
-            inbox.flushes.push(Flush { token, up_to, deadline });
-            inbox.hurry = true;
+            consumer.flushes.push(Flush { token, up_to, deadline });
+            consumer.request_flush = true;
             self.arm(deadline);
         }
-        self.inboxes.make_ready(key);
+        self.consumers.make_ready(key);
     }
 
-    /// Appends acknowledgements, and behind them what is to follow them.
-    pub(super) fn transmit_acknowledgements(&mut self, now: Duration, out: &mut BytesMut) {
+    /// Appends pending acks, followed by the requests that must be ordered after them.
+    pub(super) fn transmit_acks(&mut self, now: Duration, out: &mut BytesMut) {
         while out.len() < TRANSMIT_BYTES {
-            let Some(key) = self.inboxes.ready.pop_front() else { return };
-            let Some(inbox) = self.inboxes.all.get_mut(key) else { continue };
-            inbox.ready = false;
+            let Some(key) = self.consumers.ready.pop_front() else { return };
+            let Some(consumer) = self.consumers.all.get_mut(key) else { continue };
+            consumer.ready = false;
             let follows = self.requests.follows(key);
-            if inbox.is_behind() {
-                if follows || !inbox.may_wait(now) {
-                    inbox.transmit(out);
+            if consumer.has_unsent_acks() {
+                if follows || !consumer.should_linger(now) {
+                    consumer.transmit(out);
                 } else {
-                    let due = *inbox.held_since.get_or_insert(now) + HOLD;
+                    let due = *consumer.held_since.get_or_insert(now) + ACK_LINGER;
                     self.arm(due);
                 }
             }
-            let inbox = &mut self.inboxes.all[key];
-            if inbox.live && std::mem::take(&mut inbox.hurry) {
-                frame::put(out, REQUEST_KIND, &Request::Hurry, &[]);
+            let consumer = &mut self.consumers.all[key];
+            if consumer.live && std::mem::take(&mut consumer.request_flush) {
+                frame::put(out, REQUEST_KIND, &Request::Flush, &[]);
             }
-            if follows && self.inboxes.all[key].live {
-                self.transmit_after_acknowledgements(key, out);
+            if follows && self.consumers.all[key].live {
+                self.transmit_after_acks(key, out);
             }
         }
     }
 
-    /// Acknowledgements are durable.
-    pub(super) fn acknowledged(&mut self, registration: RegistrationId, epoch: Epoch, up_to: Position) {
-        let Some(&key) = self.inboxes.readers.get(&(registration, epoch)) else { return };
-        let inbox = &mut self.inboxes.all[key];
-        // A floor above what was acknowledged here would be a reader's that came before: it has seen no more than
-        // what was delivered.
-        let up_to = up_to.0.min(inbox.delivered);
-        if up_to <= inbox.floor {
+    /// Handles the server's confirmation that acks are durable.
+    pub(super) fn on_acked(&mut self, registration: RegistrationId, epoch: Epoch, up_to: Offset) {
+        let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) else { return };
+        let consumer = &mut self.consumers.all[key];
+        // Clamp to the delivered offset: a higher ack floor can only stem from an earlier consumer's acks.
+        let up_to = up_to.0.min(consumer.delivered);
+        if up_to <= consumer.ack_floor {
             return;
         }
-        inbox.rise(up_to);
-        if inbox.is_behind() {
-            self.inboxes.make_ready(key);
+        consumer.raise_ack_floor(up_to);
+        if consumer.has_unsent_acks() {
+            self.consumers.make_ready(key);
         }
-        self.floor_rose(key);
+        self.on_ack_floor_raised(key);
     }
 
-    /// More acknowledgements are durable than before: whoever waits for them is told.
-    fn floor_rose(&mut self, key: usize) {
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return };
-        let up_to = inbox.floor;
+    /// Completes the flushes covered by the new ack floor.
+    fn on_ack_floor_raised(&mut self, key: usize) {
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return };
+        let up_to = consumer.ack_floor;
         let (done, wait): (Vec<Flush>, Vec<Flush>) =
-            std::mem::take(&mut inbox.flushes).into_iter().partition(|flush| flush.up_to <= up_to);
-        inbox.flushes = wait;
-        self.outputs.push_back(Output::Acknowledged { inbox: key, up_to });
+            std::mem::take(&mut consumer.flushes).into_iter().partition(|flush| flush.up_to <= up_to);
+        consumer.flushes = wait;
+        self.outputs.push_back(Output::Acked { consumer: key, up_to });
         for flush in done {
-            self.answer(Some(flush.token), Ok(Answer::Done));
+            self.respond(Some(flush.token), Ok(Response::Done));
         }
     }
 
-    /// A newer reader attached, or the registration ended.
-    pub(super) fn fenced(&mut self, registration: RegistrationId, epoch: Epoch, by: Option<Epoch>) {
-        let Some(&key) = self.inboxes.readers.get(&(registration, epoch)) else { return };
-        let inbox = &self.inboxes.all[key];
-        let name = inbox.name.clone();
-        match (inbox.state, by) {
-            // It may be fenced by its own resumption: the answer to that says more.
+    /// Handles the notice that a newer consumer attached (`by` is set) or the registration ended.
+    pub(super) fn on_fenced(&mut self, registration: RegistrationId, epoch: Epoch, by: Option<Epoch>) {
+        let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) else { return };
+        let consumer = &self.consumers.all[key];
+        let name = consumer.name.clone();
+        match (consumer.state, by) {
+            // While reattaching, the consumer may be fenced by its own new epoch. The reply to the `Attach` decides.
             (State::Attaching, Some(_)) | (State::Detaching | State::Ended, _) => {}
-            (_, None) => self.end_inbox(key, Some(Error::RegistrationEnded { name })),
-            (State::Attached, by) => self.end_inbox(key, Some(Error::Fenced { name, epoch, by })),
+            (_, None) => self.end_consumer(key, Some(Error::RegistrationEnded { name })),
+            (State::Attached, by) => self.end_consumer(key, Some(Error::Fenced { name, epoch, by })),
         }
     }
 
-    /// A reader reads no more: whoever waits is told.
-    fn end_inbox(&mut self, key: usize, error: Option<Error>) {
-        let told = error.clone().unwrap_or(Error::Closed);
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return };
-        if let Some(registration) = inbox.registration {
-            self.inboxes.readers.remove(&(registration, inbox.epoch));
+    /// Ends a consumer and completes all operations that wait on it.
+    fn end_consumer(&mut self, key: usize, error: Option<Error>) {
+        let reason = error.clone().unwrap_or(Error::Closed);
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return };
+        if let Some(registration) = consumer.registration {
+            self.consumers.by_epoch.remove(&(registration, consumer.epoch));
         }
-        inbox.end(error);
-        let closing = inbox.closing;
-        let flushes = std::mem::take(&mut inbox.flushes);
+        consumer.end(error);
+        let closing = consumer.closing;
+        let flushes = std::mem::take(&mut consumer.flushes);
         for flush in flushes {
-            self.answer(Some(flush.token), Err(told.clone()));
+            self.respond(Some(flush.token), Err(reason.clone()));
         }
-        for asked in self.requests.forget_inbox(key) {
-            let detached = matches!(asked.ask, Ask::Detach { .. });
-            self.answer(asked.token, if detached { Ok(Answer::Done) } else { Err(told.clone()) });
+        for request in self.requests.take_for_consumer(key) {
+            let detached = matches!(request.kind, RequestKind::Detach { .. });
+            self.respond(request.token, if detached { Ok(Response::Done) } else { Err(reason.clone()) });
         }
         self.outputs.push_back(Output::Arrived(key));
-        // Whoever closes a reader that reads no more has what they want.
+        // A pending close succeeds, since the consumer is no longer attached.
         if let Some(token) = closing {
-            self.answer(token, Ok(Answer::Done));
-            self.inboxes.remove(key);
+            self.respond(token, Ok(Response::Done));
+            self.consumers.remove(key);
         }
     }
 
-    /// The inbox's handle is dropped, or closed with a token to answer: the reader detaches, with what it took.
+    /// Detaches a consumer whose handle was dropped, or closed with a `token` to complete.
     pub fn detach(&mut self, key: usize, token: Option<Token>) {
-        match self.inboxes.all.get_mut(key) {
-            Some(inbox) if inbox.state != State::Ended => {
-                if inbox.closing.is_some() {
-                    // The client is closing it already.
-                    return self.answer(token, Ok(Answer::Done));
+        match self.consumers.all.get_mut(key) {
+            Some(consumer) if consumer.state != State::Ended => {
+                if consumer.closing.is_some() {
+                    // `Session::close` is already detaching this consumer.
+                    return self.respond(token, Ok(Response::Done));
                 }
-                inbox.closing = Some(token);
-                inbox.queue.clear();
+                consumer.closing = Some(token);
+                consumer.queue.clear();
                 self.outputs.push_back(Output::Arrived(key));
                 self.detach_if_wanted(key);
             }
             _ => {
-                self.inboxes.remove(key);
-                self.answer(token, Ok(Answer::Done));
+                self.consumers.remove(key);
+                self.respond(token, Ok(Response::Done));
             }
         }
     }
 
     fn detach_if_wanted(&mut self, key: usize) {
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return };
-        if inbox.state == State::Attached && inbox.closing.is_some() {
-            // The request answers for it from here on.
-            let token = inbox.closing.replace(None).flatten();
-            inbox.state = State::Detaching;
-            self.ask_with(Ask::Detach { inbox: key }, token, None);
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return };
+        if consumer.state == State::Attached && consumer.closing.is_some() {
+            // The `Detach` request takes over the caller's token.
+            let token = consumer.closing.replace(None).flatten();
+            consumer.state = State::Detaching;
+            self.request_with(RequestKind::Detach { consumer: key }, token, None);
         }
     }
 
-    /// A reader has detached.
-    pub(super) fn detached(&mut self, key: usize) {
-        let Some(inbox) = self.inboxes.all.get_mut(key) else { return };
-        for flush in std::mem::take(&mut inbox.flushes) {
-            self.answer(Some(flush.token), Err(Error::Closed));
+    /// Removes a consumer after its `Detach` has completed.
+    pub(super) fn on_detached(&mut self, key: usize) {
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return };
+        for flush in std::mem::take(&mut consumer.flushes) {
+            self.respond(Some(flush.token), Err(Error::Closed));
         }
-        self.inboxes.remove(key);
+        self.consumers.remove(key);
     }
 
-    pub(super) fn close_inboxes(&mut self) {
-        let keys: Vec<usize> = self.inboxes.all.iter().map(|(key, _)| key).collect();
+    pub(super) fn close_consumers(&mut self) {
+        let keys: Vec<usize> = self.consumers.all.iter().map(|(key, _)| key).collect();
         for key in keys {
             self.detach(key, None);
         }
     }
 
-    pub(super) fn unlink_inboxes(&mut self) {
-        for (_, inbox) in &mut self.inboxes.all {
-            inbox.unlink();
+    pub(super) fn disconnect_consumers(&mut self) {
+        for (_, consumer) in &mut self.consumers.all {
+            consumer.on_disconnect();
         }
     }
 
-    /// On a new connection, readers attach again, and those that leave do so.
-    pub(super) fn resume_inboxes(&mut self) {
-        let keys: Vec<usize> = self.inboxes.all.iter().map(|(key, _)| key).collect();
+    /// Reattaches consumers on a new connection and resumes pending detaches.
+    pub(super) fn resume_consumers(&mut self) {
+        let keys: Vec<usize> = self.consumers.all.iter().map(|(key, _)| key).collect();
         for key in keys {
-            let inbox = &mut self.inboxes.all[key];
-            match inbox.state {
+            let consumer = &mut self.consumers.all[key];
+            match consumer.state {
                 State::Attached => {
-                    inbox.state = State::Attaching;
-                    self.ask_with(Ask::Attach { inbox: key }, None, None);
+                    consumer.state = State::Attaching;
+                    self.request_with(RequestKind::Attach { consumer: key }, None, None);
                 }
-                // The epoch alone decides: its last acknowledgements and the detachment need no attachment.
-                State::Detaching => inbox.live = true,
+                // Final acks and `Detach` are validated by epoch alone, so there is no need to reattach.
+                State::Detaching => consumer.live = true,
                 State::Attaching | State::Ended => {}
             }
         }
     }
 
-    pub(super) fn tick_inboxes(&mut self, now: Duration) {
+    pub(super) fn tick_consumers(&mut self, now: Duration) {
         let mut next: Option<Duration> = None;
-        let mut late: Vec<Token> = Vec::new();
+        let mut expired: Vec<Token> = Vec::new();
         let mut ready: Vec<usize> = Vec::new();
-        for (key, inbox) in &mut self.inboxes.all {
-            inbox.flushes.retain(|flush| {
+        for (key, consumer) in &mut self.consumers.all {
+            consumer.flushes.retain(|flush| {
                 let due = flush.deadline <= now;
                 if due {
-                    late.push(flush.token);
+                    expired.push(flush.token);
                 }
                 !due
             });
-            let held = inbox.held_since.map(|since| since + HOLD);
+            let held = consumer.held_since.map(|since| since + ACK_LINGER);
             if held.is_some_and(|due| due <= now) {
                 ready.push(key);
             }
-            let flush = inbox.flushes.first().map(|flush| flush.deadline);
+            let flush = consumer.flushes.first().map(|flush| flush.deadline);
             next = [next, flush, held.filter(|due| *due > now)].into_iter().flatten().min();
         }
         for key in ready {
-            self.inboxes.make_ready(key);
+            self.consumers.make_ready(key);
         }
-        for token in late {
-            let error = self.impatience(&Ask::Barrier { inbox: 0 });
-            self.answer(Some(token), Err(error));
+        for token in expired {
+            let error = self.timeout_error(&RequestKind::Barrier { consumer: 0 });
+            self.respond(Some(token), Err(error));
         }
         if let Some(next) = next {
             self.arm(next);
         }
     }
 
-    /// The session is over: whoever reads is told why, unless the client was closed.
-    pub(super) fn end_inboxes(&mut self, error: &Error) {
-        let keys: Vec<usize> = self.inboxes.all.iter().map(|(key, _)| key).collect();
+    /// Ends all consumers. They report `error` unless the client was closed normally.
+    pub(super) fn end_consumers(&mut self, error: &Error) {
+        let keys: Vec<usize> = self.consumers.all.iter().map(|(key, _)| key).collect();
         for key in keys {
-            self.end_inbox(key, (*error != Error::Closed).then(|| error.clone()));
+            self.end_consumer(key, (*error != Error::Closed).then(|| error.clone()));
         }
     }
 }
 
-/// Takes messages and their contents, which stand back to back, together.
+/// Pairs message headers with their contents, which are concatenated in `contents`.
 pub(super) fn unpack_all(messages: Vec<client::Delivery>, mut contents: Bytes) -> Result<Vec<Delivery>, &'static str> {
     let mut all = Vec::with_capacity(messages.len());
     for message in messages {
         if contents.len() < message.content_bytes as usize {
-            return Err("a message's content is cut off");
+            return Err("truncated message content");
         }
         let content = contents.split_to(message.content_bytes as usize);
         all.push(unpack(message, content));
@@ -492,21 +501,21 @@ pub(super) fn unpack_all(messages: Vec<client::Delivery>, mut contents: Bytes) -
 
 fn unpack(delivery: client::Delivery, content: Bytes) -> Delivery {
     let decoded = decode_content(&content);
-    // What became of a message is told without a content.
-    let malformed = decoded.is_err() && delivery.notice.is_none();
-    let (headers, body) = decoded.unwrap_or((Vec::new(), content));
+    // Delivery receipts have no content, which does not make them malformed.
+    let malformed = decoded.is_err() && delivery.receipt.is_none();
+    let (headers, payload) = decoded.unwrap_or((Vec::new(), content));
     Delivery {
-        position: delivery.position,
-        message: delivery.message,
+        offset: delivery.offset,
+        message_id: delivery.message,
         from: delivery.from,
-        stream: delivery.stream,
-        number: delivery.number,
+        producer: delivery.producer,
+        sequence: delivery.sequence,
         time: delivery.time,
         redelivered: delivery.redelivered,
-        channel: delivery.channel,
-        notice: delivery.notice,
+        topic: delivery.topic,
+        receipt: delivery.receipt,
         headers,
-        body,
+        payload,
         malformed,
     }
 }

@@ -1,152 +1,159 @@
-//! Streams that the cluster closed: what may go into a new one, and what is in doubt.
+//! Reopening producers that the cluster has closed.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::requests::Ask;
-use super::stream::{State, Stream};
-use super::{Answer, Doubt, Error, Output, SendError, Session, Token};
-use crate::NoDelivery;
+use super::requests::RequestKind;
+use super::stream::{ProducerState, State};
+use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
+use crate::ReceiptError;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::{Nonce, Number, Refusal, RegistrationId, StreamId, frame};
+use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence, frame};
 
 impl Session {
-    /// The cluster has closed a stream. Its id is never used again, so what was sent in one copy only, and was
-    /// answered so, is in no inbox: it goes into a new stream. If there may be other copies, nobody can say.
-    pub(super) fn stream_closed(&mut self, now: Duration, key: usize, number: Number) {
-        let stream = &mut self.streams.all[key];
-        // Asked for receipts, the cluster says so as of number 0: of sends that are on their way it has yet to say.
-        if stream.state != State::Open || (number.0 == 0 && !stream.slots.is_empty()) {
+    /// Handles the cluster closing a producer.
+    ///
+    /// Producer ids are never reused. If the unanswered sends were transmitted only once and the first was rejected,
+    /// none of them was stored, so they move to a new producer. If any was retransmitted, their outcomes are unknown.
+    pub(super) fn on_producer_closed(&mut self, now: Duration, key: usize, sequence: Sequence) {
+        let producer = &mut self.producers.all[key];
+        // Sequence 0 is the reply to `CollectReceipts`. Wait for the reply to the sends in flight.
+        if producer.state != State::Open || (sequence.0 == 0 && !producer.slots.is_empty()) {
             return;
         }
-        if let Some(id) = stream.id.take() {
-            self.streams.by_id.remove(&id);
+        if let Some(id) = producer.id.take() {
+            self.producers.by_id.remove(&id);
         }
-        stream.state = State::Expired;
-        if stream.slots.is_empty() {
-            self.track_no_more(key, None);
-            return self.close_stream_if_done(now, key);
+        producer.state = State::Expired;
+        if producer.slots.is_empty() {
+            self.stop_tracking(key, None);
+            return self.close_producer_if_done(now, key);
         }
-        let once = stream.doubtful <= stream.base && stream.slots.iter().all(|slot| !slot.answered);
-        if once && number.0 == stream.base {
+        let sent_once = producer.resent_below <= producer.base && producer.slots.iter().all(|slot| !slot.answered);
+        if sent_once && sequence.0 == producer.base {
             self.reopen(key);
         } else {
-            let error = Error::StreamLost { name: stream.name.clone() };
-            self.lose_stream(now, key, error, &SendError::Unknown(Doubt::StreamClosed));
+            let error = Error::ProducerLost { name: producer.name.clone() };
+            self.lose_producer(now, key, error, &SendError::Unknown(AbortReason::ProducerClosed));
         }
     }
 
     pub(super) fn reopen(&mut self, key: usize) {
-        self.streams.all[key].state = State::Opening;
-        self.ask_with(Ask::OpenStream { stream: key }, None, None);
+        self.producers.all[key].state = State::Opening;
+        self.request_with(RequestKind::OpenProducer { producer: key }, None, None);
     }
 
-    /// Whether a stream was closed while sends on it were in doubt.
+    /// Whether the producer was closed while some sends had unknown outcomes.
     pub fn is_lost(&self, key: usize) -> bool {
-        self.streams.all.get(key).is_some_and(|stream| matches!(stream.state, State::Lost(Error::StreamLost { .. })))
+        self.producers
+            .all
+            .get(key)
+            .is_some_and(|producer| matches!(producer.state, State::Lost(Error::ProducerLost { .. })))
     }
 
-    /// A stream is of no use any more: what waits in it is given up.
-    fn lose_stream(&mut self, now: Duration, key: usize, error: Error, result: &SendError) {
-        let stream = &mut self.streams.all[key];
-        stream.state = State::Lost(error);
-        stream.wanted = false;
-        for number in stream.base..stream.next() {
-            self.settle(key, number, Err(result.clone()));
+    /// Marks a producer as unusable and fails its outstanding sends with `result`.
+    fn lose_producer(&mut self, now: Duration, key: usize, error: Error, result: &SendError) {
+        let producer = &mut self.producers.all[key];
+        producer.state = State::Lost(error);
+        producer.has_waiters = false;
+        for sequence in producer.base..producer.next() {
+            self.settle(key, sequence, Err(result.clone()));
         }
-        // Only those still wait whose sends were accepted: their receipts come into the sender's inbox.
-        self.track_no_more(key, None);
-        self.outputs.push_back(Output::Room(Some(key)));
+        // The remaining receipt futures belong to stored messages, whose receipts go to the sender's inbox.
+        self.stop_tracking(key, None);
+        self.outputs.push_back(Output::Capacity(Some(key)));
         self.settled(now, key);
     }
 
-    /// A stream is open, or open again.
-    pub(super) fn stream_opened(
+    /// Handles the reply to `OpenProducer`, whether initial or reopening.
+    pub(super) fn on_producer_opened(
         &mut self,
         now: Duration,
-        nonce: Nonce,
-        id: StreamId,
+        request_id: RequestId,
+        id: ProducerId,
         registration: RegistrationId,
     ) -> Result<(), &'static str> {
-        if self.streams.by_id.contains_key(&id) {
-            // Either the same answer again, or no server of ours: an id is used once.
-            return if self.requests.waits(nonce) { Err("it opened the same stream twice") } else { Ok(()) };
+        if self.producers.by_id.contains_key(&id) {
+            // Either a duplicate reply, or a protocol violation: producer ids are unique.
+            return if self.requests.contains(request_id) { Err("duplicate producer id") } else { Ok(()) };
         }
-        let asked = self.requests.take_as(nonce, |ask| matches!(ask, Ask::OpenStream { .. }))?;
-        let Some(asked) = asked else {
-            // Whoever asked has given up meanwhile: nobody else would close it.
-            self.put_stray(|nonce| Command::CloseStream { nonce, stream: id });
+        let request = self.requests.take_as(request_id, |kind| matches!(kind, RequestKind::OpenProducer { .. }))?;
+        let Some(request) = request else {
+            // The request has timed out, so no handle will ever close this producer. Close it here.
+            self.put_cleanup(|request_id| Command::CloseProducer { request_id, producer: id });
             return Ok(());
         };
-        let Ask::OpenStream { stream: key } = asked.ask else { unreachable!("it was looked at") };
-        let Some(stream) = self.streams.all.get_mut(key) else { return Ok(()) };
-        if *stream.registration.get_or_insert(registration) != registration {
-            // The name was registered anew: whoever holds it now is not who sent before.
-            let error = Error::RegistrationEnded { name: stream.name.clone() };
-            self.lose_stream(now, key, error, &SendError::Failed(SendFailure::StreamClosed));
-            self.put_stray(|nonce| Command::CloseStream { nonce, stream: id });
+        let RequestKind::OpenProducer { producer: key } = request.kind else {
+            unreachable!("the request kind was checked")
+        };
+        let Some(producer) = self.producers.all.get_mut(key) else { return Ok(()) };
+        if *producer.registration.get_or_insert(registration) != registration {
+            // The name was registered again. Queued messages must not be sent as the new registration.
+            let error = Error::RegistrationEnded { name: producer.name.clone() };
+            self.lose_producer(now, key, error, &SendError::Failed(SendFailure::ProducerClosed));
+            self.put_cleanup(|request_id| Command::CloseProducer { request_id, producer: id });
             return Ok(());
         }
-        self.streams.by_id.insert(id, key);
-        self.renumber(key, id);
-        if self.streams.all[key].tracking.is_due(now) {
+        self.producers.by_id.insert(id, key);
+        self.resequence(key, id);
+        if self.producers.all[key].tracking.is_due(now) {
             self.arm(now);
         }
-        self.streams.make_ready(key);
-        if std::mem::take(&mut self.streams.all[key].wanted) {
-            self.outputs.push_back(Output::Room(Some(key)));
+        self.producers.make_ready(key);
+        if std::mem::take(&mut self.producers.all[key].has_waiters) {
+            self.outputs.push_back(Output::Capacity(Some(key)));
         }
-        self.answer(asked.token, Ok(Answer::StreamOpened(key)));
-        self.close_stream_if_done(now, key);
+        self.respond(request.token, Ok(Response::ProducerOpened(key)));
+        self.close_producer_if_done(now, key);
         Ok(())
     }
 
-    /// Starts a stream's numbers from 1 under a new id. What waits goes with it: none of it was carried out.
-    fn renumber(&mut self, key: usize, id: StreamId) {
-        let stream = &mut self.streams.all[key];
-        let mut slots = std::mem::take(&mut stream.slots);
-        for (number, slot) in (1..).zip(&mut slots) {
+    /// Re-encodes the queued sends under a new producer id with sequence numbers from 1. None of them was stored.
+    fn resequence(&mut self, key: usize, id: ProducerId) {
+        let producer = &mut self.producers.all[key];
+        let mut slots = std::mem::take(&mut producer.slots);
+        for (sequence, slot) in (1..).zip(&mut slots) {
             let payload = slot.frame.slice(frame::HEADER_BYTES..);
             let decoded = Command::decode(&payload);
-            let Ok((mut command, content)) = decoded else { unreachable!("a frame of our own") };
-            if let Command::Send { stream, number: n, confirmed, .. }
-            | Command::Post { stream, number: n, confirmed, .. } = &mut command
+            let Ok((mut command, content)) = decoded else { unreachable!("the session encoded this frame") };
+            if let Command::Send { producer, sequence: n, confirmed, .. }
+            | Command::SendWithOptions { producer, sequence: n, confirmed, .. } = &mut command
             {
-                (*stream, *n, *confirmed) = (id, Number(number), Number(0));
+                (*producer, *n, *confirmed) = (id, Sequence(sequence), Sequence(0));
             }
             let put = |buffer: &mut BytesMut| buffer.extend_from_slice(&content);
-            let frame = self.streams.encode(&command, &put, slot.frame.len() + 32);
-            self.streams.pending = self.streams.pending + frame.len() - slot.frame.len();
+            let frame = self.producers.encode(&command, &put, slot.frame.len() + 32);
+            self.producers.pending = self.producers.pending + frame.len() - slot.frame.len();
             slot.frame = frame;
         }
-        let stream = &mut self.streams.all[key];
-        let (tracking, late) = stream.tracking.renumber(stream.base);
-        for (_, token) in late {
-            self.outputs.push_back(Output::Delivered { token, result: Err(NoDelivery::StreamClosed) });
+        let producer = &mut self.producers.all[key];
+        let (tracking, orphaned) = producer.tracking.resequence(producer.base);
+        for (_, token) in orphaned {
+            self.outputs.push_back(Output::DeliveryReceipt { token, result: Err(ReceiptError::ProducerClosed) });
         }
-        let stream = &mut self.streams.all[key];
-        *stream = Stream {
+        let producer = &mut self.producers.all[key];
+        *producer = ProducerState {
             tracking,
-            registration: stream.registration,
+            registration: producer.registration,
             id: Some(id),
             state: State::Open,
-            narrowed: slots.len() as u64 + 1,
+            oversized_below: slots.len() as u64 + 1,
             slots,
-            last_send: stream.last_send,
-            ready: stream.ready,
-            wanted: stream.wanted,
-            closing: stream.closing,
-            ..Stream::new(stream.name.clone(), stream.window)
+            last_send: producer.last_send,
+            ready: producer.ready,
+            has_waiters: producer.has_waiters,
+            closing: producer.closing,
+            ..ProducerState::new(producer.name.clone(), producer.max_in_flight)
         };
     }
 
-    pub(super) fn stream_refused(&mut self, now: Duration, token: Option<Token>, key: usize, refusal: Refusal) {
+    pub(super) fn on_open_rejected(&mut self, now: Duration, token: Option<Token>, key: usize, error_code: ErrorCode) {
         if token.is_some() {
-            self.streams.remove(key);
-            return self.answer(token, Err(Error::Refused(refusal)));
+            self.producers.remove(key);
+            return self.respond(token, Err(Error::Rejected(error_code)));
         }
-        self.lose_stream(now, key, Error::Refused(refusal), &SendError::Failed(SendFailure::StreamClosed));
+        self.lose_producer(now, key, Error::Rejected(error_code), &SendError::Failed(SendFailure::ProducerClosed));
     }
 }

@@ -1,20 +1,20 @@
-//! What has one answer, found by its nonce, and is asked again at the next server until it came.
+//! Requests with a single response. They are matched by request id and resent after a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::{Answer, Error, RETRY_PAUSE, Session, Token, is_passing};
+use super::{Error, RETRY_DELAY, Response, Session, Token, is_transient};
 use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
-use restante_proto::sharing::{Enlistment, InboxSettings};
-use restante_proto::{Id, Name, Nonce, Position, Refusal, RegistrationId, ServerAddress, StreamId, frame};
+use restante_proto::sharing::{ClientUpdate, InboxSettings};
+use restante_proto::{ErrorCode, Id, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, frame};
 
-/// What was asked.
+/// The operation that a request performs.
 #[derive(Debug, Clone)]
-pub(super) enum Ask {
-    /// To be attached to a server: nothing is sent for it.
+pub(super) enum RequestKind {
+    /// Waits for the first handshake. Sends no frame.
     Start,
     Register {
         name: Name,
@@ -23,463 +23,504 @@ pub(super) enum Ask {
         name: Name,
         registration: Option<RegistrationId>,
     },
-    OpenStream {
-        stream: usize,
+    OpenProducer {
+        producer: usize,
     },
-    CloseStream {
-        stream: usize,
-        id: StreamId,
+    CloseProducer {
+        producer: usize,
+        id: ProducerId,
     },
     Attach {
-        inbox: usize,
+        consumer: usize,
     },
     Detach {
-        inbox: usize,
+        consumer: usize,
     },
-    /// An answer that comes after everything that the inbox sent before has taken effect. No acknowledgement of a
-    /// range has an answer of its own, so the close of a stream that never was is asked for: it changes nothing, and
-    /// is applied in turn.
+    /// Completes after the consumer's earlier commands have been applied. Ack ranges get no reply of their own, so this
+    /// closes a nonexistent producer: a no-op that is applied in order and answered.
     Barrier {
-        inbox: usize,
+        consumer: usize,
     },
-    Who {
+    ListClients {
         after: Option<Name>,
         limit: u32,
     },
     Status(StatusDetail),
-    Operate(Operation),
-    Share(Sharing),
-    Channels {
+    Admin(AdminRequest),
+    Topic(TopicRequest),
+    Topics {
         after: Option<Name>,
         limit: u32,
     },
-    Members {
-        channel: Name,
+    Subscribers {
+        topic: Name,
         after: Option<RegistrationId>,
         limit: u32,
     },
-    Look(Look),
+    Query(Query),
     Backup,
-    /// At another server than the one where it was begun it is refused.
+    /// Rejected by any server other than the one that started the backup.
     ReadBackup {
-        backup: Nonce,
+        backup: RequestId,
         offset: u64,
     },
 }
 
-/// What only an operator asks.
+/// A cluster administration request.
 #[derive(Debug, Clone)]
-pub enum Operation {
+pub enum AdminRequest {
     Add(ServerAddress),
     Remove { server: Name, force: bool },
     Transfer(Name),
     Drain { server: Name, drained: bool },
 }
 
-/// What is only looked at.
+/// A read-only request.
 #[derive(Debug, Clone)]
-pub enum Look {
-    History { client: Name, from: Position, limit: u32 },
+pub enum Query {
+    Retained { client: Name, from: Offset, limit: u32 },
     Inbox(Name),
     Presence { since: Option<u64>, wait: Duration },
 }
 
-/// What is asked about channels, and is done when it is answered.
+/// A change to topics, subscriptions or inbox settings.
 #[derive(Debug, Clone)]
-pub enum Sharing {
+pub enum TopicRequest {
     Create(Name),
     Delete(Name),
-    Enlist {
+    UpdateClient {
         name: Name,
-        change: Change,
-        /// How many changes there were, as far as is known.
+        change: ClientChange,
+        /// The client's update counter as last seen, for compare-and-set.
         expected: u64,
-        /// Attempts that found another number.
+        /// Attempts rejected because the counter had changed.
         attempts: u32,
     },
 }
 
-/// A change of what a client gets.
+/// An owned version of [`ClientUpdate`].
 #[derive(Debug, Clone)]
-pub enum Change {
-    Join(Name),
-    Leave(Name),
-    Subscribe(String),
-    Unsubscribe(String),
+pub enum ClientChange {
+    Subscribe(Name),
+    Unsubscribe(Name),
+    SubscribeFilter(String),
+    UnsubscribeFilter(String),
     SetInbox(InboxSettings),
 }
 
-impl Change {
-    fn wire(&self) -> Enlistment<'_> {
+impl ClientChange {
+    fn wire(&self) -> ClientUpdate<'_> {
         match self {
-            Change::Join(channel) => Enlistment::Join(channel),
-            Change::Leave(channel) => Enlistment::Leave(channel),
-            Change::Subscribe(pattern) => Enlistment::Subscribe(pattern),
-            Change::Unsubscribe(pattern) => Enlistment::Unsubscribe(pattern),
-            Change::SetInbox(settings) => Enlistment::SetInbox(*settings),
+            ClientChange::Subscribe(topic) => ClientUpdate::Subscribe(topic),
+            ClientChange::Unsubscribe(topic) => ClientUpdate::Unsubscribe(topic),
+            ClientChange::SubscribeFilter(filter) => ClientUpdate::SubscribeFilter(filter),
+            ClientChange::UnsubscribeFilter(filter) => ClientUpdate::UnsubscribeFilter(filter),
+            ClientChange::SetInbox(settings) => ClientUpdate::SetInbox(*settings),
         }
     }
 }
 
-/// Attempts that find what a client has joined changed: more than that many requests that change it at the same time.
-const ENLIST_ATTEMPTS: u32 = 16;
+/// Maximum compare-and-set retries. It is reached only when many requests update one client concurrently.
+const UPDATE_ATTEMPTS: u32 = 16;
 
-impl Ask {
-    pub(super) fn what(&self) -> &'static str {
+impl RequestKind {
+    pub(super) fn description(&self) -> &'static str {
         match self {
-            Ask::Start => "connecting",
-            Ask::Register { .. } => "registering",
-            Ask::Deregister { .. } => "deregistering",
-            Ask::OpenStream { .. } => "opening a send stream",
-            Ask::CloseStream { .. } => "closing a send stream",
-            Ask::Attach { .. } => "listening",
-            Ask::Detach { .. } => "detaching",
-            Ask::Barrier { .. } => "flushing acknowledgements",
-            Ask::Who { .. } => "asking who is there",
-            Ask::Status(_) => "asking for the status",
-            Ask::Share(Sharing::Create(_)) => "creating a channel",
-            Ask::Share(Sharing::Delete(_)) => "deleting a channel",
-            Ask::Share(Sharing::Enlist { change: Change::SetInbox(_), .. }) => "setting up an inbox",
-            Ask::Share(Sharing::Enlist { .. }) => "changing what a client has joined",
-            Ask::Channels { .. } => "asking for the channels",
-            Ask::Members { .. } => "asking for the members of a channel",
-            Ask::Look(Look::History { .. }) => "asking what an inbox has kept",
-            Ask::Look(Look::Inbox(_)) => "asking what is set for an inbox",
-            Ask::Look(Look::Presence { .. }) => "asking what changed of who is there",
-            Ask::Backup => "beginning a backup",
-            Ask::ReadBackup { .. } => "reading a backup",
-            Ask::Operate(Operation::Add(_)) => "adding a server",
-            Ask::Operate(Operation::Remove { .. }) => "removing a server",
-            Ask::Operate(Operation::Transfer(_)) => "transferring leadership",
-            Ask::Operate(Operation::Drain { drained: true, .. }) => "draining a server",
-            Ask::Operate(Operation::Drain { drained: false, .. }) => "undraining a server",
+            RequestKind::Start => "connecting",
+            RequestKind::Register { .. } => "registering",
+            RequestKind::Deregister { .. } => "deregistering",
+            RequestKind::OpenProducer { .. } => "opening a producer",
+            RequestKind::CloseProducer { .. } => "closing a producer",
+            RequestKind::Attach { .. } => "attaching",
+            RequestKind::Detach { .. } => "detaching",
+            RequestKind::Barrier { .. } => "flushing acks",
+            RequestKind::ListClients { .. } => "listing clients",
+            RequestKind::Status(_) => "reading the status",
+            RequestKind::Topic(TopicRequest::Create(_)) => "creating a topic",
+            RequestKind::Topic(TopicRequest::Delete(_)) => "deleting a topic",
+            RequestKind::Topic(TopicRequest::UpdateClient { change: ClientChange::SetInbox(_), .. }) => {
+                "changing inbox settings"
+            }
+            RequestKind::Topic(TopicRequest::UpdateClient { .. }) => "changing a subscription",
+            RequestKind::Topics { .. } => "listing topics",
+            RequestKind::Subscribers { .. } => "listing subscribers",
+            RequestKind::Query(Query::Retained { .. }) => "reading retained messages",
+            RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
+            RequestKind::Query(Query::Presence { .. }) => "polling presence",
+            RequestKind::Backup => "starting a backup",
+            RequestKind::ReadBackup { .. } => "reading a backup",
+            RequestKind::Admin(AdminRequest::Add(_)) => "adding a server",
+            RequestKind::Admin(AdminRequest::Remove { .. }) => "removing a server",
+            RequestKind::Admin(AdminRequest::Transfer(_)) => "transferring leadership",
+            RequestKind::Admin(AdminRequest::Drain { drained: true, .. }) => "draining a server",
+            RequestKind::Admin(AdminRequest::Drain { drained: false, .. }) => "undraining a server",
         }
     }
 
-    /// The inbox behind whose acknowledgements it goes out, if it does.
+    /// The consumer whose acks must be transmitted before this request, if any.
     fn follows(&self) -> Option<usize> {
         match self {
-            Ask::Detach { inbox } | Ask::Barrier { inbox } => Some(*inbox),
+            RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => Some(*consumer),
             _ => None,
         }
     }
 }
 
-/// A request without its answer yet.
+/// A request awaiting its response.
 #[derive(Debug)]
-pub(super) struct Asked {
-    pub(super) nonce: Nonce,
-    pub(super) ask: Ask,
+pub(super) struct PendingRequest {
+    pub(super) request_id: RequestId,
+    pub(super) kind: RequestKind,
     pub(super) token: Option<Token>,
     deadline: Option<Duration>,
-    /// It went out on a connection.
+    /// The request was sent on the current connection.
     sent: bool,
-    /// It went out on a connection that died: it may have been carried out before.
-    pub(super) doubtful: bool,
-    /// A server could not do it for now: to be asked again then.
+    /// The request was sent on a lost connection, so it may already have been applied.
+    pub(super) maybe_applied: bool,
+    /// When to retry after a transient error.
     retry: Option<Duration>,
 }
 
-/// The requests that wait, in the order asked.
+/// Outstanding requests in submission order.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    asked: BTreeMap<u64, Asked>,
-    by_nonce: FxHashMap<Nonce, u64>,
-    /// Those that go out behind an inbox's acknowledgements, by inbox: of both there may be thousands.
-    behind: BTreeSet<(usize, u64)>,
+    pending: BTreeMap<u64, PendingRequest>,
+    by_request_id: FxHashMap<RequestId, u64>,
+    /// Requests ordered after a consumer's acks, as `(consumer, id)`. Indexed because there may be thousands of each.
+    after_acks: BTreeSet<(usize, u64)>,
     last: u64,
 }
 
 impl Requests {
     pub(super) fn is_empty(&self) -> bool {
-        self.asked.is_empty()
+        self.pending.is_empty()
     }
 
-    /// Adds a request behind the others, also one that was taken.
-    fn add(&mut self, asked: Asked) -> u64 {
+    /// Appends a new request, or requeues one that was taken.
+    fn add(&mut self, pending: PendingRequest) -> u64 {
         self.last += 1;
-        self.by_nonce.insert(asked.nonce, self.last);
-        self.behind.extend(asked.ask.follows().map(|inbox| (inbox, self.last)));
-        self.asked.insert(self.last, asked);
+        self.by_request_id.insert(pending.request_id, self.last);
+        self.after_acks.extend(pending.kind.follows().map(|consumer| (consumer, self.last)));
+        self.pending.insert(self.last, pending);
         self.last
     }
 
-    pub(super) fn take(&mut self, nonce: Nonce) -> Option<Asked> {
-        let id = self.by_nonce.remove(&nonce)?;
-        let asked = self.asked.remove(&id)?;
-        if let Some(inbox) = asked.ask.follows() {
-            self.behind.remove(&(inbox, id));
+    pub(super) fn take(&mut self, request_id: RequestId) -> Option<PendingRequest> {
+        let id = self.by_request_id.remove(&request_id)?;
+        let pending = self.pending.remove(&id)?;
+        if let Some(consumer) = pending.kind.follows() {
+            self.after_acks.remove(&(consumer, id));
         }
-        Some(asked)
+        Some(pending)
     }
 
-    pub(super) fn waits(&self, nonce: Nonce) -> bool {
-        self.by_nonce.contains_key(&nonce)
+    pub(super) fn contains(&self, request_id: RequestId) -> bool {
+        self.by_request_id.contains_key(&request_id)
     }
 
-    /// Takes the request that is answered, if it waits. Left in its place if the answer is of another kind, since a
-    /// server that answers so is not believed.
-    pub(super) fn take_as(&mut self, nonce: Nonce, fits: fn(&Ask) -> bool) -> Result<Option<Asked>, &'static str> {
-        match self.by_nonce.get(&nonce).and_then(|id| self.asked.get(id)) {
-            Some(asked) if !fits(&asked.ask) => Err("the answer is not one to what was asked"),
-            _ => Ok(self.take(nonce)),
+    /// Takes the request with this id, if it is outstanding. If the reply is of the wrong kind, this is a protocol
+    /// violation and the request stays queued for the next server.
+    pub(super) fn take_as(
+        &mut self,
+        request_id: RequestId,
+        matches: fn(&RequestKind) -> bool,
+    ) -> Result<Option<PendingRequest>, &'static str> {
+        match self.by_request_id.get(&request_id).and_then(|id| self.pending.get(id)) {
+            Some(pending) if !matches(&pending.kind) => Err("the reply does not match the request"),
+            _ => Ok(self.take(request_id)),
         }
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<Asked> {
-        self.by_nonce.clear();
-        self.behind.clear();
-        std::mem::take(&mut self.asked).into_values().collect()
+    pub(super) fn take_all(&mut self) -> Vec<PendingRequest> {
+        self.by_request_id.clear();
+        self.after_acks.clear();
+        std::mem::take(&mut self.pending).into_values().collect()
     }
 
-    fn take_if(&mut self, which: impl Fn(&Asked) -> bool) -> Vec<Asked> {
-        let nonces: Vec<Nonce> = self.asked.values().filter(|a| which(a)).map(|a| a.nonce).collect();
-        nonces.into_iter().filter_map(|nonce| self.take(nonce)).collect()
+    fn take_if(&mut self, which: impl Fn(&PendingRequest) -> bool) -> Vec<PendingRequest> {
+        let request_ids: Vec<RequestId> = self.pending.values().filter(|a| which(a)).map(|a| a.request_id).collect();
+        request_ids.into_iter().filter_map(|request_id| self.take(request_id)).collect()
     }
 
-    pub(super) fn take_starts(&mut self) -> Vec<Asked> {
-        self.take_if(|asked| matches!(asked.ask, Ask::Start))
+    pub(super) fn take_starts(&mut self) -> Vec<PendingRequest> {
+        self.take_if(|pending| matches!(pending.kind, RequestKind::Start))
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
-        self.asked.keys().copied().collect()
+        self.pending.keys().copied().collect()
     }
 
-    /// The connection died. Returns those that must not simply be asked again: whoever is named by a name alone may be
-    /// somebody else by now.
-    pub(super) fn unlink(&mut self) -> Vec<Asked> {
-        for asked in self.asked.values_mut() {
-            asked.doubtful |= std::mem::take(&mut asked.sent);
-            asked.retry = None;
+    /// Marks all requests as unsent. Removes and returns those that are unsafe to retry because their target name may
+    /// have been reused.
+    pub(super) fn on_disconnect(&mut self) -> Vec<PendingRequest> {
+        for pending in self.pending.values_mut() {
+            pending.maybe_applied |= std::mem::take(&mut pending.sent);
+            pending.retry = None;
         }
-        self.take_if(|asked| {
-            let any = matches!(asked.ask, Ask::Deregister { registration: None, .. } | Ask::Share(Sharing::Delete(_)));
-            asked.doubtful && any
+        self.take_if(|pending| {
+            let any = matches!(
+                pending.kind,
+                RequestKind::Deregister { registration: None, .. } | RequestKind::Topic(TopicRequest::Delete(_))
+            );
+            pending.maybe_applied && any
         })
     }
 
-    /// Whether something waits that is to go out behind that inbox's acknowledgements.
-    pub(super) fn follows(&self, inbox: usize) -> bool {
-        let mut behind = self.behind.range((inbox, 0)..=(inbox, u64::MAX));
-        behind.any(|(_, id)| self.asked.get(id).is_some_and(|asked| !asked.sent))
+    /// Whether an unsent request is waiting to follow this consumer's acks.
+    pub(super) fn follows(&self, consumer: usize) -> bool {
+        let mut after_acks = self.after_acks.range((consumer, 0)..=(consumer, u64::MAX));
+        after_acks.any(|(_, id)| self.pending.get(id).is_some_and(|pending| !pending.sent))
     }
 
-    /// Takes everything that concerns that inbox.
-    pub(super) fn forget_inbox(&mut self, inbox: usize) -> Vec<Asked> {
-        self.take_if(|asked| {
-            matches!(asked.ask, Ask::Attach { inbox: i } | Ask::Detach { inbox: i } | Ask::Barrier { inbox: i } if i == inbox)
+    /// Removes and returns all requests of this consumer.
+    pub(super) fn take_for_consumer(&mut self, consumer: usize) -> Vec<PendingRequest> {
+        self.take_if(|pending| {
+            matches!(pending.kind, RequestKind::Attach { consumer: i } | RequestKind::Detach { consumer: i } | RequestKind::Barrier { consumer: i } if i == consumer)
         })
     }
 }
 
 impl Session {
-    /// Asks for something that the application waits for.
-    pub(super) fn ask(&mut self, now: Duration, ask: Ask, token: Token) {
+    /// Submits an application request with the configured timeout.
+    pub(super) fn request(&mut self, now: Duration, kind: RequestKind, token: Token) {
         if let Some(error) = self.unusable() {
-            return self.answer(Some(token), Err(error));
+            return self.respond(Some(token), Err(error));
         }
         let deadline = now + self.settings.timeout;
         self.arm(deadline);
-        self.ask_with(ask, Some(token), Some(deadline));
+        self.request_with(kind, Some(token), Some(deadline));
     }
 
-    /// Asks for something, and again until it is answered.
-    pub(super) fn ask_with(&mut self, ask: Ask, token: Option<Token>, deadline: Option<Duration>) {
-        let nonce = self.draw_nonce();
-        let id = self.requests.add(Asked { nonce, ask, token, deadline, sent: false, doubtful: false, retry: None });
+    /// Submits a request that is retried until it is answered or `deadline` passes.
+    pub(super) fn request_with(&mut self, kind: RequestKind, token: Option<Token>, deadline: Option<Duration>) {
+        let request_id = self.next_request_id();
+        let id = self.requests.add(PendingRequest {
+            request_id,
+            kind,
+            token,
+            deadline,
+            sent: false,
+            maybe_applied: false,
+            retry: None,
+        });
         self.put_request(id);
     }
 
-    /// Puts the frame of a request into the queue, if there is a server to send it to.
+    /// Encodes a request into the control buffer, if connected.
     pub(super) fn put_request(&mut self, id: u64) {
-        let Some(asked) = self.requests.asked.get_mut(&id) else { return };
-        if !self.link.is_up() || asked.sent || asked.retry.is_some() {
+        let Some(pending) = self.requests.pending.get_mut(&id) else { return };
+        if !self.link.is_up() || pending.sent || pending.retry.is_some() {
             return;
         }
         let home = self.link.server_name();
-        let (nonce, control) = (asked.nonce, &mut self.control);
-        match &asked.ask {
-            Ask::Start => return,
-            Ask::Register { name } => Command::Register { nonce, name, home }.put(control, &[]),
-            Ask::Deregister { name, registration } => {
-                Command::Deregister { nonce, name, registration: *registration }.put(control, &[]);
+        let (request_id, control) = (pending.request_id, &mut self.control);
+        match &pending.kind {
+            RequestKind::Start => return,
+            RequestKind::Register { name } => Command::Register { request_id, name, server: home }.put(control, &[]),
+            RequestKind::Deregister { name, registration } => {
+                Command::Deregister { request_id, name, registration: *registration }.put(control, &[]);
             }
-            Ask::OpenStream { stream } => match self.streams.name(*stream) {
-                Some(name) => Command::OpenStream { nonce, name }.put(control, &[]),
+            RequestKind::OpenProducer { producer } => match self.producers.name(*producer) {
+                Some(name) => Command::OpenProducer { request_id, name }.put(control, &[]),
                 None => return,
             },
-            Ask::CloseStream { id, stream } => {
-                // What has come need not come into the inbox besides.
-                if let Some(stream) = self.streams.all.get_mut(*stream).filter(|stream| stream.tracking.is_behind()) {
-                    stream.tracking.put(Duration::ZERO, *id, control);
+            RequestKind::CloseProducer { id, producer } => {
+                // Collect received delivery receipts first, or closing would also put them into the sender's inbox.
+                if let Some(producer) =
+                    self.producers.all.get_mut(*producer).filter(|producer| producer.tracking.has_uncollected())
+                {
+                    producer.tracking.put(Duration::ZERO, *id, control);
                 }
-                Command::CloseStream { nonce, stream: *id }.put(control, &[]);
+                Command::CloseProducer { request_id, producer: *id }.put(control, &[]);
             }
-            Ask::Attach { inbox } => match self.inboxes.attach_command(*inbox, nonce, home) {
+            RequestKind::Attach { consumer } => match self.consumers.attach_command(*consumer, request_id, home) {
                 Some(command) => command.put(control, &[]),
                 None => return,
             },
-            // Both go out behind the inbox's acknowledgements: see `transmit_acknowledgements`.
-            Ask::Detach { inbox } | Ask::Barrier { inbox } => return self.inboxes.make_ready(*inbox),
-            Ask::Who { after, limit } => {
-                let request = Request::Who { nonce, after: after.clone(), limit: *limit };
+            // `transmit_acks` sends these after the consumer's acks.
+            RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => {
+                return self.consumers.make_ready(*consumer);
+            }
+            RequestKind::ListClients { after, limit } => {
+                let request = Request::ListClients { request_id, after: after.clone(), limit: *limit };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
-            Ask::Status(detail) => {
-                frame::put(control, REQUEST_KIND, &Request::Status { nonce, detail: *detail }, &[]);
+            RequestKind::Status(detail) => {
+                frame::put(control, REQUEST_KIND, &Request::Status { request_id, detail: *detail }, &[]);
             }
-            Ask::Share(Sharing::Create(channel)) => Command::CreateChannel { nonce, channel }.put(control, &[]),
-            Ask::Share(Sharing::Delete(channel)) => Command::DeleteChannel { nonce, channel }.put(control, &[]),
-            Ask::Share(Sharing::Enlist { name, change, expected, .. }) => {
-                Command::Enlist { nonce, name, expected: *expected, change: change.wire() }.put(control, &[]);
+            RequestKind::Topic(TopicRequest::Create(topic)) => {
+                Command::CreateTopic { request_id, topic }.put(control, &[])
             }
-            Ask::Channels { after, limit } => {
-                let request = Request::Channels { nonce, after: after.clone(), limit: *limit };
+            RequestKind::Topic(TopicRequest::Delete(topic)) => {
+                Command::DeleteTopic { request_id, topic }.put(control, &[])
+            }
+            RequestKind::Topic(TopicRequest::UpdateClient { name, change, expected, .. }) => {
+                Command::UpdateClient { request_id, name, expected: *expected, change: change.wire() }
+                    .put(control, &[]);
+            }
+            RequestKind::Topics { after, limit } => {
+                let request = Request::ListTopics { request_id, after: after.clone(), limit: *limit };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
-            Ask::Members { channel, after, limit } => {
-                let request = Request::Members { nonce, channel: channel.clone(), after: *after, limit: *limit };
+            RequestKind::Subscribers { topic, after, limit } => {
+                let request =
+                    Request::ListSubscribers { request_id, topic: topic.clone(), after: *after, limit: *limit };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
-            Ask::Look(look) => {
-                let request = match look.clone() {
-                    Look::History { client, from, limit } => Request::History { nonce, client, from, limit },
-                    Look::Inbox(client) => Request::Inbox { nonce, client },
-                    Look::Presence { since, wait } => {
+            RequestKind::Query(query) => {
+                let request = match query.clone() {
+                    Query::Retained { client, from, limit } => {
+                        Request::ListRetained { request_id, client, from, limit }
+                    }
+                    Query::Inbox(client) => Request::Inbox { request_id, client },
+                    Query::Presence { since, wait } => {
                         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-                        Request::Presence { nonce, since, wait_ms }
+                        Request::Presence { request_id, since, wait_ms }
                     }
                 };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
-            Ask::Backup => frame::put(control, REQUEST_KIND, &Request::Backup { nonce }, &[]),
-            Ask::ReadBackup { backup, offset } => {
-                let request = Request::ReadBackup { nonce, backup: *backup, offset: *offset };
+            RequestKind::Backup => frame::put(control, REQUEST_KIND, &Request::Backup { request_id }, &[]),
+            RequestKind::ReadBackup { backup, offset } => {
+                let request = Request::ReadBackup { request_id, backup: *backup, offset: *offset };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
-            Ask::Operate(operation) => {
+            RequestKind::Admin(operation) => {
                 let request = match operation.clone() {
-                    Operation::Add(server) => Request::AddServer { nonce, server },
-                    Operation::Remove { server, force } => Request::RemoveServer { nonce, server, force },
-                    Operation::Transfer(server) => Request::TransferLeadership { nonce, server },
-                    Operation::Drain { server, drained } => Request::SetDrained { nonce, server, drained },
+                    AdminRequest::Add(server) => Request::AddServer { request_id, server },
+                    AdminRequest::Remove { server, force } => Request::RemoveServer { request_id, server, force },
+                    AdminRequest::Transfer(server) => Request::TransferLeadership { request_id, server },
+                    AdminRequest::Drain { server, drained } => Request::SetDrained { request_id, server, drained },
                 };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
         }
-        asked.sent = true;
+        pending.sent = true;
     }
 
-    /// Appends what is to follow that inbox's acknowledgements.
-    pub(super) fn transmit_after_acknowledgements(&mut self, inbox: usize, out: &mut bytes::BytesMut) {
-        let Requests { asked, behind, .. } = &mut self.requests;
-        for (_, id) in behind.range((inbox, 0)..=(inbox, u64::MAX)) {
-            let Some(asked) = asked.get_mut(id).filter(|a| !a.sent && a.retry.is_none()) else { continue };
-            let nonce = asked.nonce;
-            match asked.ask {
-                Ask::Barrier { .. } => Command::CloseStream { nonce, stream: Id::default() }.put(out, &[]),
-                Ask::Detach { .. } => match self.inboxes.detach_command(inbox, nonce) {
+    /// Appends the requests that must follow this consumer's acks.
+    pub(super) fn transmit_after_acks(&mut self, consumer: usize, out: &mut bytes::BytesMut) {
+        let Requests { pending, after_acks, .. } = &mut self.requests;
+        for (_, id) in after_acks.range((consumer, 0)..=(consumer, u64::MAX)) {
+            let Some(pending) = pending.get_mut(id).filter(|a| !a.sent && a.retry.is_none()) else { continue };
+            let request_id = pending.request_id;
+            match pending.kind {
+                RequestKind::Barrier { .. } => {
+                    Command::CloseProducer { request_id, producer: Id::default() }.put(out, &[])
+                }
+                RequestKind::Detach { .. } => match self.consumers.detach_command(consumer, request_id) {
                     Some(command) => command.put(out, &[]),
                     None => continue,
                 },
                 _ => continue,
             }
-            asked.sent = true;
+            pending.sent = true;
         }
     }
 
-    /// A request was refused.
-    pub(super) fn request_refused(&mut self, now: Duration, nonce: Nonce, refusal: Refusal) {
-        let Some(mut asked) = self.requests.take(nonce) else { return };
-        if matches!(refusal, Refusal::Stopping | Refusal::NoLeader | Refusal::Drained) {
-            asked.sent = false;
-            self.requests.add(asked);
-            return self.drop_link(now, refusal.to_string());
+    /// Handles a rejected request: fails over, retries or reports the error.
+    pub(super) fn on_request_rejected(&mut self, now: Duration, request_id: RequestId, error_code: ErrorCode) {
+        let Some(mut pending) = self.requests.take(request_id) else { return };
+        if matches!(error_code, ErrorCode::Stopping | ErrorCode::NoLeader | ErrorCode::Drained) {
+            pending.sent = false;
+            self.requests.add(pending);
+            return self.drop_link(now, error_code.to_string());
         }
-        // What nobody waits for is asked until something is decided.
-        if is_passing(&refusal)
-            && (asked.token.is_none() || matches!(asked.ask, Ask::Detach { .. } | Ask::Barrier { .. }))
+        // Internal requests, detaches and barriers are retried until they get a definite answer.
+        if is_transient(&error_code)
+            && (pending.token.is_none()
+                || matches!(pending.kind, RequestKind::Detach { .. } | RequestKind::Barrier { .. }))
         {
-            asked.retry = Some(now + RETRY_PAUSE);
-            asked.sent = false;
-            self.requests.add(asked);
-            return self.arm(now + RETRY_PAUSE);
+            pending.retry = Some(now + RETRY_DELAY);
+            pending.sent = false;
+            self.requests.add(pending);
+            return self.arm(now + RETRY_DELAY);
         }
-        if let (Ask::Share(Sharing::Enlist { expected, attempts, .. }), Refusal::EnlistmentsMoved { current }) =
-            (&mut asked.ask, &refusal)
-            && *attempts < ENLIST_ATTEMPTS
+        if let (
+            RequestKind::Topic(TopicRequest::UpdateClient { expected, attempts, .. }),
+            ErrorCode::RevisionMismatch { current },
+        ) = (&mut pending.kind, &error_code)
+            && *attempts < UPDATE_ATTEMPTS
         {
             (*expected, *attempts) = (*current, *attempts + 1);
-            return self.ask_anew(asked);
+            return self.retry_with_new_id(pending);
         }
-        match asked.ask {
-            Ask::OpenStream { stream } => self.stream_refused(now, asked.token, stream, refusal),
-            Ask::Attach { inbox } => self.attach_refused(asked, inbox, refusal),
-            // Whatever the reason: the stream is closed, the reader reads no more, the turn of what went before is over.
-            Ask::CloseStream { .. } | Ask::Detach { .. } | Ask::Barrier { .. } => self.done(asked),
-            Ask::Deregister { .. }
-                if asked.doubtful && matches!(refusal, Refusal::NotRegistered | Refusal::RegistrationEnded) =>
-            {
-                // An earlier copy of this very request ended it.
-                self.done(asked);
+        match pending.kind {
+            RequestKind::OpenProducer { producer } => self.on_open_rejected(now, pending.token, producer, error_code),
+            RequestKind::Attach { consumer } => self.on_attach_rejected(pending, consumer, error_code),
+            // Any permanent rejection also achieves the goal: the producer is closed, the consumer is detached, or the
+            // earlier commands were applied.
+            RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } | RequestKind::Barrier { .. } => {
+                self.done(pending)
             }
-            _ => self.answer(asked.token, Err(Error::Refused(refusal))),
+            RequestKind::Deregister { .. }
+                if pending.maybe_applied
+                    && matches!(error_code, ErrorCode::NotRegistered | ErrorCode::RegistrationEnded) =>
+            {
+                // An earlier attempt of this request ended the registration.
+                self.done(pending);
+            }
+            _ => self.respond(pending.token, Err(Error::Rejected(error_code))),
         }
     }
 
-    /// The answer to a request came, and tells nothing more.
-    pub(super) fn take_done(&mut self, nonce: Nonce, fits: fn(&Ask) -> bool) -> Result<(), &'static str> {
-        if let Some(asked) = self.requests.take_as(nonce, fits)? {
-            self.done(asked);
+    /// Handles a success reply that carries no value.
+    pub(super) fn take_done(
+        &mut self,
+        request_id: RequestId,
+        matches: fn(&RequestKind) -> bool,
+    ) -> Result<(), &'static str> {
+        if let Some(pending) = self.requests.take_as(request_id, matches)? {
+            self.done(pending);
         }
         Ok(())
     }
 
-    /// A request whose answer tells nothing more is done.
-    pub(super) fn done(&mut self, asked: Asked) {
-        match asked.ask {
-            Ask::CloseStream { stream, .. } => self.streams.remove(stream),
-            Ask::Detach { inbox } => self.detached(inbox),
+    /// Completes a request that returns no value.
+    pub(super) fn done(&mut self, pending: PendingRequest) {
+        match pending.kind {
+            RequestKind::CloseProducer { producer, .. } => self.producers.remove(producer),
+            RequestKind::Detach { consumer } => self.on_detached(consumer),
             _ => {}
         }
-        self.answer(asked.token, Ok(Answer::Done));
+        self.respond(pending.token, Ok(Response::Done));
     }
 
-    /// Asks the same thing anew, so that a late answer to the old question is not taken for one to this.
-    pub(super) fn ask_anew(&mut self, mut asked: Asked) {
-        asked.nonce = self.draw_nonce();
-        asked.sent = false;
-        asked.doubtful = false;
-        let id = self.requests.add(asked);
+    /// Resends a request under a new id, so that a late reply to the old attempt is ignored.
+    pub(super) fn retry_with_new_id(&mut self, mut pending: PendingRequest) {
+        pending.request_id = self.next_request_id();
+        pending.sent = false;
+        pending.maybe_applied = false;
+        let id = self.requests.add(pending);
         self.put_request(id);
     }
 
-    /// Requests whose patience is over are given up; those that are to be asked again are.
+    /// Fails timed-out requests and resends those whose retry is due.
     pub(super) fn tick_requests(&mut self, now: Duration) {
-        for mut asked in self.requests.take_if(|asked| asked.deadline.is_some_and(|d| d <= now)) {
-            let error = self.impatience(&asked.ask);
-            match asked.ask {
-                Ask::OpenStream { stream } => self.streams.remove(stream),
-                Ask::Attach { inbox } => self.inboxes.remove(inbox),
-                // The application waits no longer, but the wish stands.
-                Ask::CloseStream { .. } | Ask::Detach { .. } => {
-                    self.answer(asked.token.take(), Err(error));
-                    asked.deadline = None;
-                    self.requests.add(asked);
+        for mut pending in self.requests.take_if(|pending| pending.deadline.is_some_and(|d| d <= now)) {
+            let error = self.timeout_error(&pending.kind);
+            match pending.kind {
+                RequestKind::OpenProducer { producer } => self.producers.remove(producer),
+                RequestKind::Attach { consumer } => self.consumers.remove(consumer),
+                // Report the timeout, but keep retrying in the background.
+                RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } => {
+                    self.respond(pending.token.take(), Err(error));
+                    pending.deadline = None;
+                    self.requests.add(pending);
                     continue;
                 }
                 _ => {}
             }
-            self.answer(asked.token, Err(error));
+            self.respond(pending.token, Err(error));
         }
         let mut due: Vec<u64> = Vec::new();
         let mut next: Option<Duration> = None;
-        for (&id, asked) in &mut self.requests.asked {
-            if asked.retry.is_some_and(|at| at <= now) {
-                asked.retry = None;
+        for (&id, pending) in &mut self.requests.pending {
+            if pending.retry.is_some_and(|at| at <= now) {
+                pending.retry = None;
                 due.push(id);
             }
-            next = [next, asked.retry, asked.deadline].into_iter().flatten().min();
+            next = [next, pending.retry, pending.deadline].into_iter().flatten().min();
         }
         if let Some(next) = next {
             self.arm(next);
@@ -489,21 +530,23 @@ impl Session {
         }
     }
 
-    pub(super) fn impatience(&self, ask: &Ask) -> Error {
-        self.impatience_with(ask.what())
+    pub(super) fn timeout_error(&self, kind: &RequestKind) -> Error {
+        self.timeout_error_for(kind.description())
     }
 
-    /// Why a request got no answer within its patience.
-    pub fn impatience_with(&self, what: &'static str) -> Error {
+    /// The error for a timed-out operation, which depends on whether a server is connected.
+    pub fn timeout_error_for(&self, operation: &'static str) -> Error {
         let after = self.settings.timeout;
         match self.link.server() {
             Some(server) => Error::TimedOut {
-                what,
-                after,
+                operation,
+                timeout: after,
                 server: format!("{} ({})", server.name, server.address),
-                trouble: String::new(),
+                last_error: String::new(),
             },
-            None => Error::Unreachable { servers: self.link.servers.list(), after, cause: self.link.cause.clone() },
+            None => {
+                Error::Unreachable { servers: self.link.servers.list(), timeout: after, cause: self.link.cause.clone() }
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Send streams: numbers, windows, receipts, and what is sent again.
+//! Producers: sequence numbers, flow control, publish acks and retries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,72 +7,72 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::requests::Ask;
-use super::stream::{Slot, State, Stream};
-use super::{Answer, Doubt, Error, Output, Receipt, SendError, Session, TRANSMIT_BYTES, Token};
+use super::requests::RequestKind;
+use super::stream::{ProducerState, Slot, State};
+use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token};
 use crate::{Message, Recipients};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::sharing::Terms;
-use restante_proto::{Name, Nonce, Number, Position, Refusal, SendOutcome, StreamId, frame};
+use restante_proto::sharing::SendOptions;
+use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, Sequence, frame};
 
-/// The client's send streams, by the key that its handle holds.
+/// All producers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
-pub(super) struct Streams {
-    pub(super) all: Slab<Stream>,
-    pub(super) by_id: FxHashMap<StreamId, usize>,
-    /// Streams with something to send, in turn.
+pub(super) struct Producers {
+    pub(super) all: Slab<ProducerState>,
+    pub(super) by_id: FxHashMap<ProducerId, usize>,
+    /// Round-robin queue of producers with frames to transmit.
     ready: VecDeque<usize>,
-    /// Bytes of unanswered sends, over all streams.
+    /// Bytes of unanswered sends across all producers.
     pub(super) pending: usize,
-    /// Somebody waits for `pending` to fall.
-    wanted: bool,
-    /// Frames are encoded at its end and split off, so that many share an allocation.
+    /// A send is blocked until `pending` decreases.
+    has_waiters: bool,
+    /// Frames are encoded here and split off, so that many share one allocation.
     arena: BytesMut,
 }
 
-/// What became of an attempt to send.
+/// The result of trying to queue a send.
 #[derive(Debug)]
-pub enum Sending {
-    /// It has this number; its receipt comes.
-    Sent(Number),
-    /// No room in the stream: try again after the next [`Output::Room`].
-    Full,
-    /// No room for the bytes of any stream: the same.
-    Crowded,
-    /// The stream takes no more.
+pub enum SendAttempt {
+    /// Queued with this sequence number.
+    Sent(Sequence),
+    /// The producer is at `max_in_flight` or is reopening. Retry after the next [`Output::Capacity`].
+    InFlightLimit,
+    /// The client is at `max_pending_bytes`. Retry after the next [`Output::Capacity`].
+    BufferFull,
+    /// The producer is unusable.
     Failed(Error),
 }
 
-/// One stream's turn, in bytes, before the next has its own.
+/// Bytes that one producer may transmit per round-robin turn.
 const TURN_BYTES: usize = 64 << 10;
-/// A chunk of the arena. Larger frames have an allocation of their own.
+/// Size of an arena allocation. Large frames are allocated separately.
 const CHUNK_BYTES: usize = 64 << 10;
 
-impl Streams {
+impl Producers {
     pub(super) fn name(&self, key: usize) -> Option<&Name> {
-        self.all.get(key).map(|stream| &stream.name)
+        self.all.get(key).map(|producer| &producer.name)
     }
 
-    /// Forgets a stream whose sends are all answered.
+    /// Removes a producer that has no outstanding sends.
     pub(super) fn remove(&mut self, key: usize) {
-        if let Some(stream) = self.all.try_remove(key) {
-            debug_assert!(stream.slots.is_empty(), "a stream is forgotten only when nothing is on its way");
-            if let Some(id) = stream.id {
+        if let Some(producer) = self.all.try_remove(key) {
+            debug_assert!(producer.slots.is_empty(), "a removed producer has no sends in flight");
+            if let Some(id) = producer.id {
                 self.by_id.remove(&id);
             }
         }
     }
 
-    /// Whether every send is answered.
+    /// Whether no producer has outstanding sends.
     pub(super) fn is_idle(&self) -> bool {
-        self.all.iter().all(|(_, stream)| stream.slots.is_empty())
+        self.all.iter().all(|(_, producer)| producer.slots.is_empty())
     }
 
     pub(super) fn make_ready(&mut self, key: usize) {
-        let stream = &mut self.all[key];
-        if !stream.ready && stream.has_more() {
-            stream.ready = true;
+        let producer = &mut self.all[key];
+        if !producer.ready && producer.has_more() {
+            producer.ready = true;
             self.ready.push_back(key);
         }
     }
@@ -81,7 +81,7 @@ impl Streams {
         if self.arena.capacity() - self.arena.len() < size {
             self.arena = BytesMut::with_capacity(if size > CHUNK_BYTES / 4 { size } else { CHUNK_BYTES });
         }
-        debug_assert!(self.arena.is_empty(), "whatever was encoded was split off");
+        debug_assert!(self.arena.is_empty(), "earlier frames were split off");
         command.put(&mut self.arena, &[]);
         content(&mut self.arena);
         let length = (self.arena.len() - 4) as u32;
@@ -91,73 +91,78 @@ impl Streams {
 }
 
 impl Session {
-    /// Opens a stream. Answered with [`Answer::StreamOpened`].
-    pub fn open_stream(&mut self, now: Duration, name: &Name, token: Token) {
+    /// Opens a producer. Completes with [`Response::ProducerOpened`].
+    pub fn open_producer(&mut self, now: Duration, name: &Name, token: Token) {
         if let Some(error) = self.unusable() {
-            return self.answer(Some(token), Err(error));
+            return self.respond(Some(token), Err(error));
         }
-        let stream = self.streams.all.insert(Stream::new(name.clone(), self.settings.stream_window));
-        self.ask(now, Ask::OpenStream { stream }, token);
+        let producer = self.producers.all.insert(ProducerState::new(name.clone(), self.settings.max_in_flight));
+        self.request(now, RequestKind::OpenProducer { producer }, token);
     }
 
-    /// The stream's handle is dropped, or closed with a token to answer. Sends that wait are still sent.
-    pub fn close_stream(&mut self, now: Duration, key: usize, token: Option<Token>) {
-        match self.streams.all.get_mut(key) {
-            // The client is closing it already.
-            Some(stream) if stream.state == State::Closing => self.answer(token, Ok(Answer::Done)),
-            Some(stream) if self.ended.is_none() => {
-                if token.is_some() || stream.closing.is_none() {
-                    stream.closing = Some(token);
+    /// Closes a producer after its queued sends complete. `token` is `None` if the handle was dropped.
+    pub fn close_producer(&mut self, now: Duration, key: usize, token: Option<Token>) {
+        match self.producers.all.get_mut(key) {
+            // `Session::close` is already closing this producer.
+            Some(producer) if producer.state == State::Closing => self.respond(token, Ok(Response::Done)),
+            Some(producer) if self.ended.is_none() => {
+                if token.is_some() || producer.closing.is_none() {
+                    producer.closing = Some(token);
                 }
-                self.close_stream_if_done(now, key);
+                self.close_producer_if_done(now, key);
             }
             _ => {
-                self.streams.remove(key);
-                self.answer(token, Ok(Answer::Done));
+                self.producers.remove(key);
+                self.respond(token, Ok(Response::Done));
             }
         }
     }
 
-    pub(super) fn close_streams(&mut self, now: Duration) {
-        let keys: Vec<usize> = self.streams.all.iter().map(|(key, _)| key).collect();
+    pub(super) fn close_producers(&mut self, now: Duration) {
+        let keys: Vec<usize> = self.producers.all.iter().map(|(key, _)| key).collect();
         for key in keys {
-            self.close_stream(now, key, None);
+            self.close_producer(now, key, None);
         }
-        self.outputs.push_back(Output::Room(None));
+        self.outputs.push_back(Output::Capacity(None));
     }
 
-    pub(super) fn close_stream_if_done(&mut self, now: Duration, key: usize) {
-        let Some(stream) = self.streams.all.get_mut(key) else { return };
-        let Some(token) = stream.closing.filter(|_| stream.slots.is_empty()) else { return };
-        match (&stream.state, stream.id) {
+    pub(super) fn close_producer_if_done(&mut self, now: Duration, key: usize) {
+        let Some(producer) = self.producers.all.get_mut(key) else { return };
+        let Some(token) = producer.closing.filter(|_| producer.slots.is_empty()) else { return };
+        match (&producer.state, producer.id) {
             (State::Open, Some(id)) => {
-                stream.state = State::Closing;
-                stream.closing = Some(None);
-                self.track_no_more(key, None);
+                producer.state = State::Closing;
+                producer.closing = Some(None);
+                self.stop_tracking(key, None);
                 let deadline = now + self.settings.timeout;
                 self.arm(deadline);
-                self.ask_with(Ask::CloseStream { stream: key, id }, token, token.is_some().then_some(deadline));
+                self.request_with(
+                    RequestKind::CloseProducer { producer: key, id },
+                    token,
+                    token.is_some().then_some(deadline),
+                );
             }
             (State::Opening | State::Open | State::Closing, _) => {}
             (State::Expired | State::Lost(_), _) => {
-                self.streams.remove(key);
-                self.answer(token, Ok(Answer::Done));
+                self.producers.remove(key);
+                self.respond(token, Ok(Response::Done));
             }
         }
     }
 
-    /// Hands in a message. Its receipt comes as [`Output::Receipt`] with `token`.
-    pub fn send(&mut self, now: Duration, key: usize, to: &Name, message: &Message, token: Token) -> Sending {
-        self.hand_in(now, key, to.len(), message, token, |stream, number, confirmed| Command::Send {
-            stream,
-            number,
+    /// Queues a message for one client. Its result is an [`Output::PublishAck`] with `token`.
+    pub fn send(&mut self, now: Duration, key: usize, to: &Name, message: &Message, token: Token) -> SendAttempt {
+        self.enqueue(now, key, to.len(), message, token, |producer, sequence, confirmed| Command::Send {
+            producer,
+            sequence,
             confirmed,
             to,
         })
     }
 
-    /// The same to others than one client. If `delivered` is given, what becomes of it comes as [`Output::Delivered`].
-    pub fn post(
+    /// Queues a message with arbitrary recipients and options. If `delivered` is set, an [`Output::DeliveryReceipt`]
+    /// follows with that token.
+    pub fn send_with_options(
         &mut self,
         now: Duration,
         key: usize,
@@ -165,321 +170,331 @@ impl Session {
         message: &Message,
         token: Token,
         delivered: Option<Token>,
-    ) -> Sending {
-        let (expires_ms, delay_ms) = (message.expires_ms(), message.delay_ms());
-        let terms = Terms { receipt: delivered.is_some(), expires_ms, delay_ms };
-        let sent = self.hand_in(now, key, to.bytes(), message, token, |stream, number, confirmed| Command::Post {
-            stream,
-            number,
-            confirmed,
-            to: to.target(),
-            terms,
+    ) -> SendAttempt {
+        let (ttl_ms, delay_ms) = (message.ttl_ms(), message.delay_ms());
+        let options = SendOptions { receipt: delivered.is_some(), ttl_ms, delay_ms };
+        let sent = self.enqueue(now, key, to.bytes(), message, token, |producer, sequence, confirmed| {
+            Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options }
         });
-        if let (Sending::Sent(number), Some(token)) = (&sent, delivered) {
-            self.track(now, key, number.0, token);
+        if let (SendAttempt::Sent(sequence), Some(token)) = (&sent, delivered) {
+            self.track(now, key, sequence.0, token);
         }
         sent
     }
 
-    fn hand_in<'a>(
+    fn enqueue<'a>(
         &mut self,
         now: Duration,
         key: usize,
         to_bytes: usize,
         message: &Message,
         token: Token,
-        command: impl FnOnce(StreamId, Number, Number) -> Command<'a>,
-    ) -> Sending {
+        command: impl FnOnce(ProducerId, Sequence, Sequence) -> Command<'a>,
+    ) -> SendAttempt {
         if let Some(error) = self.unusable() {
-            return Sending::Failed(error);
+            return SendAttempt::Failed(error);
         }
-        let Some(stream) = self.streams.all.get_mut(key) else { return Sending::Failed(Error::Closed) };
-        match &stream.state {
+        let Some(producer) = self.producers.all.get_mut(key) else { return SendAttempt::Failed(Error::Closed) };
+        match &producer.state {
             State::Open => {}
             State::Opening => {
-                stream.wanted = true;
-                return Sending::Full;
+                producer.has_waiters = true;
+                return SendAttempt::InFlightLimit;
             }
             State::Expired => {
-                stream.wanted = true;
+                producer.has_waiters = true;
                 self.reopen(key);
-                return Sending::Full;
+                return SendAttempt::InFlightLimit;
             }
-            State::Closing => return Sending::Failed(Error::Closed),
-            State::Lost(error) => return Sending::Failed(error.clone()),
+            State::Closing => return SendAttempt::Failed(Error::Closed),
+            State::Lost(error) => return SendAttempt::Failed(error.clone()),
         }
-        if !stream.has_room() {
-            stream.wanted = true;
-            return Sending::Full;
+        if !producer.has_capacity() {
+            producer.has_waiters = true;
+            return SendAttempt::InFlightLimit;
         }
         let headers = message.headers();
-        let size = message.body().len()
+        let size = message.payload().len()
             + to_bytes
             + headers.iter().map(|(name, value)| name.len() + value.len() + 10).sum::<usize>()
             + 64;
-        if self.streams.pending > 0 && self.streams.pending + size > self.settings.pending_bytes {
-            self.streams.wanted = true;
-            return Sending::Crowded;
+        if self.producers.pending > 0 && self.producers.pending + size > self.settings.max_pending_bytes {
+            self.producers.has_waiters = true;
+            return SendAttempt::BufferFull;
         }
-        let Some(id) = stream.id else { return Sending::Failed(Error::Closed) };
-        let (number, confirmed) = (stream.next(), stream.base - 1);
+        let Some(id) = producer.id else { return SendAttempt::Failed(Error::Closed) };
+        let (sequence, confirmed) = (producer.next(), producer.base - 1);
         let content = |buffer: &mut BytesMut| {
             frame::put_postcard(buffer, headers);
-            buffer.extend_from_slice(message.body());
+            buffer.extend_from_slice(message.payload());
         };
-        let frame = self.streams.encode(&command(id, Number(number), Number(confirmed)), &content, size);
-        self.streams.pending += frame.len();
-        let stream = &mut self.streams.all[key];
-        stream.told = stream.told.max(confirmed);
-        stream.last_send = now;
-        stream.slots.push_back(Slot { frame, token: Some(token), at: now, answered: false });
-        self.streams.make_ready(key);
+        let frame = self.producers.encode(&command(id, Sequence(sequence), Sequence(confirmed)), &content, size);
+        self.producers.pending += frame.len();
+        let producer = &mut self.producers.all[key];
+        producer.confirm_sent = producer.confirm_sent.max(confirmed);
+        producer.last_send = now;
+        producer.slots.push_back(Slot { frame, token: Some(token), enqueued_at: now, answered: false });
+        self.producers.make_ready(key);
         if let Some(timeout) = self.settings.send_timeout {
             self.arm(now + timeout);
         }
-        Sending::Sent(Number(number))
+        SendAttempt::Sent(Sequence(sequence))
     }
 
-    /// Appends what the streams have to send, each in its turn.
+    /// Appends the producers' queued frames, round-robin.
     pub(super) fn transmit_sends(&mut self, out: &mut BytesMut) {
         while out.len() < TRANSMIT_BYTES {
-            let Some(key) = self.streams.ready.pop_front() else { return };
-            let Some(stream) = self.streams.all.get_mut(key) else { continue };
-            stream.ready = false;
-            stream.transmit(out, TRANSMIT_BYTES.min(out.len() + TURN_BYTES));
-            self.streams.make_ready(key);
+            let Some(key) = self.producers.ready.pop_front() else { return };
+            let Some(producer) = self.producers.all.get_mut(key) else { continue };
+            producer.ready = false;
+            producer.transmit(out, TRANSMIT_BYTES.min(out.len() + TURN_BYTES));
+            self.producers.make_ready(key);
         }
     }
 
-    /// Receipts arrived.
-    pub(super) fn receipts(
+    /// Handles publish acks for consecutive sequence numbers starting at `first`.
+    pub(super) fn on_publish_acks(
         &mut self,
         now: Duration,
-        id: StreamId,
-        first: Number,
+        id: ProducerId,
+        first: Sequence,
         outcomes: &[SendOutcome],
     ) -> Result<(), &'static str> {
-        let Some(&key) = self.streams.by_id.get(&id) else { return Ok(()) };
-        let stream = &self.streams.all[key];
-        if first.0.checked_add(outcomes.len() as u64).is_none_or(|end| end > stream.high.max(stream.base)) {
-            return Err("a receipt for a number that was never sent");
+        let Some(&key) = self.producers.by_id.get(&id) else { return Ok(()) };
+        let producer = &self.producers.all[key];
+        if first.0.checked_add(outcomes.len() as u64).is_none_or(|end| end > producer.high.max(producer.base)) {
+            return Err("publish ack for a sequence number that was never sent");
         }
-        for (number, outcome) in (first.0..).zip(outcomes) {
-            let nowhere =
-                Receipt { number: Number(number), position: Position(0), inboxes: 0, full: 0, scheduled: None };
-            let result = match *outcome {
-                SendOutcome::Accepted(position) => Ok(Receipt { position, inboxes: 1, ..nowhere }),
-                SendOutcome::Reached { inboxes, full } => Ok(Receipt { inboxes, full, ..nowhere }),
-                SendOutcome::Scheduled(time) => Ok(Receipt { scheduled: Some(time), ..nowhere }),
-                SendOutcome::Refused(refusal) => Err(SendError::Refused(refusal)),
+        for (sequence, outcome) in (first.0..).zip(outcomes) {
+            let empty = PublishAck {
+                sequence: Sequence(sequence),
+                offset: Offset(0),
+                inboxes: 0,
+                skipped_full: 0,
+                scheduled: None,
             };
-            self.settle(key, number, result);
+            let result = match *outcome {
+                SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
+                SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
+                SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time), ..empty }),
+                SendOutcome::Rejected(error_code) => Err(SendError::Rejected(error_code)),
+            };
+            self.settle(key, sequence, result);
         }
         self.settled(now, key);
         Ok(())
     }
 
-    pub(super) fn settle(&mut self, key: usize, number: u64, result: Result<Receipt, SendError>) {
-        if let Some((token, bytes)) = self.streams.all[key].settle(number) {
-            self.streams.pending -= bytes;
+    pub(super) fn settle(&mut self, key: usize, sequence: u64, result: Result<PublishAck, SendError>) {
+        if let Some((token, bytes)) = self.producers.all[key].settle(sequence) {
+            self.producers.pending -= bytes;
             if let Err(error) = &result {
-                self.untrack(key, number, error);
+                self.untrack(key, sequence, error);
             }
-            self.outputs.push_back(Output::Receipt { token, number: Number(number), result });
+            self.outputs.push_back(Output::PublishAck { token, sequence: Sequence(sequence), result });
         }
     }
 
-    /// After some of a stream's sends were answered.
+    /// Wakes blocked sends, schedules a confirmation and finishes closing after some of a producer's sends have
+    /// completed.
     pub(super) fn settled(&mut self, now: Duration, key: usize) {
-        let stream = &mut self.streams.all[key];
-        let due = (stream.is_unconfirmed()).then_some(stream.last_send.max(now) + self.settings.confirm_after);
-        if stream.has_room() && std::mem::take(&mut stream.wanted) {
-            self.outputs.push_back(Output::Room(Some(key)));
+        let producer = &mut self.producers.all[key];
+        let due = (producer.is_unconfirmed()).then_some(producer.last_send.max(now) + self.settings.confirm_after);
+        if producer.has_capacity() && std::mem::take(&mut producer.has_waiters) {
+            self.outputs.push_back(Output::Capacity(Some(key)));
         }
-        // One always may, however little the settings allow.
-        let has_room = self.streams.pending == 0 || self.streams.pending < self.settings.pending_bytes;
-        if has_room && std::mem::take(&mut self.streams.wanted) {
-            self.outputs.push_back(Output::Room(None));
+        // One send is always allowed, however small `max_pending_bytes` is.
+        let has_capacity = self.producers.pending == 0 || self.producers.pending < self.settings.max_pending_bytes;
+        if has_capacity && std::mem::take(&mut self.producers.has_waiters) {
+            self.outputs.push_back(Output::Capacity(None));
         }
         if let Some(due) = due {
             self.arm(due);
         }
-        // Of what was handed in under a wider window, more may be on its way now.
-        self.streams.make_ready(key);
-        self.close_stream_if_done(now, key);
+        // Sends queued before `max_in_flight` was lowered may now be within the limit.
+        self.producers.make_ready(key);
+        self.close_producer_if_done(now, key);
     }
 
-    /// A send was not carried out.
-    pub(super) fn send_failed(
+    /// Handles a send that the cluster did not process.
+    pub(super) fn on_send_failed(
         &mut self,
         now: Duration,
-        id: StreamId,
-        number: Number,
+        id: ProducerId,
+        sequence: Sequence,
         reason: SendFailure,
     ) -> Result<(), &'static str> {
-        let Some(&key) = self.streams.by_id.get(&id) else { return Ok(()) };
-        let stream = &mut self.streams.all[key];
-        if reason == SendFailure::StreamClosed {
-            self.stream_closed(now, key, number);
+        let Some(&key) = self.producers.by_id.get(&id) else { return Ok(()) };
+        let producer = &mut self.producers.all[key];
+        if reason == SendFailure::ProducerClosed {
+            self.on_producer_closed(now, key, sequence);
             return Ok(());
         }
-        if number.0 >= stream.high.max(stream.base) {
-            return Err("an answer for a number that was never sent");
+        if sequence.0 >= producer.high.max(producer.base) {
+            return Err("failure for a sequence number that was never sent");
         }
-        if stream.slot(number.0).is_none_or(|slot| slot.answered) {
+        if producer.slot(sequence.0).is_none_or(|slot| slot.answered) {
             return Ok(());
         }
         match reason {
-            SendFailure::StreamClosed => {}
+            SendFailure::ProducerClosed => {}
             SendFailure::Gap { expected } => {
-                if stream.held || expected.0 < stream.base || expected.0 >= stream.high {
+                if producer.held || expected.0 < producer.base || expected.0 >= producer.high {
                     return Ok(());
                 }
-                // Every send behind the gap is answered like this: the first such answer suffices. Should the same
-                // gap be there again after that, a pause keeps it from becoming a storm.
-                if expected.0 > stream.gap_filled {
-                    stream.gap_filled = expected.0;
-                    stream.rewind(expected.0);
-                    self.streams.make_ready(key);
+                // Every send after a gap gets this error, so rewind only on the first. If the same gap is reported
+                // again, back off to avoid a retry storm.
+                if expected.0 > producer.gap_filled {
+                    producer.gap_filled = expected.0;
+                    producer.rewind(expected.0);
+                    self.producers.make_ready(key);
                 } else {
-                    let at = stream.retry_later(now, false);
+                    let at = producer.retry_later(now, false);
                     self.arm(at);
                 }
             }
-            SendFailure::OtherContent => {
-                self.settle(key, number.0, Err(SendError::Failed(SendFailure::OtherContent)));
+            SendFailure::ContentMismatch => {
+                self.settle(key, sequence.0, Err(SendError::Failed(SendFailure::ContentMismatch)));
                 self.settled(now, key);
             }
-            SendFailure::AlreadyAnswered => {
-                self.settle(key, number.0, Err(SendError::Unknown(Doubt::Forgotten)));
+            SendFailure::AlreadyConfirmed => {
+                self.settle(key, sequence.0, Err(SendError::Unknown(AbortReason::Forgotten)));
                 self.settled(now, key);
             }
-            SendFailure::WindowFull { window } => {
-                stream.narrow(window.saturating_sub(window / 8));
-                let (confirm, at) = (stream.base - 1, stream.retry_later(now, true));
-                stream.told = confirm;
-                Command::Confirm { stream: id, confirmed: Number(confirm) }.put(&mut self.control, &[]);
+            SendFailure::TooManyInFlight { max_in_flight } => {
+                producer.lower_max_in_flight(max_in_flight.saturating_sub(max_in_flight / 8));
+                let (confirm, at) = (producer.base - 1, producer.retry_later(now, true));
+                producer.confirm_sent = confirm;
+                Command::Confirm { producer: id, confirmed: Sequence(confirm) }.put(&mut self.control, &[]);
                 self.arm(at);
             }
-            SendFailure::Unavailable(refusal @ (Refusal::NoLeader | Refusal::Stopping)) => {
-                self.drop_link(now, refusal.to_string());
+            SendFailure::Unavailable(error_code @ (ErrorCode::NoLeader | ErrorCode::Stopping)) => {
+                self.drop_link(now, error_code.to_string());
             }
-            SendFailure::Unavailable(refusal) => {
-                stream.trouble = Some(refusal);
-                let at = stream.retry_later(now, true);
+            SendFailure::Unavailable(error_code) => {
+                producer.last_error = Some(error_code);
+                let at = producer.retry_later(now, true);
                 self.arm(at);
             }
         }
         Ok(())
     }
 
-    pub(super) fn rewind_streams(&mut self) {
-        for (_, stream) in &mut self.streams.all {
-            stream.unlink();
+    pub(super) fn rewind_producers(&mut self) {
+        for (_, producer) in &mut self.producers.all {
+            producer.on_disconnect();
         }
     }
 
-    pub(super) fn ready_streams(&mut self) {
-        let keys: Vec<usize> = self.streams.all.iter().map(|(key, _)| key).collect();
+    pub(super) fn ready_producers(&mut self) {
+        let keys: Vec<usize> = self.producers.all.iter().map(|(key, _)| key).collect();
         for key in keys {
-            self.streams.make_ready(key);
+            self.producers.make_ready(key);
         }
     }
 
     pub(super) fn confirm_all(&mut self) {
-        for (_, stream) in &mut self.streams.all {
-            if let Some(id) = stream.id.filter(|_| stream.is_unconfirmed()) {
-                stream.told = stream.base - 1;
-                Command::Confirm { stream: id, confirmed: Number(stream.told) }.put(&mut self.control, &[]);
+        for (_, producer) in &mut self.producers.all {
+            if let Some(id) = producer.id.filter(|_| producer.is_unconfirmed()) {
+                producer.confirm_sent = producer.base - 1;
+                Command::Confirm { producer: id, confirmed: Sequence(producer.confirm_sent) }
+                    .put(&mut self.control, &[]);
             }
         }
     }
 
-    /// Sends again what is due, confirms receipts of streams that fell silent, gives up what took too long.
-    pub(super) fn tick_streams(&mut self, now: Duration) {
+    /// Runs the producers' timers: retries, idle confirmations and send timeouts.
+    pub(super) fn tick_producers(&mut self, now: Duration) {
         let (confirm_after, timeout, up) = (self.settings.confirm_after, self.settings.send_timeout, self.link.is_up());
         let mut next: Option<Duration> = None;
-        let mut again: Vec<usize> = Vec::new();
-        let mut late: Vec<(Token, Number, Doubt)> = Vec::new();
-        for (key, stream) in &mut self.streams.all {
-            if stream.retry.is_some_and(|at| at <= now) {
-                stream.retry = None;
-                stream.held = false;
-                stream.gap_filled = 0;
-                stream.rewind(stream.base);
-                again.push(key);
+        let mut retries: Vec<usize> = Vec::new();
+        let mut expired: Vec<(Token, Sequence, AbortReason)> = Vec::new();
+        for (key, producer) in &mut self.producers.all {
+            if producer.retry.is_some_and(|at| at <= now) {
+                producer.retry = None;
+                producer.held = false;
+                producer.gap_filled = 0;
+                producer.rewind(producer.base);
+                retries.push(key);
             }
-            let mut due = stream.retry;
-            if let Some(id) = stream.id.filter(|_| up && stream.is_unconfirmed()) {
-                let at = stream.last_send + confirm_after;
+            let mut due = producer.retry;
+            if let Some(id) = producer.id.filter(|_| up && producer.is_unconfirmed()) {
+                let at = producer.last_send + confirm_after;
                 if at <= now {
-                    stream.told = stream.base - 1;
-                    Command::Confirm { stream: id, confirmed: Number(stream.told) }.put(&mut self.control, &[]);
+                    producer.confirm_sent = producer.base - 1;
+                    Command::Confirm { producer: id, confirmed: Sequence(producer.confirm_sent) }
+                        .put(&mut self.control, &[]);
                 } else {
                     due = [due, Some(at)].into_iter().flatten().min();
                 }
             }
             if let Some(timeout) = timeout {
-                while let Some(slot) = stream.slot(stream.timed) {
-                    if slot.at + timeout > now {
-                        due = [due, Some(slot.at + timeout)].into_iter().flatten().min();
+                while let Some(slot) = producer.slot(producer.timed_out_below) {
+                    if slot.enqueued_at + timeout > now {
+                        due = [due, Some(slot.enqueued_at + timeout)].into_iter().flatten().min();
                         break;
                     }
                     if let Some(token) = slot.token.take() {
-                        let trouble = stream.trouble.as_ref().map_or(String::new(), |t| format!("; at last: {t}"));
-                        late.push((token, Number(stream.timed), Doubt::TimedOut { after: timeout, trouble }));
+                        let last_error =
+                            producer.last_error.as_ref().map_or(String::new(), |t| format!("; last error: {t}"));
+                        expired.push((
+                            token,
+                            Sequence(producer.timed_out_below),
+                            AbortReason::TimedOut { timeout: timeout, last_error },
+                        ));
                     }
-                    stream.timed += 1;
+                    producer.timed_out_below += 1;
                 }
             }
             next = [next, due].into_iter().flatten().min();
         }
-        for (token, number, doubt) in late {
-            self.outputs.push_back(Output::Receipt {
+        for (token, sequence, abort_reason) in expired {
+            self.outputs.push_back(Output::PublishAck {
                 token: Some(token),
-                number,
-                result: Err(SendError::Unknown(doubt)),
+                sequence,
+                result: Err(SendError::Unknown(abort_reason)),
             });
         }
-        for key in again {
-            self.streams.make_ready(key);
+        for key in retries {
+            self.producers.make_ready(key);
         }
         if let Some(next) = next {
             self.arm(next);
         }
     }
 
-    /// The session is over: nobody will answer what waits.
-    pub(super) fn end_streams(&mut self, error: &Error, doubt: &Doubt) {
-        let keys: Vec<usize> = self.streams.all.iter().map(|(key, _)| key).collect();
+    /// Fails all outstanding sends, as unknown if they were transmitted and as not sent otherwise.
+    pub(super) fn end_producers(&mut self, error: &Error, abort_reason: &AbortReason) {
+        let keys: Vec<usize> = self.producers.all.iter().map(|(key, _)| key).collect();
         for key in keys {
-            let stream = &mut self.streams.all[key];
-            stream.state = State::Lost(error.clone());
-            let (high, numbers) = (stream.high, stream.base..stream.next());
-            let token = stream.closing.take().flatten();
-            for number in numbers {
-                let error = if number < high { SendError::Unknown } else { SendError::NotSent };
-                self.settle(key, number, Err(error(doubt.clone())));
+            let producer = &mut self.producers.all[key];
+            producer.state = State::Lost(error.clone());
+            let (high, sequences) = (producer.high, producer.base..producer.next());
+            let token = producer.closing.take().flatten();
+            for sequence in sequences {
+                let error = if sequence < high { SendError::Unknown } else { SendError::NotSent };
+                self.settle(key, sequence, Err(error(abort_reason.clone())));
             }
-            // Only those still wait whose sends were accepted: their receipts come into the sender's inbox.
-            self.track_no_more(key, Some(error));
-            self.answer(token, Err(error.clone()));
+            // The remaining receipt futures belong to stored messages, whose receipts go to the sender's inbox.
+            self.stop_tracking(key, Some(error));
+            self.respond(token, Err(error.clone()));
         }
-        self.outputs.push_back(Output::Room(None));
+        self.outputs.push_back(Output::Capacity(None));
     }
 
-    /// Undoes what came into being for somebody who has given up; at most a few of those wait at a time.
-    pub(super) fn put_stray<'a>(&mut self, command: impl FnOnce(Nonce) -> Command<'a>) {
-        const STRAYS_BYTES_MAX: usize = 16 << 10;
-        if self.control.len() < STRAYS_BYTES_MAX {
-            let nonce = self.draw_nonce();
-            command(nonce).put(&mut self.control, &[]);
+    /// Sends a best-effort command that releases a producer or consumer without an owner. Skipped if the control buffer
+    /// is large, to bound memory.
+    pub(super) fn put_cleanup<'a>(&mut self, command: impl FnOnce(RequestId) -> Command<'a>) {
+        const CLEANUP_BYTES_MAX: usize = 16 << 10;
+        if self.control.len() < CLEANUP_BYTES_MAX {
+            let request_id = self.next_request_id();
+            command(request_id).put(&mut self.control, &[]);
         }
     }
 
     /// Bytes of unanswered sends.
     #[cfg(test)]
     pub(super) fn pending_bytes(&self) -> usize {
-        self.streams.pending
+        self.producers.pending
     }
 }

@@ -1,4 +1,4 @@
-//! Which servers there are, which one is next, and how long to wait before it is tried.
+//! The server list, failover order and reconnect backoff.
 
 use std::time::Duration;
 
@@ -10,55 +10,63 @@ use restante_proto::{Name, ServerAddress};
 #[derive(Debug, Clone)]
 struct Candidate {
     address: String,
-    /// Where servers said that it is instead: it may have moved, or they may tell an old address, or one that is of no use from here. All are
-    /// tried in turn until one of them answers.
-    elsewhere: Vec<String>,
-    /// Which of them is next.
+    /// Other addresses advertised for this server. Any of them may be stale or unreachable from here, so all are tried
+    /// in turn.
+    alternates: Vec<String>,
+    /// Selects the address to try next.
     turn: usize,
-    /// Where it is by the last list that named it.
-    told_at: Option<String>,
-    /// What it called itself, or what another server calls it.
+    /// The address in the most recent list that named this server.
+    advertised_at: Option<String>,
+    /// The server's name, from its handshake or from a server list.
     name: Option<Name>,
-    /// From the settings: it stays, whatever the servers say.
+    /// The address comes from the settings and is never forgotten.
     configured: bool,
-    /// In the last list that a server told.
-    told: bool,
+    /// The server is in the most recently received list.
+    advertised: bool,
 }
 
 impl Candidate {
     fn new(address: &str, name: Option<&Name>, configured: bool) -> Self {
         let (address, name) = (address.to_owned(), name.cloned());
-        Self { address, elsewhere: Vec::new(), turn: 0, told_at: None, name, configured, told: !configured }
+        Self {
+            address,
+            alternates: Vec::new(),
+            turn: 0,
+            advertised_at: None,
+            name,
+            configured,
+            advertised: !configured,
+        }
     }
 
     fn next_address(&self) -> &str {
-        match self.turn % (self.elsewhere.len() + 1) {
+        match self.turn % (self.alternates.len() + 1) {
             0 => &self.address,
-            other => &self.elsewhere[other - 1],
+            other => &self.alternates[other - 1],
         }
     }
 
-    /// A server says where it is.
-    fn is_said_to_be_at(&mut self, address: &str) {
-        self.told = true;
-        self.told_at = Some(address.to_owned());
-        if self.address != address && !self.elsewhere.iter().any(|known| known == address) {
-            if self.elsewhere.len() == ADDRESSES_MAX {
-                self.elsewhere.remove(0);
+    /// Records an advertised address.
+    fn advertise(&mut self, address: &str) {
+        self.advertised = true;
+        self.advertised_at = Some(address.to_owned());
+        if self.address != address && !self.alternates.iter().any(|known| known == address) {
+            if self.alternates.len() == ADDRESSES_MAX {
+                self.alternates.remove(0);
             }
-            self.elsewhere.push(address.to_owned());
+            self.alternates.push(address.to_owned());
         }
     }
 
-    /// What was told last is right.
+    /// Trusts the most recently advertised address and drops the other learned ones.
     fn settle(&mut self) {
-        let Some(told) = self.told_at.take() else { return };
+        let Some(advertised) = self.advertised_at.take() else { return };
         let (here, configured) = (self.next_address().to_owned(), self.configured);
-        self.elsewhere.retain(|known| *known == told);
-        if !configured && !self.elsewhere.is_empty() {
-            self.address = self.elsewhere.remove(0);
+        self.alternates.retain(|known| *known == advertised);
+        if !configured && !self.alternates.is_empty() {
+            self.address = self.alternates.remove(0);
         }
-        self.turn = usize::from(here != self.address && self.elsewhere.contains(&here));
+        self.turn = usize::from(here != self.address && self.alternates.contains(&here));
     }
 }
 
@@ -67,25 +75,25 @@ impl Candidate {
 pub(super) struct Servers {
     candidates: Vec<Candidate>,
     current: usize,
-    /// Whether the server at hand has answered.
+    /// Whether the current server has responded.
     answered: bool,
-    /// Attempts since the client was last attached for good.
+    /// Connection attempts since the last stable connection.
     attempts: u32,
-    /// Since when it is not, and how long that was when the last attempt or attachment ended.
+    /// When the current outage began. `outage` is its length at the most recent failure.
     lost_at: Option<Duration>,
     outage: Duration,
     backoff_min: Duration,
     backoff_max: Duration,
 }
 
-/// The longest pause in the first seconds of an outage: a failover must be short.
-const PAUSE_AT_FIRST: Duration = Duration::from_millis(250);
-/// Later the longest pause is this part of the outage. When all servers were down, all clients come to the first that
-/// are back, and would keep them from electing a leader.
-const OUTAGE_PARTS: u32 = 16;
-/// A server that moves again and again is looked for at the last so many places.
+/// Backoff cap early in an outage, which keeps failovers fast.
+const INITIAL_BACKOFF_CAP: Duration = Duration::from_millis(250);
+/// In a long outage, the backoff cap is the outage's length divided by this. Otherwise all clients would flood the
+/// first servers to restart and delay their election.
+const OUTAGE_DIVISOR: u32 = 16;
+/// Maximum number of alternate addresses per server.
 const ADDRESSES_MAX: usize = 4;
-/// No cluster has more servers; whoever lists more gets no more of our memory.
+/// Maximum number of learned servers, which bounds memory if a server sends an oversized list.
 const LEARNED_MAX: usize = restante_proto::limits::SERVERS_MAX;
 
 impl Servers {
@@ -104,42 +112,41 @@ impl Servers {
         self.candidates[self.current].next_address()
     }
 
-    /// All addresses, for a message to a person.
+    /// All known addresses, for error messages.
     pub(super) fn list(&self) -> String {
-        let all = self.candidates.iter().flat_map(|c| std::iter::once(&c.address).chain(&c.elsewhere));
+        let all = self.candidates.iter().flat_map(|c| std::iter::once(&c.address).chain(&c.alternates));
         all.map(String::as_str).collect::<Vec<_>>().join(", ")
     }
 
-    /// The server at hand said its name and who the others are. Nobody is forgotten for that: a server that has only just
-    /// started, or was left behind, tells an old list. What it tells counts for good once it has served for a while
-    /// ([`Servers::settled`]).
+    /// Merges the current server's name and server list. Unlisted servers are kept until [`Servers::settled`], because
+    /// a lagging or newly started server may send a stale list.
     pub(super) fn learn(&mut self, name: &Name, servers: &[ServerAddress]) {
         self.answered = true;
         self.candidates[self.current].name = Some(name.clone());
-        self.candidates.iter_mut().for_each(|c| c.told = false);
+        self.candidates.iter_mut().for_each(|c| c.advertised = false);
         for server in servers.iter().take(LEARNED_MAX) {
             let known = |c: &Candidate| c.address == server.address || c.name.as_ref() == Some(&server.name);
             match self.candidates.iter_mut().find(|c| known(c)) {
                 Some(known) => {
                     known.name = Some(server.name.clone());
-                    known.is_said_to_be_at(&server.address);
+                    known.advertise(&server.address);
                 }
                 None => self.candidates.push(Candidate::new(&server.address, Some(&server.name), false)),
             }
         }
         if self.candidates.iter().filter(|c| !c.configured).count() > LEARNED_MAX {
-            self.forget_untold();
+            self.forget_unadvertised();
         }
     }
 
-    /// Forgets whom neither the settings nor the last list names. The server at hand stays.
-    fn forget_untold(&mut self) {
+    /// Removes servers that are neither configured nor in the latest list, except the current one.
+    fn forget_unadvertised(&mut self) {
         let here = self.candidates[self.current].address.clone();
-        self.candidates.retain(|c| c.configured || c.told || c.address == here);
+        self.candidates.retain(|c| c.configured || c.advertised || c.address == here);
         self.current = self.candidates.iter().position(|c| c.address == here).unwrap_or(0);
     }
 
-    /// Makes the server of that name the one to try next.
+    /// Makes the named server the next to try. Returns `false` if it is unknown.
     pub(super) fn choose(&mut self, name: &Name) -> bool {
         match self.candidates.iter().position(|c| c.name.as_ref() == Some(name)) {
             Some(found) => {
@@ -150,22 +157,21 @@ impl Servers {
         }
     }
 
-    /// The attachment held for a while: the next loss starts from the shortest pause again, and who is not in the list of
-    /// that server belongs to the cluster no more.
+    /// Called after a stable connection: resets the backoff and trusts that server's list.
     pub(super) fn settled(&mut self) {
         self.attempts = 0;
         self.lost_at = None;
         self.candidates.iter_mut().for_each(Candidate::settle);
-        self.forget_untold();
+        self.forget_unadvertised();
     }
 
-    /// An attempt or an attachment has ended.
+    /// Records a failed attempt or a lost connection.
     pub(super) fn lost(&mut self, now: Duration) {
         self.outage = now.saturating_sub(*self.lost_at.get_or_insert(now));
     }
 
-    /// Goes on to the next server; returns how long to wait before it is tried. The pause doubles each time all were
-    /// tried, and up to half of it is left to chance so that a server's clients do not all come at once.
+    /// Moves to the next server and returns the delay before trying it. The delay doubles after each full round and has
+    /// up to 50% jitter, so that clients do not reconnect simultaneously.
     pub(super) fn advance(&mut self, rng: &mut StdRng) -> Duration {
         let here = &mut self.candidates[self.current];
         if !std::mem::take(&mut self.answered) {
@@ -174,7 +180,7 @@ impl Servers {
         self.current = (self.current + 1) % self.candidates.len();
         let rounds = (self.attempts / self.candidates.len() as u32).min(16);
         self.attempts = self.attempts.saturating_add(1);
-        let longest = PAUSE_AT_FIRST.max(self.outage / OUTAGE_PARTS).max(self.backoff_min).min(self.backoff_max);
+        let longest = INITIAL_BACKOFF_CAP.max(self.outage / OUTAGE_DIVISOR).max(self.backoff_min).min(self.backoff_max);
         let pause = self.backoff_min.saturating_mul(1 << rounds).min(longest);
         let half = pause / 2;
         half + Duration::from_nanos(rng.next_u64() % (half.as_nanos() as u64 + 1))
@@ -197,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_doubles_per_round_up_to_its_bound() {
+    fn backoff_doubles_per_round_up_to_the_cap() {
         let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
         let pauses: Vec<Duration> = (0..40).map(|_| servers.advance(&mut rng)).collect();
         let within = |d: Duration, ms| d >= Duration::from_millis(ms) / 2 && d <= Duration::from_millis(ms);
@@ -210,14 +216,14 @@ mod tests {
         };
         for (seconds, longest) in [(100, 250), (104, 250), (106, 375), (200, 500)] {
             let pause = pause_at(&mut servers, seconds);
-            assert!(within(pause, longest), "{pause:?} after {seconds} s, of which 100 were good");
+            assert!(within(pause, longest), "{pause:?} at {seconds} s, in an outage that began at 100 s");
         }
         servers.settled();
         assert!(within(pause_at(&mut servers, 200), 10));
     }
 
     #[test]
-    fn learned_servers_join_the_round_once_and_follow_their_addresses() {
+    fn learned_servers_are_added_once_and_track_address_changes() {
         let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
         let a = Name::new("a").unwrap();
         servers.learn(&a, &[named("a", "10.0.0.1:1"), named("b", "h:2"), named("c", "h:3")]);
@@ -238,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_of_the_settings_that_has_moved_is_found_where_the_others_say() {
+    fn configured_server_is_found_at_its_advertised_address() {
         let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
         let [a, b] = ["a", "b"].map(|name| Name::new(name).unwrap());
         let mut next = |servers: &mut Servers| {
@@ -247,7 +253,7 @@ mod tests {
         };
         servers.learn(&a, &[named("a", "h:1"), named("b", "h:2")]);
         assert_eq!(next(&mut servers), "h:2");
-        // From here that address is of no use; or it was its old one.
+        // The advertised address may be stale or unreachable, so the configured one is tried too.
         servers.learn(&b, &[named("a", "new:1"), named("b", "h:2")]);
         assert_eq!(next(&mut servers), "h:1");
         assert_eq!((next(&mut servers), next(&mut servers)), ("h:2".to_owned(), "new:1".to_owned()));
@@ -255,9 +261,9 @@ mod tests {
         assert_eq!(
             (next(&mut servers), next(&mut servers)),
             ("h:2".to_owned(), "new:1".to_owned()),
-            "it answered there"
+            "the address that responded is kept"
         );
-        // It has only just started, and tells an old list.
+        // Server a has just restarted and sends a stale list.
         servers.learn(&a, &[named("a", "h:1"), named("b", "h:2")]);
         assert_eq!((next(&mut servers), next(&mut servers)), ("h:2".to_owned(), "new:1".to_owned()));
         servers.learn(&a, &[named("a", "new:1"), named("b", "h:2")]);
@@ -265,15 +271,15 @@ mod tests {
         assert_eq!((next(&mut servers), next(&mut servers)), ("h:2".to_owned(), "new:1".to_owned()));
         servers.learn(&a, &[named("a", "h:1"), named("b", "h:2")]);
         servers.settled();
-        assert_eq!(servers.list(), "h:1, h:2", "it is back");
+        assert_eq!(servers.list(), "h:1, h:2", "a is back at its configured address");
     }
 
     #[test]
-    fn an_old_list_makes_it_forget_nobody_until_that_server_has_served_for_a_while() {
+    fn stale_list_removes_no_server_until_connection_is_stable() {
         let mut servers = servers();
         let [a, v] = ["a", "v"].map(|name| Name::new(name).unwrap());
         servers.learn(&a, &[named("a", "h:1"), named("v", "h:9")]);
-        // It was removed, starts again, and tells what stands on its command line.
+        // Server a was removed and restarted, and sends the list from its command line.
         servers.learn(&a, &[named("a", "h:1")]);
         assert_eq!(servers.list(), "h:1, h:2, h:9");
         assert!(servers.choose(&v));

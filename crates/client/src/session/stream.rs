@@ -1,4 +1,4 @@
-//! One send stream: what is numbered, what is on its way, what is answered.
+//! The state of one producer: queued, in-flight and answered sends.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,95 +6,94 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::Token;
-use super::tracking::Tracking;
+use super::tracking::ReceiptTracker;
 use crate::Error;
 use restante_proto::command::Command;
-use restante_proto::{Name, Number, Refusal, RegistrationId, StreamId};
+use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence};
 
-/// Where a stream is in its life.
+/// A producer's lifecycle.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum State {
-    /// A request to open it waits.
+    /// An `OpenProducer` is outstanding.
     Opening,
-    /// It has an id.
+    /// The producer has an id and accepts sends.
     Open,
-    /// The cluster closed it while nothing was in doubt: the next send opens it again.
+    /// The cluster closed the producer while no outcome was unknown. The next send reopens it.
     Expired,
-    /// The application closed it, and the request to close it waits.
+    /// A `CloseProducer` is outstanding.
     Closing,
-    /// It is of no use any more.
+    /// The producer has failed permanently.
     Lost(Error),
 }
 
-/// A numbered send.
+/// A send with an assigned sequence number.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// The frame, as it was first sent. Its `confirmed` may be an old one when it is sent again, which does no harm:
-    /// confirmations only ever grow.
+    /// The encoded frame. Its `confirmed` field may be stale when resent, which is harmless because confirmations are
+    /// monotonic.
     pub(super) frame: Bytes,
-    /// Who waits for the receipt.
+    /// The future waiting for the publish ack, unless it has timed out.
     pub(super) token: Option<Token>,
-    /// When it was handed in.
-    pub(super) at: Duration,
+    pub(super) enqueued_at: Duration,
     pub(super) answered: bool,
 }
 
-/// See the module. Numbers: `base <= cursor <= high <= base + slots`, except that `cursor` goes back to send again.
+/// One producer. Invariant: `base <= cursor <= high <= base + slots.len()`. `cursor` is rewound to resend.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct ProducerState {
     pub(super) name: Name,
     pub(super) registration: Option<RegistrationId>,
-    pub(super) id: Option<StreamId>,
+    pub(super) id: Option<ProducerId>,
     pub(super) state: State,
-    /// The first number without an answer; everything below is confirmed with the next command.
+    /// The lowest unanswered sequence number. The next command confirms everything below it.
     pub(super) base: u64,
-    /// Sends from `base` on.
+    /// Sends, starting at `base`.
     pub(super) slots: VecDeque<Slot>,
-    /// The next number to be sent on this connection.
+    /// The next sequence number to transmit on this connection.
     pub(super) cursor: u64,
-    /// Numbers below were sent at least once.
+    /// Sequence numbers below this were transmitted at least once.
     pub(super) high: u64,
-    /// Numbers below may be on their way in more than one copy, so that a refusal of one copy tells nothing about the
-    /// others.
-    pub(super) doubtful: u64,
-    /// Sends that may wait for their receipts.
-    pub(super) window: u32,
-    /// Numbers below were handed in while the window was wider: their frames may confirm too little for the one of now.
-    pub(super) narrowed: u64,
-    /// The receipts up to here were confirmed on this connection by a command of its own, in front of such a frame.
+    /// Sequence numbers below this may have been transmitted more than once, so one copy's failure says nothing about
+    /// the others.
+    pub(super) resent_below: u64,
+    /// Maximum number of unanswered sends.
+    pub(super) max_in_flight: u32,
+    /// Sequence numbers below this were queued before `max_in_flight` was lowered, so their frames may confirm too
+    /// little.
+    pub(super) oversized_below: u64,
+    /// The highest `Confirm` inserted before such a frame on this connection.
     pub(super) confirmed: u64,
-    /// The cluster was told that the receipts up to here are confirmed.
-    pub(super) told: u64,
-    /// When the last send was handed in.
+    /// The highest confirmation sent to the cluster by any command.
+    pub(super) confirm_sent: u64,
+    /// When the last send was queued.
     pub(super) last_send: Duration,
-    /// The largest number that a gap was filled from on this connection.
+    /// The highest sequence number rewound to after a gap error on this connection.
     pub(super) gap_filled: u64,
-    /// When everything unanswered is sent again.
+    /// When to resend all unanswered sends.
     pub(super) retry: Option<Duration>,
-    /// Nothing is sent before `retry`: the server could not take it for now.
+    /// Transmission is paused until `retry` because the server was temporarily unavailable.
     pub(super) held: bool,
-    /// The next pause before a retry.
-    pub(super) pause: Duration,
-    /// What a server complained of last; cleared by the next receipt.
-    pub(super) trouble: Option<Refusal>,
-    /// Numbers below have no one waiting for a receipt in time any more.
-    pub(super) timed: u64,
-    /// It is in the queue of streams with something to send.
+    /// The delay before the next retry.
+    pub(super) backoff: Duration,
+    /// The server's most recent error. Cleared by the next publish ack.
+    pub(super) last_error: Option<ErrorCode>,
+    /// Sends below this sequence number have been answered or have timed out.
+    pub(super) timed_out_below: u64,
+    /// The producer is in the transmit queue.
     pub(super) ready: bool,
-    /// Somebody waits for room.
-    pub(super) wanted: bool,
-    /// The application wants it closed once everything is answered; the token is that of whoever waits for it.
+    /// A send is blocked on this producer's capacity.
+    pub(super) has_waiters: bool,
+    /// `Some` once the application has asked to close, with the token of the waiting future if there is one.
     pub(super) closing: Option<Option<Token>>,
-    /// Who waits for delivered receipts.
-    pub(super) tracking: Tracking,
+    pub(super) tracking: ReceiptTracker,
 }
 
-/// The first pause before a send that a server could not take is sent again; it doubles up to [`PAUSE_MAX`].
-pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The initial retry delay for sends. It doubles up to [`BACKOFF_MAX`].
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(50);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-impl Stream {
-    pub(super) fn new(name: Name, window: u32) -> Self {
+impl ProducerState {
+    pub(super) fn new(name: Name, max_in_flight: u32) -> Self {
         Self {
             name,
             registration: None,
@@ -104,56 +103,58 @@ impl Stream {
             slots: VecDeque::new(),
             cursor: 1,
             high: 1,
-            doubtful: 1,
-            window: window.max(1),
-            narrowed: 1,
+            resent_below: 1,
+            max_in_flight: max_in_flight.max(1),
+            oversized_below: 1,
             confirmed: 0,
-            told: 0,
+            confirm_sent: 0,
             last_send: Duration::ZERO,
             gap_filled: 0,
             retry: None,
             held: false,
-            pause: PAUSE_MIN,
-            trouble: None,
-            timed: 1,
+            backoff: BACKOFF_MIN,
+            last_error: None,
+            timed_out_below: 1,
             ready: false,
-            wanted: false,
+            has_waiters: false,
             closing: None,
-            tracking: Tracking::default(),
+            tracking: ReceiptTracker::default(),
         }
     }
 
-    /// The number of the next send.
+    /// The sequence number of the next send.
     pub(super) fn next(&self) -> u64 {
         self.base + self.slots.len() as u64
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.slots.len() < self.window as usize
+    pub(super) fn has_capacity(&self) -> bool {
+        self.slots.len() < self.max_in_flight as usize
     }
 
     pub(super) fn has_more(&self) -> bool {
-        self.state == State::Open && !self.held && self.cursor < self.next().min(self.base + u64::from(self.window))
+        self.state == State::Open
+            && !self.held
+            && self.cursor < self.next().min(self.base + u64::from(self.max_in_flight))
     }
 
-    /// So many sends may wait from now on, and no more of those that do are on their way at once.
-    pub(super) fn narrow(&mut self, window: u32) {
-        self.window = self.window.min(window).max(1);
-        self.narrowed = self.next();
+    /// Lowers the in-flight limit, also for sends that are already queued.
+    pub(super) fn lower_max_in_flight(&mut self, max_in_flight: u32) {
+        self.max_in_flight = self.max_in_flight.min(max_in_flight).max(1);
+        self.oversized_below = self.next();
     }
 
-    /// Receipts that the cluster does not know to have arrived.
+    /// Whether some received publish acks have not been confirmed to the cluster.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        self.state == State::Open && self.told + 1 < self.base
+        self.state == State::Open && self.confirm_sent + 1 < self.base
     }
 
-    pub(super) fn slot(&mut self, number: u64) -> Option<&mut Slot> {
-        self.slots.get_mut(usize::try_from(number.checked_sub(self.base)?).ok()?)
+    pub(super) fn slot(&mut self, sequence: u64) -> Option<&mut Slot> {
+        self.slots.get_mut(usize::try_from(sequence.checked_sub(self.base)?).ok()?)
     }
 
-    /// Takes note of an answer: who waits for it, and how many bytes it frees; `None` if it was answered before.
-    pub(super) fn settle(&mut self, number: u64) -> Option<(Option<Token>, usize)> {
-        let slot = self.slot(number).filter(|slot| !slot.answered)?;
+    /// Marks a send as answered, and returns its token and the bytes freed. Returns `None` for a duplicate answer.
+    pub(super) fn settle(&mut self, sequence: u64) -> Option<(Option<Token>, usize)> {
+        let slot = self.slot(sequence).filter(|slot| !slot.answered)?;
         slot.answered = true;
         let bytes = std::mem::take(&mut slot.frame).len();
         let token = slot.token.take();
@@ -163,45 +164,45 @@ impl Stream {
                 self.base += 1;
             }
             self.cursor = self.cursor.max(self.base);
-            self.doubtful = self.doubtful.max(self.base);
-            self.timed = self.timed.max(self.base);
-            // It goes on: what was to be sent again because nothing moved need not be.
+            self.resent_below = self.resent_below.max(self.base);
+            self.timed_out_below = self.timed_out_below.max(self.base);
+            // The producer is making progress, so cancel a retry that was scheduled for a gap.
             if !self.held {
                 self.retry = None;
             }
-            self.pause = PAUSE_MIN;
-            self.trouble = None;
+            self.backoff = BACKOFF_MIN;
+            self.last_error = None;
         }
         Some((token, bytes))
     }
 
-    /// From here on everything is sent again. Never skips ahead: what was not sent on this connection still is.
-    pub(super) fn rewind(&mut self, number: u64) {
-        self.cursor = self.cursor.min(number).max(self.base);
-        self.doubtful = self.high;
+    /// Resends from `sequence` onwards. The cursor never moves forward past an untransmitted send.
+    pub(super) fn rewind(&mut self, sequence: u64) {
+        self.cursor = self.cursor.min(sequence).max(self.base);
+        self.resent_below = self.high;
     }
 
-    /// The connection is gone.
-    pub(super) fn unlink(&mut self) {
+    /// Prepares to resend everything unanswered on the next connection.
+    pub(super) fn on_disconnect(&mut self) {
         self.rewind(self.base);
         self.gap_filled = 0;
         self.retry = None;
         self.held = false;
-        // A confirmation on its way may be lost; an idle stream repeats its last one.
-        self.told = 0;
+        // The last confirmation may have been lost, so it must be sent again.
+        self.confirm_sent = 0;
         self.confirmed = 0;
-        self.tracking.unlink();
+        self.tracking.on_disconnect();
     }
 
-    /// Sends everything unanswered again after a pause, and nothing until then if `hold`.
+    /// Schedules a resend of all unanswered sends and returns its time. With `hold`, nothing is transmitted until then.
     pub(super) fn retry_later(&mut self, now: Duration, hold: bool) -> Duration {
         self.held |= hold;
-        let at = *self.retry.get_or_insert(now + self.pause);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        let at = *self.retry.get_or_insert(now + self.backoff);
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         at
     }
 
-    /// Appends frames to send, up to a bound of bytes in `out`.
+    /// Appends frames until `out` holds at least `limit` bytes.
     pub(super) fn transmit(&mut self, out: &mut BytesMut, limit: usize) {
         self.cursor = self.cursor.max(self.base);
         while self.has_more() && out.len() < limit {
@@ -215,17 +216,18 @@ impl Stream {
         self.high = self.high.max(self.cursor);
     }
 
-    /// Without it the cluster would count receipts that have long been here, and refuse the send for its window.
-    fn confirm_for(&mut self, number: u64, out: &mut BytesMut) {
+    /// Inserts a `Confirm` before a frame whose own confirmation is too old. Otherwise the cluster would count acked
+    /// sends as in flight and reject the frame.
+    fn confirm_for(&mut self, sequence: u64, out: &mut BytesMut) {
         let confirmed = self.base - 1;
-        if number < self.narrowed
-            && number > self.confirmed + u64::from(self.window)
+        if sequence < self.oversized_below
+            && sequence > self.confirmed + u64::from(self.max_in_flight)
             && confirmed > self.confirmed
-            && let Some(stream) = self.id
+            && let Some(producer) = self.id
         {
-            Command::Confirm { stream, confirmed: Number(confirmed) }.put(out, &[]);
+            Command::Confirm { producer, confirmed: Sequence(confirmed) }.put(out, &[]);
             self.confirmed = confirmed;
-            self.told = self.told.max(confirmed);
+            self.confirm_sent = self.confirm_sent.max(confirmed);
         }
     }
 }

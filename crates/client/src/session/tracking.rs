@@ -1,141 +1,142 @@
-//! Delivered receipts: who waits for them, and which the cluster need not tell again.
+//! Tracking of delivery receipts.
 //!
-//! The cluster tells those of a stream in the order in which they came to be, each until this client has collected it.
-//! What was lost with a connection is asked for on the next one, and now and then while somebody waits.
+//! The cluster numbers a producer's receipts consecutively and keeps each until the client collects it. Missed receipts
+//! are requested after a reconnect, and periodically while a future is waiting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::stream::State;
 use super::{Output, Session, Token};
-use crate::{Error, NoDelivery, SendError};
+use crate::{Error, ReceiptError, SendError};
 use restante_proto::command::Command;
-use restante_proto::sharing::Fate;
-use restante_proto::{Number, StreamId};
+use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::{ProducerId, Sequence};
 
-/// How often receipts are asked for while somebody waits for one.
-const ASK: Duration = Duration::from_secs(5);
+/// How often to request receipts while a future is waiting for one.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The delivered receipts of one stream.
+/// The delivery receipts of one producer.
 #[derive(Debug, Default)]
-pub(super) struct Tracking {
-    /// Who waits, by the send's number.
+pub(super) struct ReceiptTracker {
+    /// Waiting futures, by the send's sequence number.
     pub(super) waiting: BTreeMap<u64, Token>,
-    /// All receipts up to this one have come.
-    got: u64,
-    /// The cluster was told so of these, on this connection.
-    told: u64,
-    /// When it is told of the others, or asked for more.
+    /// All receipts up to this index have been received.
+    received: u64,
+    /// The highest index reported to the cluster on this connection.
+    collected: u64,
+    /// When to send the next `CollectReceipts`.
     due: Option<Duration>,
 }
 
-impl Tracking {
+impl ReceiptTracker {
     pub(super) fn is_due(&self, now: Duration) -> bool {
         self.due.is_some_and(|due| due <= now)
     }
 
-    /// The connection is gone: what was told on it may be lost, and so may what was not heard.
-    pub(super) fn unlink(&mut self) {
-        self.told = 0;
-        self.due = (self.got > 0 || !self.waiting.is_empty()).then_some(Duration::ZERO);
+    /// Schedules a `CollectReceipts`, since receipts or the last such command may have been lost with the connection.
+    pub(super) fn on_disconnect(&mut self) {
+        self.collected = 0;
+        self.due = (self.received > 0 || !self.waiting.is_empty()).then_some(Duration::ZERO);
     }
 
-    /// The stream is another one from now on: those who wait for what was sent before wait for nothing, and the others'
-    /// numbers begin anew.
-    pub(super) fn renumber(&mut self, base: u64) -> (Self, Vec<(u64, Token)>) {
+    /// Returns the tracker for a reopened producer whose sequence `base` becomes 1, and the waiters for earlier sends,
+    /// which will get no receipt here.
+    pub(super) fn resequence(&mut self, base: u64) -> (Self, Vec<(u64, Token)>) {
         let mut waiting = std::mem::take(&mut self.waiting);
         let kept = waiting.split_off(&base);
-        let kept: BTreeMap<u64, Token> = kept.into_iter().map(|(number, token)| (number - base + 1, token)).collect();
+        let kept: BTreeMap<u64, Token> =
+            kept.into_iter().map(|(sequence, token)| (sequence - base + 1, token)).collect();
         let due = (!kept.is_empty()).then_some(Duration::ZERO);
         (Self { waiting: kept, due, ..Self::default() }, waiting.into_iter().collect())
     }
 
-    /// Appends the command that says which have come, and asks for the others.
-    pub(super) fn put(&mut self, now: Duration, stream: StreamId, control: &mut bytes::BytesMut) {
-        Command::CollectReceipts { stream, up_to: self.got }.put(control, &[]);
-        self.told = self.got;
-        self.due = (!self.waiting.is_empty()).then_some(now + ASK);
+    /// Appends a `CollectReceipts`, which confirms the received receipts and requests the rest.
+    pub(super) fn put(&mut self, now: Duration, producer: ProducerId, control: &mut bytes::BytesMut) {
+        Command::CollectReceipts { producer, up_to: self.received }.put(control, &[]);
+        self.collected = self.received;
+        self.due = (!self.waiting.is_empty()).then_some(now + POLL_INTERVAL);
     }
 
-    /// Whether something has come that the cluster need not keep.
-    pub(super) fn is_behind(&self) -> bool {
-        self.got > self.told
+    /// Whether some received receipts have not been reported to the cluster.
+    pub(super) fn has_uncollected(&self) -> bool {
+        self.received > self.collected
     }
 }
 
 impl Session {
-    /// Somebody waits for what becomes of a send that was just handed in.
-    pub(super) fn track(&mut self, now: Duration, key: usize, number: u64, token: Token) {
-        let tracking = &mut self.streams.all[key].tracking;
-        tracking.waiting.insert(number, token);
-        let due = *tracking.due.get_or_insert(now + ASK);
+    /// Registers a future for the delivery receipt of a newly queued send.
+    pub(super) fn track(&mut self, now: Duration, key: usize, sequence: u64, token: Token) {
+        let tracking = &mut self.producers.all[key].tracking;
+        tracking.waiting.insert(sequence, token);
+        let due = *tracking.due.get_or_insert(now + POLL_INTERVAL);
         self.arm(due);
     }
 
-    /// A delivered receipt came.
-    pub(super) fn delivered(
+    /// Handles a delivery receipt.
+    pub(super) fn on_delivery_receipt(
         &mut self,
         now: Duration,
-        id: StreamId,
-        sequence: u64,
-        number: Number,
-        fate: Fate,
+        id: ProducerId,
+        receipt_index: u64,
+        sequence: Sequence,
+        outcome: DeliveryOutcome,
     ) -> Result<(), &'static str> {
-        let Some(&key) = self.streams.by_id.get(&id) else { return Ok(()) };
+        let Some(&key) = self.producers.by_id.get(&id) else { return Ok(()) };
         let confirm_after = self.settings.confirm_after;
-        let stream = &mut self.streams.all[key];
-        if number.0 >= stream.high.max(stream.base) {
-            return Err("a delivered receipt for a number that was never sent");
+        let producer = &mut self.producers.all[key];
+        if sequence.0 >= producer.high.max(producer.base) {
+            return Err("delivery receipt for a sequence number that was never sent");
         }
-        // Whoever waited was told that it comes into the sender's inbox. Noted here, it would be collected before the
-        // stream is closed at the next server, and come nowhere.
-        if stream.state == State::Closing {
+        // The waiters were already told that their receipts go to the inbox. If this receipt were recorded, a resent
+        // close would collect it first and it would be lost.
+        if producer.state == State::Closing {
             return Ok(());
         }
-        let tracking = &mut stream.tracking;
-        if sequence <= tracking.got {
+        let tracking = &mut producer.tracking;
+        if receipt_index <= tracking.received {
             return Ok(());
         }
-        // One is missing before it: what was not heard is told again.
-        if sequence > tracking.got + 1 {
+        // An earlier receipt was missed: request everything after the last one received.
+        if receipt_index > tracking.received + 1 {
             tracking.due = Some(now);
             self.arm(now);
             return Ok(());
         }
-        tracking.got = sequence;
+        tracking.received = receipt_index;
         let due = tracking.due.map_or(now + confirm_after, |due| due.min(now + confirm_after));
         tracking.due = Some(due);
-        if let Some(token) = tracking.waiting.remove(&number.0) {
-            self.outputs.push_back(Output::Delivered { token, result: Ok(fate) });
+        if let Some(token) = tracking.waiting.remove(&sequence.0) {
+            self.outputs.push_back(Output::DeliveryReceipt { token, result: Ok(outcome) });
         }
         self.arm(due);
         Ok(())
     }
 
-    /// A send has no receipt that could be waited for.
-    pub(super) fn untrack(&mut self, key: usize, number: u64, error: &SendError) {
-        if let Some(token) = self.streams.all[key].tracking.waiting.remove(&number) {
-            let result = Err(NoDelivery::NotAccepted(error.clone()));
-            self.outputs.push_back(Output::Delivered { token, result });
+    /// Fails the receipt future of a send that failed.
+    pub(super) fn untrack(&mut self, key: usize, sequence: u64, error: &SendError) {
+        if let Some(token) = self.producers.all[key].tracking.waiting.remove(&sequence) {
+            let result = Err(ReceiptError::NotAccepted(error.clone()));
+            self.outputs.push_back(Output::DeliveryReceipt { token, result });
         }
     }
 
-    /// The stream is closed: what comes from now on comes into the sender's inbox.
-    pub(super) fn track_no_more(&mut self, key: usize, ended: Option<&Error>) {
-        for token in std::mem::take(&mut self.streams.all[key].tracking.waiting).into_values() {
-            let error = ended.map_or(NoDelivery::StreamClosed, |error| NoDelivery::Ended(error.clone()));
-            self.outputs.push_back(Output::Delivered { token, result: Err(error) });
+    /// Fails all receipt futures of a closed producer. Their receipts go to the sender's inbox.
+    pub(super) fn stop_tracking(&mut self, key: usize, ended: Option<&Error>) {
+        for token in std::mem::take(&mut self.producers.all[key].tracking.waiting).into_values() {
+            let error = ended.map_or(ReceiptError::ProducerClosed, |error| ReceiptError::Ended(error.clone()));
+            self.outputs.push_back(Output::DeliveryReceipt { token, result: Err(error) });
         }
     }
 
     pub(super) fn tick_tracking(&mut self, now: Duration) {
         let up = self.link.is_up();
         let mut next: Option<Duration> = None;
-        for (_, stream) in &mut self.streams.all {
-            if let Some(id) = stream.id.filter(|_| up && stream.tracking.is_due(now)) {
-                stream.tracking.put(now, id, &mut self.control);
+        for (_, producer) in &mut self.producers.all {
+            if let Some(id) = producer.id.filter(|_| up && producer.tracking.is_due(now)) {
+                producer.tracking.put(now, id, &mut self.control);
             }
-            next = [next, stream.tracking.due.filter(|due| *due > now)].into_iter().flatten().min();
+            next = [next, producer.tracking.due.filter(|due| *due > now)].into_iter().flatten().min();
         }
         if let Some(next) = next {
             self.arm(next);

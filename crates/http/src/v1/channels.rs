@@ -1,207 +1,211 @@
-//! Channels: making and ending them, who is a member, and what a client has joined and subscribed to.
+//! Topics and subscriptions.
 
 use hyper::StatusCode;
 
-use super::model::{Channel, ChannelMaking, Channels, Enlisted, MadeChannel, Member, Members, name};
+use super::model::{
+    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, Subscriptions, Topic, Topics, name,
+};
 use super::problem::Problem;
 use super::query::Query;
 use super::reply::Reply;
-use restante_broker::Visit;
-use restante_proto::sharing::{Enlistment, is_channel, is_pattern};
+use restante_broker::Session;
+use restante_proto::sharing::{ClientUpdate, is_filter, is_topic};
 use restante_proto::{Id, Name};
 
-/// The channels, names ascending.
+/// Lists topics in name order.
 #[utoipa::path(
-    get, path = "/v1/channels", tag = "channels", operation_id = "listChannels",
+    get, path = "/v1/channels", tag = "topics", operation_id = "listTopics",
     params(
-        ("after" = Option<String>, Query, description = "Only names after this one.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("limit" = Option<u32>, Query, description = "At most so many; 100 if it is not given.", minimum = 1, maximum = 1000),
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
     responses(
-        (status = 200, description = "Some of the channels.", body = Channels),
-        (status = 400, description = "The query is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "A page of topics.", body = Topics),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(visit: &Visit, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn list(visit: &Session, query: &Query) -> Result<Reply, Problem> {
     let after = query.name("after")?;
     let limit = query.limit()?;
-    let (rows, more) = visit.channels(after.as_ref(), limit).await?;
-    let channels = rows.into_iter().map(|row| Channel { name: row.name.to_string(), members: row.members }).collect();
-    Ok(Reply::json(StatusCode::OK, &Channels { channels, more }))
+    let (rows, more) = visit.topics(after.as_ref(), limit).await?;
+    let topics =
+        rows.into_iter().map(|row| Topic { name: row.name.to_string(), subscribers: row.subscribers }).collect();
+    Ok(Reply::json(StatusCode::OK, &Topics { topics, more }))
 }
 
-/// Makes a channel. One that is there stays as it is, with its members. It may be repeated.
+/// Creates a topic. Idempotent: an existing topic keeps its subscribers.
 #[utoipa::path(
-    post, path = "/v1/channels", tag = "channels", operation_id = "createChannel",
-    request_body(content = ChannelMaking, content_type = "application/json"),
+    post, path = "/v1/channels", tag = "topics", operation_id = "createTopic",
+    request_body(content = CreateTopicRequest, content_type = "application/json"),
     responses(
-        (status = 200, description = "It was there before.", body = MadeChannel),
-        (status = 201, description = "It is there from now on.", body = MadeChannel),
-        (status = 400, description = "The body is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is of another type.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_channels`: there are as many as may be.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The topic already existed.", body = CreateTopicResponse),
+        (status = 201, description = "The topic was created.", body = CreateTopicResponse),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_topics`: the cluster's topic limit is reached.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn create(visit: &Visit, body: &ChannelMaking) -> Result<Reply, Problem> {
-    if !is_channel(&body.name) {
-        let detail = "`name` is no channel's name: 1 to 64 of A-Z a-z 0-9 _ - with . between up to 12 parts";
+pub(super) async fn create(visit: &Session, body: &CreateTopicRequest) -> Result<Reply, Problem> {
+    if !is_topic(&body.name) {
+        let detail = "`name` must have 1 to 64 characters: up to 12 levels of A-Z a-z 0-9 _ - separated by dots";
         return Err(Problem::invalid(detail));
     }
-    let created = visit.create_channel(&name("name", &body.name)?).await?;
+    let created = visit.create_topic(&name("name", &body.name)?).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(Reply::json(status, &MadeChannel { name: body.name.clone(), created }))
+    Ok(Reply::json(status, &CreateTopicResponse { name: body.name.clone(), created }))
 }
 
-/// Ends a channel. What was sent to it is in its members' inboxes, and stays there.
+/// Deletes a topic. Messages already published stay in the subscribers' inboxes.
 #[utoipa::path(
-    delete, path = "/v1/channels/{channel}", tag = "channels", operation_id = "deleteChannel",
-    params(("channel" = String, Path, description = "The channel's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    delete, path = "/v1/channels/{channel}", tag = "topics", operation_id = "deleteTopic",
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
-        (status = 204, description = "It is ended."),
-        (status = 404, description = "`no_such_channel`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it.", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The topic was deleted."),
+        (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn delete(visit: &Visit, channel: &Name) -> Result<Reply, Problem> {
-    visit.delete_channel(channel).await?;
-    Ok(Reply::nothing())
+pub(super) async fn delete(visit: &Session, topic: &Name) -> Result<Reply, Problem> {
+    visit.delete_topic(topic).await?;
+    Ok(Reply::no_content())
 }
 
-/// Who has joined a channel, registrations ascending. Those who subscribe to a pattern are not among them.
+/// Lists a topic's direct subscribers in registration order. Clients that match it by a filter are not included.
 #[utoipa::path(
-    get, path = "/v1/channels/{channel}/members", tag = "channels", operation_id = "listMembers",
+    get, path = "/v1/channels/{channel}/members", tag = "topics", operation_id = "listSubscribers",
     params(
-        ("channel" = String, Path, description = "The channel's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("after" = Option<u64>, Query, description = "Only registrations after this one.", minimum = 0),
-        ("limit" = Option<u32>, Query, description = "At most so many; 100 if it is not given.", minimum = 1, maximum = 1000),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("after" = Option<u64>, Query, description = "Return only registration ids after this one.", minimum = 0),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
     responses(
-        (status = 200, description = "Some of the members.", body = Members),
-        (status = 400, description = "The query is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`no_such_channel`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "A page of subscribers.", body = Subscribers),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn members(visit: &Visit, channel: &Name, query: &Query) -> Result<Reply, Problem> {
-    let after = query.whole("after")?.map(Id);
+pub(super) async fn subscribers(visit: &Session, topic: &Name, query: &Query) -> Result<Reply, Problem> {
+    let after = query.integer("after")?.map(Id);
     let limit = query.limit()?;
-    let (rows, more) = visit.members(channel, after, limit).await?;
-    let member =
-        |row: restante_proto::client::Member| Member { client: row.name.to_string(), registration: row.registration.0 };
-    Ok(Reply::json(StatusCode::OK, &Members { members: rows.into_iter().map(member).collect(), more }))
+    let (rows, more) = visit.subscribers(topic, after, limit).await?;
+    let subscriber = |row: restante_proto::client::Subscriber| Subscriber {
+        client: row.name.to_string(),
+        registration: row.registration.0,
+    };
+    Ok(Reply::json(StatusCode::OK, &Subscribers { subscribers: rows.into_iter().map(subscriber).collect(), more }))
 }
 
-/// Lets a client join a channel: everything that is sent to it from now on comes into its inbox, also while it is offline.
-/// It may be repeated.
+/// Subscribes a client to a topic. Later messages go to its inbox even while it is offline. Idempotent.
 #[utoipa::path(
-    put, path = "/v1/channels/{channel}/members/{name}", tag = "channels", operation_id = "joinChannel",
+    put, path = "/v1/channels/{channel}/members/{name}", tag = "topics", operation_id = "addSubscriber",
     params(
-        ("channel" = String, Path, description = "The channel's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
     ),
     responses(
-        (status = 204, description = "It is a member."),
-        (status = 404, description = "`no_such_channel`, `not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`channel_full`: it has as many members as may be.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_enlistments`: the client has joined and subscribed to as many as it may.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The client is subscribed."),
+        (status = 404, description = "`no_such_topic`, `not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`topic_full`: the topic's subscriber limit is reached.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_subscriptions`: the client's subscription limit is reached.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn join(visit: &Visit, channel: &Name, client: &Name) -> Result<Reply, Problem> {
-    visit.change_enlistment(client, Enlistment::Join(channel)).await?;
-    Ok(Reply::nothing())
+pub(super) async fn add_subscriber(visit: &Session, topic: &Name, client: &Name) -> Result<Reply, Problem> {
+    visit.update_client(client, ClientUpdate::Subscribe(topic)).await?;
+    Ok(Reply::no_content())
 }
 
-/// Lets a client leave a channel. It may be repeated.
+/// Unsubscribes a client from a topic. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/channels/{channel}/members/{name}", tag = "channels", operation_id = "leaveChannel",
+    delete, path = "/v1/channels/{channel}/members/{name}", tag = "topics", operation_id = "removeSubscriber",
     params(
-        ("channel" = String, Path, description = "The channel's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
     ),
     responses(
-        (status = 204, description = "It is no member."),
-        (status = 404, description = "`no_such_channel`, `not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The client is not subscribed."),
+        (status = 404, description = "`no_such_topic`, `not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn leave(visit: &Visit, channel: &Name, client: &Name) -> Result<Reply, Problem> {
-    visit.change_enlistment(client, Enlistment::Leave(channel)).await?;
-    Ok(Reply::nothing())
+pub(super) async fn remove_subscriber(visit: &Session, topic: &Name, client: &Name) -> Result<Reply, Problem> {
+    visit.update_client(client, ClientUpdate::Unsubscribe(topic)).await?;
+    Ok(Reply::no_content())
 }
 
-/// What a client gets besides what is sent to itself: the channels that it has joined, and the patterns that it has
-/// subscribed to.
+/// Lists the topics and filters that a client is subscribed to.
 #[utoipa::path(
-    get, path = "/v1/clients/{name}/subscriptions", tag = "channels", operation_id = "listSubscriptions",
+    get, path = "/v1/clients/{name}/subscriptions", tag = "topics", operation_id = "listSubscriptions",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
-        (status = 200, description = "Its channels and patterns.", body = Enlisted),
+        (status = 200, description = "The client's topics and filters.", body = Subscriptions),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn enlisted(visit: &Visit, client: &Name) -> Result<Reply, Problem> {
-    let (channels, patterns) = visit.enlisted(client).await?;
-    let channels = channels.iter().map(Name::to_string).collect();
-    Ok(Reply::json(StatusCode::OK, &Enlisted { channels, patterns }))
+pub(super) async fn subscriptions(visit: &Session, client: &Name) -> Result<Reply, Problem> {
+    let (topics, filters) = visit.subscriptions(client).await?;
+    let topics = topics.iter().map(Name::to_string).collect();
+    Ok(Reply::json(StatusCode::OK, &Subscriptions { topics, filters }))
 }
 
-/// Lets a client get what is sent to any channel whose name fits a pattern, also one that is made later: `*` stands for one
-/// part of a name, `>` at the end for one or more. It may be repeated.
+/// Subscribes a client to every topic that matches a filter, including topics created later. `*` matches one level and
+/// a final `>` matches one or more. Idempotent.
 #[utoipa::path(
-    put, path = "/v1/clients/{name}/subscriptions/{pattern}", tag = "channels", operation_id = "subscribe",
+    put, path = "/v1/clients/{name}/subscriptions/{pattern}", tag = "topics", operation_id = "subscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("pattern" = String, Path, description = "The pattern, e.g. `orders.*.eu` or `orders.>`, encoded as paths are.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
+        ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
     ),
     responses(
-        (status = 204, description = "It has subscribed."),
-        (status = 400, description = "That is no pattern.", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The client is subscribed."),
+        (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_enlistments`: the client has joined and subscribed to as many as it may.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_subscriptions`: the client's subscription limit is reached.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn subscribe(visit: &Visit, client: &Name, pattern: &str) -> Result<Reply, Problem> {
-    visit.change_enlistment(client, Enlistment::Subscribe(checked(pattern)?)).await?;
-    Ok(Reply::nothing())
+pub(super) async fn subscribe(visit: &Session, client: &Name, filter: &str) -> Result<Reply, Problem> {
+    visit.update_client(client, ClientUpdate::SubscribeFilter(validate_filter(filter)?)).await?;
+    Ok(Reply::no_content())
 }
 
-/// Ends a subscription. It may be repeated.
+/// Removes a filter subscription. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/clients/{name}/subscriptions/{pattern}", tag = "channels", operation_id = "unsubscribe",
+    delete, path = "/v1/clients/{name}/subscriptions/{pattern}", tag = "topics", operation_id = "unsubscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("pattern" = String, Path, description = "The pattern, encoded as paths are.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
+        ("filter" = String, Path, description = "The percent-encoded filter.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
     ),
     responses(
-        (status = 204, description = "It is not subscribed."),
-        (status = 400, description = "That is no pattern.", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The client is not subscribed."),
+        (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn unsubscribe(visit: &Visit, client: &Name, pattern: &str) -> Result<Reply, Problem> {
-    visit.change_enlistment(client, Enlistment::Unsubscribe(checked(pattern)?)).await?;
-    Ok(Reply::nothing())
+pub(super) async fn unsubscribe(visit: &Session, client: &Name, filter: &str) -> Result<Reply, Problem> {
+    visit.update_client(client, ClientUpdate::UnsubscribeFilter(validate_filter(filter)?)).await?;
+    Ok(Reply::no_content())
 }
 
-fn checked(pattern: &str) -> Result<&str, Problem> {
-    if is_pattern(pattern) {
-        return Ok(pattern);
+fn validate_filter(filter: &str) -> Result<&str, Problem> {
+    if is_filter(filter) {
+        return Ok(filter);
     }
-    let shown: String = pattern.chars().take(80).collect();
+    let shown: String = filter.chars().take(80).collect();
     Err(Problem::invalid(format!(
-        "{shown:?} is no pattern: parts with . between them, * for any one, > at the end for the rest"
+        "invalid filter {shown:?}: use levels separated by dots, * for any one level, and a final > \
+             for one or more"
     )))
 }

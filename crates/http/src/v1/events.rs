@@ -1,4 +1,4 @@
-//! Server-sent events: a server and what passes through it; an inbox.
+//! Server-sent events for the cluster and for an inbox.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -12,219 +12,222 @@ use super::model::{Inbox, Message};
 use super::problem::Problem;
 use super::query::Query;
 use super::reply::Reply;
-use super::report::{Passing, Status};
-use crate::intake::Room;
-use restante_broker::metrics::flow::Watching;
-use restante_broker::{Desk, Failure, FeedPermit, Look, Seen};
-use restante_proto::{Epoch, Id, Name, Position, Refusal, RegistrationId};
+use super::report::{Status, TrafficSample};
+use crate::intake::BufferPermit;
+use restante_broker::metrics::flow::SampleReader;
+use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError};
+use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::WatchReceiver;
-use restante_state::Reading;
+use restante_state::ConsumerKind;
 
-/// How often a status is told.
-const PULSE: Duration = Duration::from_secs(1);
-/// Every so many of them looks at the disk.
-const DISK_LOOKS: u64 = 5;
-/// How long an inbox may be quiet before something is said, so that a connection that is dead is noticed.
-pub(super) const QUIET: Duration = Duration::from_secs(15);
-/// After how many milliseconds a browser that lost the connection is to come again.
-pub(super) const RETRY: &str = "retry: 1000\n\n";
+/// Interval between `status` events.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Only every fifth `status` event queries the disk.
+const DISK_CHECK_EVERY: u64 = 5;
+/// An idle stream sends a comment this often, so that a dead connection is detected.
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// Tells an `EventSource` to reconnect after one second.
+pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
 
-/// What the server sees and does: `status` every second, `happening` when something happens (elections, moves, damage, slow
-/// disks), `passing` with some of the messages that pass, `end` when the server stops. `Last-Event-ID` is the number of the
-/// last happening that was seen, which may be of an earlier run of the server.
+/// Streams this server's activity.
+///
+/// Events: `status` every second; `event` for each entry of the event log (elections, reassignments, disk problems);
+/// `traffic` with a sample of messages; `end` when the server stops. `Last-Event-ID` is the number of the last `event`
+/// received, and stays valid across server restarts.
 #[utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "watchCluster",
-    params(("after" = Option<u64>, Query, description = "Only what happened after the happening of this number.", minimum = 0)),
+    params(("after" = Option<u64>, Query, description = "Send only event log entries after this number.", minimum = 0)),
     responses(
-        (status = 200, description = "Events, as they come.", content_type = "text/event-stream", body = String),
-        (status = 400, description = "The query is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "`too_many_feeds`", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn watch(desk: &Desk, head: &Parts, query: &Query) -> Result<Reply, Problem> {
-    let after = last_event(head).or(query.whole("after")?).unwrap_or(0);
-    let permit = permit(desk)?;
-    let watcher = Watcher {
-        leaving: desk.leaving(),
-        passing: Watching::new(desk.metrics().clone()),
+pub(super) async fn watch(desk: &Broker, head: &Parts, query: &Query) -> Result<Reply, Problem> {
+    let after = last_event_id(head).or(query.integer("after")?).unwrap_or(0);
+    let permit = push_permit(desk)?;
+    let watcher = ClusterWatcher {
+        shutdown: desk.stopping(),
+        sampler: SampleReader::new(desk.metrics().clone()),
         desk: desk.clone(),
-        seen: after,
-        pulses: 0,
+        last_event: after,
+        ticks: 0,
         ended: false,
         _permit: permit,
     };
-    Ok(Reply::events(futures::stream::unfold(watcher, Watcher::next)))
+    Ok(Reply::events(futures::stream::unfold(watcher, ClusterWatcher::next)))
 }
 
-struct Watcher {
-    desk: Desk,
-    leaving: WatchReceiver<bool>,
-    passing: Watching,
-    seen: u64,
-    pulses: u64,
+struct ClusterWatcher {
+    desk: Broker,
+    shutdown: WatchReceiver<bool>,
+    sampler: SampleReader,
+    last_event: u64,
+    ticks: u64,
     ended: bool,
-    _permit: FeedPermit,
+    _permit: PushPermit,
 }
 
-impl Watcher {
+impl ClusterWatcher {
     async fn next(mut self) -> Option<(Bytes, Self)> {
         if self.ended {
             return None;
         }
         let mut text = String::new();
-        if self.pulses == 0 {
-            text.push_str(RETRY);
+        if self.ticks == 0 {
+            text.push_str(RETRY_FIELD);
         } else {
-            let grew = self.desk.metrics().chronicle.grew().clone();
+            let grew = self.desk.metrics().events.changed().clone();
             tokio::select! {
                 biased;
-                _ = self.leaving.changed() => {
+                _ = self.shutdown.changed() => {
                     self.ended = true;
-                    put(&mut text, "end", None, &Problem::from(Refusal::Stopping));
+                    write_event(&mut text, "end", None, &Problem::from(ErrorCode::Stopping));
                     return Some((text.into(), self));
                 }
                 () = grew.notified() => {}
-                () = runtime::sleep(PULSE) => {}
+                () = runtime::sleep(STATUS_INTERVAL) => {}
             }
         }
-        for happening in self.desk.metrics().chronicle.after(self.seen) {
-            self.seen = happening.number;
-            put(&mut text, "happening", Some(&happening.number), &happening);
+        for event in self.desk.metrics().events.after(self.last_event) {
+            self.last_event = event.id;
+            write_event(&mut text, "event", Some(&event.id), &event);
         }
-        let passing: Vec<Passing> = self
-            .passing
-            .look()
+        let samples: Vec<TrafficSample> = self
+            .sampler
+            .read_new()
             .iter()
             .filter_map(|passed| {
-                let (from, home) = self.desk.trace(passed)?;
-                Some(Passing {
+                let (from, server) = self.desk.trace(passed)?;
+                Some(TrafficSample {
                     from: from.to_string(),
                     to: passed.to.clone(),
-                    home: home.to_string(),
+                    server: server.to_string(),
                     bytes: passed.bytes,
                 })
             })
             .collect();
-        if !passing.is_empty() {
-            put(&mut text, "passing", None, &passing);
+        if !samples.is_empty() {
+            write_event(&mut text, "traffic", None, &samples);
         }
-        let status = self.desk.status(self.pulses.is_multiple_of(DISK_LOOKS)).await;
-        let status = Status::new(status, &self.desk.counts(), self.desk.metrics());
-        put(&mut text, "status", None, &status);
-        self.pulses += 1;
+        let status = self.desk.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await;
+        let status = Status::new(status, &self.desk.usage(), self.desk.metrics());
+        write_event(&mut text, "status", None, &status);
+        self.ticks += 1;
         Some((text.into(), self))
     }
 }
 
-/// What waits in an inbox, and what comes: `inbox` when something about it is new, `message` for each message, `end` when it
-/// is over and why. It takes nothing and marks nothing, unless it is a reader's, as with `GET …/inbox`. `Last-Event-ID` is
-/// the `id` of the last message that was seen: `REGISTRATION:POSITION`. If the name was registered anew since, everything in
-/// its new inbox is shown.
+/// Streams an inbox's backlog and new messages.
+///
+/// Events: `inbox` when the inbox's state changes; `message` for each message; `end` with the reason when the stream
+/// ends. Like `GET …/inbox`, it removes nothing. `Last-Event-ID` is the id of the last message received,
+/// `REGISTRATION:OFFSET`. If the name has been registered again since, the new inbox is streamed from its start.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/events", tag = "inbox", operation_id = "watchInbox",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("after" = Option<u64>, Query, description = "Only what is behind this position.", minimum = 0),
-        ("registration" = Option<u64>, Query, description = "The registration that `after` was seen in: 409 if the name has another one since.", minimum = 0),
-        ("reader" = Option<String>, Query, description = "As a reader that attached: its `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
+        ("after" = Option<u64>, Query, description = "Return only messages after this offset.", minimum = 0),
+        ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Fails with 409 if the name has been registered again.", minimum = 0),
+        ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
     ),
     responses(
-        (status = 200, description = "Events, as they come.", content_type = "text/event-stream", body = String),
-        (status = 400, description = "The query is not understood.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`epoch_moved`, `registration_ended`, `read_by_session`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`epoch_mismatch`, `registration_ended`, `attached_by_session`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn inbox(desk: &Desk, name: &Name, head: &Parts, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn inbox(desk: &Broker, name: &Name, head: &Parts, query: &Query) -> Result<Reply, Problem> {
     let (after, registration) = (query.after()?, query.registration()?);
-    let mut look = Look { after, registration, reader: query.reader()?, ..Look::default() };
-    let last = last_message(head);
-    if let Some((registration, position)) = last {
-        (look.registration, look.after) = (Some(registration), position);
+    let mut look = PeekOptions { after, registration, consumer: query.consumer()?, ..PeekOptions::default() };
+    let last = last_message_id(head);
+    if let Some((registration, offset)) = last {
+        (look.registration, look.after) = (Some(registration), offset);
     }
-    let permit = permit(desk)?;
-    let visit = desk.visit()?;
-    // The first look is answered as a request is, with a status of its own.
-    let seen = match visit.look(name, look).await {
-        Err(Failure::Refused(Refusal::RegistrationEnded)) if last.is_some() && look.reader.is_none() => {
-            (look.registration, look.after) = (None, Position(0));
-            visit.look(name, look).await?
+    let permit = push_permit(desk)?;
+    let visit = desk.connect()?;
+    // Peek once before the stream starts, so that errors get a proper HTTP status.
+    let seen = match visit.peek(name, look).await {
+        Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if last.is_some() && look.consumer.is_none() => {
+            (look.registration, look.after) = (None, Offset(0));
+            visit.peek(name, look).await?
         }
         seen => seen?,
     };
     runtime::probe("an inbox read as events");
-    let reader = InboxWatcher {
-        leaving: desk.leaving(),
+    let watcher = InboxWatcher {
+        shutdown: desk.stopping(),
         desk: desk.clone(),
         name: name.clone(),
-        look: Look { wait: QUIET, registration: Some(seen.registration), ..look },
+        look: PeekOptions { wait: KEEPALIVE_INTERVAL, registration: Some(seen.registration), ..look },
         seen: Some(seen),
-        told: None,
-        _room: None,
+        last_state: None,
+        _buffer_permit: None,
         ended: false,
         _permit: permit,
     };
-    Ok(Reply::events(futures::stream::unfold(reader, InboxWatcher::next)))
+    Ok(Reply::events(futures::stream::unfold(watcher, InboxWatcher::next)))
 }
 
 struct InboxWatcher {
-    desk: Desk,
-    leaving: WatchReceiver<bool>,
+    desk: Broker,
+    shutdown: WatchReceiver<bool>,
     name: Name,
-    look: Look,
-    seen: Option<Seen>,
-    /// What was said of the inbox last.
-    told: Option<(Position, Epoch, Reading)>,
-    /// The room of what was said last: it is handed over when more is asked for.
-    _room: Room,
+    look: PeekOptions,
+    seen: Option<InboxPage>,
+    /// The state last reported in an `inbox` event.
+    last_state: Option<(Offset, Epoch, ConsumerKind)>,
+    /// Covers the previous chunk, which has been written by the time the next one is requested.
+    _buffer_permit: BufferPermit,
     ended: bool,
-    _permit: FeedPermit,
+    _permit: PushPermit,
 }
 
 impl InboxWatcher {
     async fn next(mut self) -> Option<(Bytes, Self)> {
-        self._room = None;
+        self._buffer_permit = None;
         if self.ended {
             return None;
         }
         let mut text = String::new();
         let seen = match self.seen.take() {
             Some(seen) => {
-                text.push_str(RETRY);
+                text.push_str(RETRY_FIELD);
                 Ok(seen)
             }
             None => tokio::select! {
                 biased;
-                _ = self.leaving.changed() => Err(Problem::from(Refusal::Stopping)),
-                seen = look_again(&self.desk, &self.name, self.look) => seen,
+                _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
+                seen = peek_again(&self.desk, &self.name, self.look) => seen,
             },
         };
         match seen {
             Ok(seen) => {
-                self.tell(&seen, &mut text);
-                self._room = seen.room;
+                self.write_events(&seen, &mut text);
+                self._buffer_permit = seen.permit;
             }
             Err(problem) => {
                 self.ended = true;
-                put(&mut text, "end", None, &problem);
+                write_event(&mut text, "end", None, &problem);
             }
         }
         Some((text.into(), self))
     }
 
-    fn tell(&mut self, seen: &Seen, text: &mut String) {
-        // A reader that detaches leaves its epoch.
-        let news = (seen.acknowledged, seen.epoch, seen.reading);
-        if self.told != Some(news) || !seen.messages.is_empty() {
-            self.told = Some(news);
-            put(text, "inbox", None, &Inbox::about(&self.name, seen));
+    fn write_events(&mut self, seen: &InboxPage, text: &mut String) {
+        // Detaching does not change the epoch, so compare the kind of consumer too.
+        let state = (seen.acked, seen.epoch, seen.reading);
+        if self.last_state != Some(state) || !seen.messages.is_empty() {
+            self.last_state = Some(state);
+            write_event(text, "inbox", None, &Inbox::summary(&self.name, seen));
         }
         for (delivery, content) in &seen.messages {
-            self.look.after = self.look.after.max(delivery.position);
-            let id = format_args!("{}:{}", seen.registration.0, delivery.position.0);
-            put(text, "message", Some(&id), &Message::new(delivery, content));
+            self.look.after = self.look.after.max(delivery.offset);
+            let id = format_args!("{}:{}", seen.registration.0, delivery.offset.0);
+            write_event(text, "message", Some(&id), &Message::new(delivery, content));
         }
         if text.is_empty() {
             text.push_str(": quiet\n\n");
@@ -232,40 +235,41 @@ impl InboxWatcher {
     }
 }
 
-/// Another look into an inbox, as a request of its own.
-pub(super) async fn look_again(desk: &Desk, name: &Name, look: Look) -> Result<Seen, Problem> {
-    Ok(desk.visit()?.look(name, look).await?)
+/// Peeks into an inbox as a new request.
+pub(super) async fn peek_again(desk: &Broker, name: &Name, look: PeekOptions) -> Result<InboxPage, Problem> {
+    Ok(desk.connect()?.peek(name, look).await?)
 }
 
-/// Lets another feed be open, if there is room for it.
-pub(super) fn permit(desk: &Desk) -> Result<FeedPermit, Problem> {
-    desk.open_feed().ok_or_else(|| {
-        let most = restante_proto::limits::HTTP_FEEDS_MAX;
-        let detail = format!("this server has {most} feeds open, as many as it may: ask another one");
-        Problem::new(hyper::StatusCode::SERVICE_UNAVAILABLE, "too_many_feeds", detail)
+/// Reserves a slot for an event stream or WebSocket.
+pub(super) fn push_permit(desk: &Broker) -> Result<PushPermit, Problem> {
+    desk.try_open_push_connection().ok_or_else(|| {
+        let max = restante_proto::limits::HTTP_PUSH_CONNECTIONS_MAX;
+        let detail =
+            format!("this server has reached its limit of {max} event streams and WebSockets; use another server");
+        Problem::new(hyper::StatusCode::SERVICE_UNAVAILABLE, "too_many_push_connections", detail)
     })
 }
 
-/// A feed that is over at once, and says why.
+/// An event stream that ends at once with `problem`.
 pub(super) fn end(problem: &Problem) -> Reply {
-    let mut text = RETRY.to_owned();
-    put(&mut text, "end", None, problem);
+    let mut text = RETRY_FIELD.to_owned();
+    write_event(&mut text, "end", None, problem);
     Reply::events(futures::stream::iter([Bytes::from(text)]))
 }
 
-/// The last happening that a browser that comes again has seen.
-pub(super) fn last_event(head: &Parts) -> Option<u64> {
+/// Returns a numeric `Last-Event-ID`.
+pub(super) fn last_event_id(head: &Parts) -> Option<u64> {
     head.headers.get("last-event-id")?.to_str().ok()?.parse().ok()
 }
 
-/// The last message that a browser that comes again has seen, and in whose inbox.
-fn last_message(head: &Parts) -> Option<(RegistrationId, Position)> {
-    let (registration, position) = head.headers.get("last-event-id")?.to_str().ok()?.split_once(':')?;
-    Some((Id(registration.parse().ok()?), Position(position.parse().ok()?)))
+/// Returns a `Last-Event-ID` of the form `REGISTRATION:OFFSET`.
+fn last_message_id(head: &Parts) -> Option<(RegistrationId, Offset)> {
+    let (registration, offset) = head.headers.get("last-event-id")?.to_str().ok()?.split_once(':')?;
+    Some((Id(registration.parse().ok()?), Offset(offset.parse().ok()?)))
 }
 
-/// One event. JSON has no line breaks of its own.
-pub(super) fn put(text: &mut String, event: &str, id: Option<&dyn Display>, data: &impl Serialize) {
+/// Appends one event. Compact JSON has no line breaks, so one `data` line suffices.
+pub(super) fn write_event(text: &mut String, event: &str, id: Option<&dyn Display>, data: &impl Serialize) {
     if let Ok(data) = serde_json::to_string(data) {
         if let Some(id) = id {
             text.push_str(&format!("id: {id}\n"));

@@ -1,71 +1,72 @@
-//! What an inbox does when it is full, and what it has kept.
+//! Inbox settings and retained messages.
 
 use hyper::StatusCode;
 
-use super::model::{History, InboxSet, InboxSetting, Message};
+use super::model::{InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages};
 use super::problem::Problem;
 use super::query::Query;
 use super::reply::Reply;
-use restante_broker::{Failure, Visit};
-use restante_proto::sharing::Enlistment;
-use restante_proto::{Name, Position};
+use restante_broker::{RequestError, Session};
+use restante_proto::sharing::ClientUpdate;
+use restante_proto::{Name, Offset};
 
-/// What is set for an inbox.
+/// Returns an inbox's overflow and retention settings.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/settings", tag = "inbox", operation_id = "getInboxSettings",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
-        (status = 200, description = "What is set.", body = InboxSet),
+        (status = 200, description = "The current settings.", body = InboxSettingsResponse),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn settings(visit: &Visit, name: &Name) -> Result<Reply, Problem> {
-    let (settings, kept) = visit.inbox_settings(name).await?;
-    Ok(Reply::json(StatusCode::OK, &InboxSet::new(settings, kept)))
+pub(super) async fn settings(visit: &Session, name: &Name) -> Result<Reply, Problem> {
+    let (settings, retained) = visit.inbox_settings(name).await?;
+    Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
 }
 
-/// Sets what an inbox does when it is full, and how much it keeps of what was acknowledged. It may be repeated.
+/// Replaces an inbox's overflow and retention settings. Idempotent.
 #[utoipa::path(
     put, path = "/v1/clients/{name}/inbox/settings", tag = "inbox", operation_id = "setInbox",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
-    request_body(content = InboxSetting, content_type = "application/json"),
+    request_body(content = InboxSettingsRequest, content_type = "application/json"),
     responses(
-        (status = 200, description = "What is set from now on.", body = InboxSet),
-        (status = 400, description = "The body is not understood.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The new settings.", body = InboxSettingsResponse),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is of another type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn set(visit: &Visit, name: &Name, setting: &InboxSetting) -> Result<Reply, Problem> {
-    visit.change_enlistment(name, Enlistment::SetInbox(setting.settings()?)).await?;
-    let (settings, kept) = visit.inbox_settings(name).await.map_err(Failure::of_later_part)?;
-    Ok(Reply::json(StatusCode::OK, &InboxSet::new(settings, kept)))
+pub(super) async fn set(visit: &Session, name: &Name, setting: &InboxSettingsRequest) -> Result<Reply, Problem> {
+    visit.update_client(name, ClientUpdate::SetInbox(setting.settings()?)).await?;
+    let (settings, retained) = visit.inbox_settings(name).await.map_err(RequestError::after_partial_success)?;
+    Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
 }
 
-/// What an inbox has kept of what was acknowledged, positions ascending. It takes nothing, and disturbs no reader.
+/// Returns acked messages that the inbox retains, in offset order. Does not affect the consumer.
 #[utoipa::path(
-    get, path = "/v1/clients/{name}/inbox/history", tag = "inbox", operation_id = "getHistory",
+    get, path = "/v1/clients/{name}/inbox/history", tag = "inbox", operation_id = "getRetained",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("from" = Option<u64>, Query, description = "Begin at this position.", minimum = 0),
-        ("limit" = Option<u32>, Query, description = "At most so many; 100 if it is not given. Fewer if they are large.", minimum = 1, maximum = 1000),
+        ("from" = Option<u64>, Query, description = "The first offset to return.", minimum = 0),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),
     ),
     responses(
-        (status = 200, description = "Some of the messages.", body = History),
-        (status = 400, description = "The query is not understood.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "A page of retained messages.", body = RetainedMessages),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn history(visit: &Visit, name: &Name, query: &Query) -> Result<Reply, Problem> {
-    let from = Position(query.whole("from")?.unwrap_or(0));
+pub(super) async fn retained(visit: &Session, name: &Name, query: &Query) -> Result<Reply, Problem> {
+    let from = Offset(query.integer("from")?.unwrap_or(0));
     let limit = query.limit()?;
-    let (registration, kept, more, room) = visit.history(name, from, limit).await?;
-    let next = kept.last().filter(|_| more).map(|(delivery, _)| delivery.position.0 + 1);
-    let messages = kept.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
-    Ok(Reply::json(StatusCode::OK, &History { registration: registration.0, messages, next }).holding(room))
+    let (registration, retained, more, permit) = visit.retained(name, from, limit).await?;
+    let next = retained.last().filter(|_| more).map(|(delivery, _)| delivery.offset.0 + 1);
+    let messages = retained.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
+    Ok(Reply::json(StatusCode::OK, &RetainedMessages { registration: registration.0, messages, next })
+        .with_permit(permit))
 }

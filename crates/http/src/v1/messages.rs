@@ -1,325 +1,336 @@
-//! Sending: single messages, batches, and numbered sends on a stream.
+//! Sending: single messages, batches and producers.
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 
 use super::model::{
-    Batch, BatchOutcome, DeliveredReceipt, DeliveredReceipts, MessageSchema, NumberedReceipt, PartOutcome, PartSchema,
-    Receipt, Sending, Stream, StreamOpening, content, name,
+    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, MessageSchema, OpenProducerRequest, PartOutcome,
+    PartSchema, Producer, ProducerAck, PublishAck, SendRequest, content, name,
 };
 use super::problem::{Outcome, Problem};
 use super::query::Query;
 use super::reply::Reply;
 use crate::streams;
-use restante_broker::{Failure, Outgoing, Placed, Visit};
+use restante_broker::{OutgoingMessage, Placement, RequestError, Session};
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
 use restante_proto::sharing::Recipients;
-use restante_proto::{Name, Nonce, Number, StreamId};
+use restante_proto::{Name, ProducerId, RequestId, Sequence};
 
-/// Sends a message. The answer comes once it is durable on a majority of the servers.
+/// Sends a message, and responds once it is durable on a majority of servers.
 ///
-/// Without an `Idempotency-Key` a request that is sent twice may arrive twice. With one, the same request sent again gets
-/// the first outcome, at any server and through failovers, for an hour after it was last used; a sender that uses many keys
-/// may have an old one forgotten sooner, but not within five minutes (429 `too_many_keys` comes before). A key that was used
-/// with another message is refused (`other_content`). For what has to be exact for ever, number your sends on a stream.
+/// Without an `Idempotency-Key`, a retried request may be stored twice. With one, a retry at any server returns the
+/// first outcome, until an hour after the key's last use. A sender with many keys may have an old one evicted sooner,
+/// but never within five minutes: 429 `too_many_keys` is returned instead. Reusing a key for a different message fails
+/// with `content_mismatch`. For deduplication without a time window, use a producer.
 ///
-/// A body of another type than `application/json` is the message itself, and its type is kept with it; `from` and `to`
-/// stand in the query then.
+/// If the content type is not `application/json`, the request body is the payload and keeps its content type. `from`
+/// and `to` are then query parameters.
 #[utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
-        ("from" = Option<String>, Query, description = "The sender, if the body is the message itself.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("to" = Option<String>, Query, description = "The recipient, if the body is the message itself.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("receipt" = Option<String>, Query, description = "`delivered`: what becomes of it at its recipients comes into the sender's inbox, as a notice. Not with a key.", pattern = "^(accepted|delivered)$"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes repeating safe: see above.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
+        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Cannot be combined with an \
+             `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
     ),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
-        (status = 201, description = "It was accepted.", body = Receipt),
-        (status = 400, description = "The body is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`: the sender; `no_such_client`: the recipient; `no_such_channel`.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`inbox_full`; `recipients`: not all of several can be reached, and it went to none; `too_many_inboxes`; `other_content`: the key was used for another message; `receipt_with_key`.", body = Problem, content_type = "application/problem+json"),
-        (status = 410, description = "`stream_closed`: the key was forgotten, or the sender's registration has ended, while the message was on its way. This copy was not taken; whether an earlier one was nobody knows any more.", body = Problem, content_type = "application/problem+json"),
+        (status = 201, description = "The message is durable.", body = PublishAck),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`: unknown recipient; `no_such_topic`.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`inbox_full`; `recipients`: a listed recipient is unknown or full, so none received it; \
+             `too_many_inboxes`; `content_mismatch`: the key was used for a different message; \
+             `receipt_with_key`.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the key was evicted or the sender deregistered during the request. This \
+             attempt was not stored; the outcome of earlier attempts is unknown.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "A form is no message, nor is a body with a `Content-Encoding`.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_keys`, `too_many_streams`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: with a key, ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn send(visit: &Visit, head: &Parts, query: &Query, body: &[u8]) -> Result<Reply, Problem> {
-    let key = key(head)?;
+pub(super) async fn send(visit: &Session, head: &Parts, query: &Query, body: &[u8]) -> Result<Reply, Problem> {
+    let key = idempotency_key(head)?;
     let receipt = query.choice("receipt", ["accepted", "delivered"])? == Some("delivered");
-    let (from, mut outgoing) = match raw_type(head)? {
+    let (from, mut outgoing) = match raw_content_type(head)? {
         None => {
-            // They count for nothing, and are looked at all the same.
+            // `from` and `to` are ignored with a JSON body, but must still be valid.
             query.name("from")?;
             query.name("to")?;
-            let sending: Sending = super::read(body)?;
+            let sending: SendRequest = super::parse_json(body)?;
             (sending.from()?, sending.outgoing()?)
         }
         Some(content_type) => {
             let content = content(Some(&content_type), Vec::new(), body)?;
-            (query.needed_name("from")?, Outgoing::plain(&query.needed_name("to")?, &content))
+            (query.required_name("from")?, OutgoingMessage::plain(&query.required_name("to")?, &content))
         }
     };
     if !receipt {
-        return Ok(Reply::json(StatusCode::CREATED, &share(visit, &from, key.as_deref(), &outgoing).await?));
+        return Ok(Reply::json(StatusCode::CREATED, &send_pooled(visit, &from, key.as_deref(), &outgoing).await?));
     }
     if key.is_some() {
-        let detail = "a delivered receipt of a message with a key cannot be had: put it on a stream of your own";
+        let detail = "`receipt=delivered` cannot be combined with an `Idempotency-Key`; use a producer instead";
         return Err(Problem::new(StatusCode::CONFLICT, "receipt_with_key", detail));
     }
-    outgoing.terms.receipt = true;
-    let sent = visit.share_with_receipt(&from, &outgoing).await;
-    let (stream, placed) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
-    let receipt = Receipt { stream: Some(stream.0), number: Some(1), ..Receipt::from(placed) };
+    outgoing.options.receipt = true;
+    let sent = visit.send_with_receipt(&from, &outgoing).await;
+    let (producer, placed) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
+    let receipt = PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(placed) };
     Ok(Reply::json(StatusCode::CREATED, &receipt))
 }
 
-/// Sends for somebody who has no stream.
-pub(super) async fn share(
-    visit: &Visit,
+/// Sends through a producer that the server manages for the caller.
+pub(super) async fn send_pooled(
+    visit: &Session,
     from: &Name,
     key: Option<&str>,
-    outgoing: &Outgoing,
-) -> Result<Receipt, Problem> {
+    outgoing: &OutgoingMessage,
+) -> Result<PublishAck, Problem> {
     let sent = match key {
-        None => visit.share(from, outgoing).await,
+        None => visit.send_pooled(from, outgoing).await,
         Some(key) => {
-            let outcomes = visit.send_all(from, Some(key), std::slice::from_ref(outgoing)).await?;
-            outcomes.into_iter().next().unwrap_or(Err(Failure::Unknown))
+            let outcomes = visit.send_batch(from, Some(key), std::slice::from_ref(outgoing)).await?;
+            outcomes.into_iter().next().unwrap_or(Err(RequestError::Unknown))
         }
     };
-    sent.map(Receipt::from).map_err(|failure| of_copy(failure, &outgoing.to))
+    sent.map(PublishAck::from).map_err(|failure| send_problem(failure, &outgoing.to))
 }
 
-/// What stood in the way of a send that may have been made before.
-fn of_copy(failure: Failure, to: &Recipients) -> Problem {
+/// Converts the failure of a send that may be a retry.
+fn send_problem(failure: RequestError, to: &Recipients) -> Problem {
     match failure {
-        // This copy was not taken. Whether an earlier one was is forgotten with the stream.
-        Failure::Stream(closed @ SendFailure::StreamClosed) => {
+        // This attempt was not stored, but the outcome of any earlier attempt was lost with the producer.
+        RequestError::Producer(closed @ SendFailure::ProducerClosed) => {
             Problem { outcome: Outcome::Unknown, ..Problem::from(closed) }
         }
         failure => Problem::of_send(failure, to),
     }
 }
 
-/// Sends several messages of one sender, in this order. Each is accepted or refused for itself.
+/// Sends several messages from one sender, in order. Each is accepted or rejected on its own.
 ///
-/// An `Idempotency-Key` holds for all of them: see `POST /v1/messages`.
+/// An `Idempotency-Key` covers the whole batch; see `POST /v1/messages`.
 #[utoipa::path(
     post, path = "/v1/messages/batch", tag = "messages", operation_id = "sendBatch",
-    params(("Idempotency-Key" = Option<String>, Header, description = "Makes repeating safe.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255)),
+    params(("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255)),
     request_body(content = Batch, content_type = "application/json"),
     responses(
-        (status = 200, description = "What became of each.", body = BatchOutcome),
-        (status = 400, description = "The body is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`: the sender.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body or a message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is of another type.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_keys`, `too_many_streams`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: with a key, ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The outcome of each message.", body = BatchOutcome),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body or one of its messages is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn send_batch(visit: &Visit, head: &Parts, batch: &Batch) -> Result<Reply, Problem> {
-    let key = key(head)?;
+pub(super) async fn send_batch(visit: &Session, head: &Parts, batch: &Batch) -> Result<Reply, Problem> {
+    let key = idempotency_key(head)?;
     let from = name("from", &batch.from)?;
-    let most = visit.batch_max();
-    if batch.messages.is_empty() || batch.messages.len() > most {
-        let detail = format!("a batch has 1 to {most} messages here, not {}", batch.messages.len());
+    let max = visit.batch_max();
+    if batch.messages.is_empty() || batch.messages.len() > max {
+        let detail = format!("a batch must have 1 to {max} messages, but has {}", batch.messages.len());
         return Err(Problem::invalid(detail));
     }
-    let sending = |sending: &Sending| {
+    let sending = |sending: &SendRequest| {
         sending.without_sender()?;
         sending.outgoing()
     };
-    let sends: Vec<Outgoing> = batch.messages.iter().map(sending).collect::<Result<_, _>>()?;
-    let outcomes = visit.send_all(&from, key.as_deref(), &sends).await?;
+    let sends: Vec<OutgoingMessage> = batch.messages.iter().map(sending).collect::<Result<_, _>>()?;
+    let outcomes = visit.send_batch(&from, key.as_deref(), &sends).await?;
     let accepted = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-    let outcome = |(outcome, outgoing): (Result<Placed, Failure>, &Outgoing)| match outcome.map(Receipt::from) {
-        Ok(Receipt { position, inboxes, full, deliver_at_ms, .. }) => {
-            PartOutcome { position, inboxes: Some(inboxes), full, deliver_at_ms, problem: None }
+    let outcome = |(outcome, outgoing): (Result<Placement, RequestError>, &OutgoingMessage)| match outcome
+        .map(PublishAck::from)
+    {
+        Ok(PublishAck { offset, inboxes, full, deliver_at_ms, .. }) => {
+            PartOutcome { offset, inboxes: Some(inboxes), full, deliver_at_ms, problem: None }
         }
         Err(failure) => {
-            let problem = Some(of_copy(failure, &outgoing.to));
-            PartOutcome { position: None, inboxes: None, full: None, deliver_at_ms: None, problem }
+            let problem = Some(send_problem(failure, &outgoing.to));
+            PartOutcome { offset: None, inboxes: None, full: None, deliver_at_ms: None, problem }
         }
     };
     let outcomes = outcomes.into_iter().zip(&sends).map(outcome).collect();
     Ok(Reply::json(StatusCode::OK, &BatchOutcome { accepted, outcomes }))
 }
 
-/// Opens a send stream, whose numbered sends are exact for ever: put your messages to it under 1, 2, 3, …
+/// Opens a producer. Its messages are numbered 1, 2, 3, … and deduplicated without a time window.
 ///
-/// With a nonce, opening it again is the same stream, and `next` is the number that comes next. A stream that was silent for
-/// an hour is closed.
+/// Retrying with the same `request_id` returns the same producer and its `next` sequence. By default a producer is
+/// closed after an hour without use.
 #[utoipa::path(
-    post, path = "/v1/streams", tag = "streams", operation_id = "openStream",
-    request_body(content = StreamOpening, content_type = "application/json"),
+    post, path = "/v1/streams", tag = "producers", operation_id = "openProducer",
+    request_body(content = OpenProducerRequest, content_type = "application/json"),
     responses(
-        (status = 201, description = "It is open.", body = Stream),
-        (status = 400, description = "The body is not understood.", body = Problem, content_type = "application/problem+json"),
+        (status = 201, description = "The producer is open.", body = Producer),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is of another type.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_streams`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: with a nonce, ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe with `request_id`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn open_stream(visit: &Visit, body: &StreamOpening) -> Result<Reply, Problem> {
+pub(super) async fn open_producer(visit: &Session, body: &OpenProducerRequest) -> Result<Reply, Problem> {
     let client = name("client", &body.client)?;
-    let nonce = nonce("stream", &client, body.nonce.as_deref())?;
-    let (stream, registration, next) = visit.open_stream(&client, nonce).await?;
-    let stream = Stream { stream: stream.0, client: client.to_string(), registration: registration.0, next: next.0 };
-    Ok(Reply::json(StatusCode::CREATED, &stream))
+    let request_id = parse_request_id("producer", &client, body.request_id.as_deref())?;
+    let (producer, registration, next) = visit.open_producer(&client, request_id).await?;
+    let producer =
+        Producer { producer: producer.0, client: client.to_string(), registration: registration.0, next: next.0 };
+    Ok(Reply::json(StatusCode::CREATED, &producer))
 }
 
-/// An open stream.
+/// Returns an open producer.
 #[utoipa::path(
-    get, path = "/v1/streams/{stream}", tag = "streams", operation_id = "getStream",
-    params(("stream" = u64, Path, description = "The stream's id.", minimum = 0)),
+    get, path = "/v1/streams/{stream}", tag = "producers", operation_id = "getProducer",
+    params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
-        (status = 200, description = "The stream.", body = Stream),
-        (status = 400, description = "That is no stream's id.", body = Problem, content_type = "application/problem+json"),
-        (status = 410, description = "`stream_closed`: it is closed, or never was.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The producer.", body = Producer),
+        (status = 400, description = "Invalid producer id.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the producer is closed or never existed.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get_stream(visit: &Visit, stream: StreamId) -> Result<Reply, Problem> {
-    let view = visit.stream(stream).await?;
-    let stream = Stream {
-        stream: stream.0,
+pub(super) async fn get_producer(visit: &Session, producer: ProducerId) -> Result<Reply, Problem> {
+    let view = visit.producer(producer).await?;
+    let producer = Producer {
+        producer: producer.0,
         client: view.name.to_string(),
         registration: view.registration.0,
         next: view.last.0 + 1,
     };
-    Ok(Reply::json(StatusCode::OK, &stream))
+    Ok(Reply::json(StatusCode::OK, &producer))
 }
 
-/// Sends under a number. Put again, at whatever server and however late, it has its first outcome, and is never a second
-/// message.
+/// Sends the message with this sequence. A retry, at any server and any time, returns the first outcome and stores
+/// nothing.
 #[utoipa::path(
-    put, path = "/v1/streams/{stream}/{number}", tag = "streams", operation_id = "putMessage",
+    put, path = "/v1/streams/{stream}/{number}", tag = "producers", operation_id = "putMessage",
     params(
-        ("stream" = u64, Path, description = "The stream's id.", minimum = 0),
-        ("number" = u64, Path, description = "The message's number: the last one plus one, or an older one again.", minimum = 1),
-        ("confirmed" = Option<u64>, Query, description = "You have the outcomes up to this number, which may be forgotten. 4096 are kept.", minimum = 0),
-        ("to" = Option<String>, Query, description = "The recipient, if the body is the message itself.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("receipt" = Option<String>, Query, description = "`delivered`: what becomes of it at its recipients is told by `GET /v1/streams/{stream}/receipts`.", pattern = "^(accepted|delivered)$"),
+        ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
+        ("sequence" = u64, Path, description = "The message's sequence: the next one, or an earlier one to retry it.", minimum = 1),
+        ("confirmed" = Option<u64>, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. By default \
+             it keeps at most 4096.", minimum = 0),
+        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{stream}/receipts`.", pattern = "^(accepted|delivered)$"),
     ),
     request_body(content = PartSchema, content_type = "application/json"),
     responses(
-        (status = 200, description = "It was accepted, now or before.", body = NumberedReceipt),
-        (status = 400, description = "The request is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`no_such_client`, `no_such_channel`: refused, and the number is used.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`gap`: another number is `expected`; `other_content`: the number was used for another message; `already_answered`: its outcome was confirmed; `confirmed_too_far`; `inbox_full`, `recipients`, `too_many_inboxes`, `no_room_for_receipt`: refused, and the number is used.", body = Problem, content_type = "application/problem+json"),
-        (status = 410, description = "`stream_closed`: it is closed, or never was. This copy was not taken; whether an earlier one was nobody knows any more.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The message is durable, from this or an earlier attempt.", body = ProducerAck),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_client`, `no_such_topic`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`gap`: see `expected`; `content_mismatch`: the sequence was used for a different message; \
+             `already_confirmed`: its outcome was confirmed; `confirmed_too_far`; `inbox_full`, \
+             `recipients`, `too_many_inboxes`, `no_capacity_for_receipt`: rejected, and the sequence is \
+             consumed.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the producer is closed or never existed. This attempt was not stored; the \
+             outcome of earlier attempts is unknown.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "A form is no message, nor is a body with a `Content-Encoding`.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`window_full`: confirm some outcomes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to put it again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: put it again.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_in_flight`: confirm earlier outcomes with `confirmed`.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn put(
-    visit: &Visit,
-    (stream, number): (StreamId, Number),
+    visit: &Session,
+    (producer, sequence): (ProducerId, Sequence),
     head: &Parts,
     query: &Query,
     body: &[u8],
 ) -> Result<Reply, Problem> {
-    let confirmed = Number(query.whole("confirmed")?.unwrap_or(0));
-    if confirmed >= number {
-        let detail = "`confirmed` is the last number whose outcome you have, which comes before this one";
+    let confirmed = Sequence(query.integer("confirmed")?.unwrap_or(0));
+    if confirmed >= sequence {
+        let detail = "`confirmed` must be lower than the sequence being sent";
         return Err(Problem::new(StatusCode::CONFLICT, "confirmed_too_far", detail));
     }
     let receipt = query.choice("receipt", ["accepted", "delivered"])? == Some("delivered");
-    let mut outgoing = match raw_type(head)? {
+    let mut outgoing = match raw_content_type(head)? {
         None => {
-            // It counts for nothing, and is looked at all the same.
+            // `to` is ignored with a JSON body, but must still be valid.
             query.name("to")?;
-            let sending: Sending = super::read(body)?;
+            let sending: SendRequest = super::parse_json(body)?;
             sending.without_sender()?;
             sending.outgoing()?
         }
         Some(content_type) => {
-            Outgoing::plain(&query.needed_name("to")?, &content(Some(&content_type), Vec::new(), body)?)
+            OutgoingMessage::plain(&query.required_name("to")?, &content(Some(&content_type), Vec::new(), body)?)
         }
     };
-    outgoing.terms.receipt = receipt;
-    let sent = visit.send((stream, number, confirmed), &outgoing).await;
-    let sent = sent.map(Receipt::from).map_err(|failure| of_copy(failure, &outgoing.to));
-    let Receipt { position, inboxes, full, deliver_at_ms, .. } = sent?;
-    let receipt = NumberedReceipt { stream: stream.0, number: number.0, position, inboxes, full, deliver_at_ms };
+    outgoing.options.receipt = receipt;
+    let sent = visit.send((producer, sequence, confirmed), &outgoing).await;
+    let sent = sent.map(PublishAck::from).map_err(|failure| send_problem(failure, &outgoing.to));
+    let PublishAck { offset, inboxes, full, deliver_at_ms, .. } = sent?;
+    let receipt = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, full, deliver_at_ms };
     Ok(Reply::json(StatusCode::OK, &receipt))
 }
 
-/// The delivered receipts of a stream: what became of sends that asked for one (`?receipt=delivered`) once no copy of them
-/// waited any more. Each is told again until it is collected: name the last one's `sequence` as `collected` with the next
-/// question. With `wait` the answer comes once there is one.
+/// Returns a producer's delivery receipts.
+///
+/// A send with `?receipt=delivered` gets a receipt once no inbox holds the message any more. Receipts are returned
+/// until they are collected: pass the last `index` as `collected` in the next request. With `wait` this is a long poll.
 #[utoipa::path(
-    get, path = "/v1/streams/{stream}/receipts", tag = "streams", operation_id = "collectReceipts",
+    get, path = "/v1/streams/{stream}/receipts", tag = "producers", operation_id = "collectReceipts",
     params(
-        ("stream" = u64, Path, description = "The stream's id.", minimum = 0),
-        ("collected" = Option<u64>, Query, description = "You have those up to this one, which are forgotten.", minimum = 0),
-        ("wait" = Option<f64>, Query, description = "So many seconds, if there is none.", minimum = 0, maximum = 60),
+        ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
+        ("collected" = Option<u64>, Query, description = "Discards the receipts up to this index.", minimum = 0),
+        ("wait" = Option<f64>, Query, description = "Seconds to wait for a receipt if there is none.", minimum = 0, maximum = 60),
     ),
     responses(
-        (status = 200, description = "Those that are not collected yet, in the order in which they came.", body = DeliveredReceipts),
-        (status = 400, description = "The request is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 403, description = "`foreign_origin`: with `collected`, a browser sends it for a page from elsewhere.", body = Problem, content_type = "application/problem+json"),
-        (status = 410, description = "`stream_closed`: it is closed, or never was; receipts come into the sender's inbox, as notices.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The receipts not yet collected, in index order.", body = CollectedReceipts),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 403, description = "`foreign_origin`: a cross-site request used `collected`.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the producer is closed or never existed. Its receipts go to the sender's inbox.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn receipts(visit: &Visit, stream: StreamId, query: &Query) -> Result<Reply, Problem> {
-    let collected = query.whole("collected")?.unwrap_or(0);
-    let receipts = visit.collect_receipts(stream, collected, query.wait()?).await?;
-    let receipt = |(sequence, number, fate): (u64, Number, restante_proto::sharing::Fate)| DeliveredReceipt {
-        sequence,
-        number: number.0,
-        fate: fate.into(),
+pub(super) async fn receipts(visit: &Session, producer: ProducerId, query: &Query) -> Result<Reply, Problem> {
+    let collected = query.integer("collected")?.unwrap_or(0);
+    let receipts = visit.collect_receipts(producer, collected, query.wait()?).await?;
+    let receipt = |(sequence, number, outcome): (u64, Sequence, restante_proto::sharing::DeliveryOutcome)| {
+        CollectedReceipt { index: sequence, sequence: number.0, outcome: outcome.into() }
     };
     let receipts = receipts.into_iter().map(receipt).collect();
-    Ok(Reply::json(StatusCode::OK, &DeliveredReceipts { receipts }))
+    Ok(Reply::json(StatusCode::OK, &CollectedReceipts { receipts }))
 }
 
-/// Closes a stream for ever.
+/// Closes a producer permanently. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/streams/{stream}", tag = "streams", operation_id = "closeStream",
-    params(("stream" = u64, Path, description = "The stream's id.", minimum = 0)),
+    delete, path = "/v1/streams/{stream}", tag = "producers", operation_id = "closeProducer",
+    params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
-        (status = 204, description = "It is closed."),
-        (status = 400, description = "That is no stream's id.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Nobody knows what became of it: ask again.", body = Problem, content_type = "application/problem+json"),
+        (status = 204, description = "The producer is closed."),
+        (status = 400, description = "Invalid producer id.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn close_stream(visit: &Visit, stream: StreamId) -> Result<Reply, Problem> {
-    match visit.close_stream(stream).await {
-        // So it is, whoever closed it.
-        Ok(()) | Err(Failure::Stream(SendFailure::StreamClosed)) => Ok(Reply::nothing()),
+pub(super) async fn close_producer(visit: &Session, producer: ProducerId) -> Result<Reply, Problem> {
+    match visit.close_producer(producer).await {
+        // Closing a closed producer succeeds.
+        Ok(()) | Err(RequestError::Producer(SendFailure::ProducerClosed)) => Ok(Reply::no_content()),
         Err(failure) => Err(failure.into()),
     }
 }
 
-/// The nonce of a request: see [`streams::nonce`].
-pub(super) fn nonce(what: &str, client: &Name, given: Option<&str>) -> Result<Nonce, Problem> {
+/// Parses the optional `request_id` field and derives the request id from it.
+pub(super) fn parse_request_id(what: &str, client: &Name, given: Option<&str>) -> Result<RequestId, Problem> {
     let read = |text: &str| {
         let hex = !text.is_empty() && text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let number = Nonce::from_str_radix(text, 16).ok().filter(|_| hex);
-        number.ok_or_else(|| Problem::invalid("`nonce` has 1 to 32 hexadecimal digits"))
+        let sequence = RequestId::from_str_radix(text, 16).ok().filter(|_| hex);
+        sequence.ok_or_else(|| Problem::invalid("`request_id` must have 1 to 32 hexadecimal digits"))
     };
     let given = given.map(read).transpose()?;
-    Ok(streams::nonce(what, client, given))
+    Ok(streams::request_id(what, client, given))
 }
 
-/// The `Idempotency-Key`.
-fn key(head: &Parts) -> Result<Option<String>, Problem> {
+/// Returns the validated `Idempotency-Key` header.
+fn idempotency_key(head: &Parts) -> Result<Option<String>, Problem> {
     let mut given = head.headers.get_all("idempotency-key").iter();
     let Some(value) = given.next() else { return Ok(None) };
     let allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b':');
@@ -328,16 +339,16 @@ fn key(head: &Parts) -> Result<Option<String>, Problem> {
     match value.to_str() {
         Ok(text) if good && given.next().is_none() => Ok(Some(text.to_owned())),
         _ => Err(Problem::invalid(
-            "an `Idempotency-Key` comes once, and has 1 to 255 of the characters A-Z a-z 0-9 . _ - :",
+            "`Idempotency-Key` must appear once and have 1 to 255 characters from A-Z a-z 0-9 . _ - :",
         )),
     }
 }
 
-/// The type of a body that is a message itself; `None` if it is JSON about one.
-fn raw_type(head: &Parts) -> Result<Option<String>, Problem> {
-    // Whoever gets the message is not told of it, and would take what is compressed for the text itself.
+/// Returns the content type if the request body is a raw payload, or `None` if it is a JSON message.
+fn raw_content_type(head: &Parts) -> Result<Option<String>, Problem> {
+    // The encoding is not stored, so the recipient would mistake compressed bytes for the payload.
     if head.headers.get(hyper::header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
-        let detail = "the body has a `Content-Encoding`: send it as it is";
+        let detail = "`Content-Encoding` is not supported; send the body uncompressed";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", detail));
     }
     let Some(given) = head.headers.get(hyper::header::CONTENT_TYPE) else { return Ok(None) };
@@ -345,13 +356,13 @@ fn raw_type(head: &Parts) -> Result<Option<String>, Problem> {
     let kind = text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     match kind.as_str() {
         "" | "application/json" => Ok(None),
-        // What a page's form sends without asking anybody.
+        // Browsers submit forms across origins without a preflight.
         "application/x-www-form-urlencoded" | "multipart/form-data" => Err(Problem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "unsupported_media_type",
-            format!("{kind} is a form: send application/json, or the message itself as any other type"),
+            format!("{kind} is not supported; send application/json, or a raw payload with any other content type"),
         )),
-        _ if text.len() > 255 => Err(Problem::invalid("the content type has more than 255 bytes")),
+        _ if text.len() > 255 => Err(Problem::invalid("the content type is longer than 255 bytes")),
         _ => Ok(Some(text)),
     }
 }

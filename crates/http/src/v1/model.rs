@@ -1,5 +1,4 @@
-//! What `/v1` takes and gives, as JSON. The OpenAPI document is made of these types: [`sending`] and [`sharing`] have those
-//! of messages on their way and of channels; here are clients and inboxes.
+//! The JSON types of `/v1`. Their doc comments become the descriptions in the OpenAPI document.
 
 mod keeping;
 mod sending;
@@ -16,284 +15,284 @@ pub use self::keeping::*;
 pub use self::sending::*;
 pub use self::sharing::*;
 use super::problem::Problem;
-use crate::fields::EXACT;
-use restante_broker::Seen;
-use restante_proto::client::{ClientRow, Delivery};
+use crate::fields::F64_EXACT_MAX;
+use restante_broker::InboxPage;
+use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::command::decode_content;
-use restante_proto::{Name, Position};
-use restante_state::Reading;
+use restante_proto::{Name, Offset};
 
-/// The header that says what a body is.
+/// The message header that holds the payload's content type.
 pub(super) const CONTENT_TYPE: &str = "content-type";
 
-/// A client to be registered.
+/// A request to register a client.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Registration {
+pub struct RegisterRequest {
     /// The client's name.
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
     pub name: String,
-    /// The name of its home server; without it the server that is asked, or the one that it has.
+    /// The server to assign it to. Defaults to its current server, or for a new client to the server handling the
+    /// request.
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$")]
-    pub home: Option<String>,
+    pub server: Option<String>,
 }
 
 /// A registered client.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Client {
-    /// Its name.
+    /// The client's name.
     pub name: String,
-    /// Its registration: another one after it was deregistered and registered again.
+    /// The registration id. It changes if the name is deregistered and registered again.
     pub registration: u64,
-    /// The server where it is, or was last, attached.
-    pub home: String,
-    /// Whether a session reads its inbox now.
+    /// The assigned server: where the client is, or last was, attached.
+    pub server: String,
+    /// Whether a native session is consuming its inbox.
     pub online: bool,
-    /// When it last attached, detached, sent or acknowledged: milliseconds of the cluster's clock.
+    /// When it last attached, detached, sent or acked, in milliseconds of cluster time.
     pub last_seen: u64,
-    /// Messages that wait in its inbox.
-    pub waiting: u64,
-    /// Bytes that wait in its inbox.
-    pub waiting_bytes: u64,
+    /// Number of unacked messages in its inbox.
+    pub backlog: u64,
+    /// Size of those messages in bytes.
+    pub backlog_bytes: u64,
 }
 
-/// Clients, names ascending.
+/// A page of clients.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Clients {
-    /// Some of them.
+    /// The clients, in name order.
     pub clients: Vec<Client>,
-    /// Whether there are more after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// Reads a name.
+/// Parses the name in the JSON field `field`.
 pub(super) fn name(field: &str, text: &str) -> Result<Name, Problem> {
-    Name::new(text).map_err(|why| Problem::invalid(format!("`{field}`: {why}")))
+    Name::new(text).map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")))
 }
 
-/// What waits in an inbox.
+/// An inbox's state and a page of its backlog.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Inbox {
-    /// Whose it is.
+    /// The client's name.
     pub client: String,
-    /// The registration.
+    /// The client's registration id.
     pub registration: u64,
-    /// The epoch of its reader; 0 if it never had one.
+    /// The epoch of the latest consumer, or 0 if none has attached yet.
     pub epoch: u64,
-    /// Who reads it.
-    pub reader: Reader,
-    /// Everything up to this position is acknowledged.
-    pub acknowledged: u64,
-    /// How many messages wait behind `after`.
-    pub waiting: u64,
-    /// Some of them, positions ascending.
+    /// The kind of consumer attached.
+    pub consumer: ConsumerKind,
+    /// The ack floor: every offset up to this one is acked.
+    pub acked: u64,
+    /// Number of unacked messages after the offset `after`.
+    pub backlog: u64,
+    /// A page of those messages, in offset order.
     pub messages: Vec<Message>,
-    /// Post it to `…/acknowledgements` to acknowledge the messages above. Null if there are none, or another one reads.
-    pub acknowledge: Option<Acknowledgement>,
+    /// Post this to `…/inbox/acks` to ack `messages`. Null if there are none, or if another consumer is attached.
+    pub ack: Option<AckRequest>,
 }
 
-/// Who reads an inbox.
+/// The kind of consumer attached to an inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Reader {
-    /// Nobody: whoever looks may acknowledge.
-    Nobody,
-    /// A session: a program that uses the library, or `restante listen`.
+pub enum ConsumerKind {
+    /// No consumer: any caller may ack.
+    None,
+    /// A native session, such as the Rust client or `restante consume`.
     Session,
-    /// A program that attached by HTTP.
+    /// A consumer attached over HTTP or a WebSocket.
     Http,
 }
 
-/// A message that waits.
+/// A message in an inbox.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Delivery)]
 pub struct Message {
-    /// Its place in the inbox.
-    pub position: u64,
+    /// Its offset in the inbox.
+    pub offset: u64,
     /// The sender's name.
     pub from: String,
-    /// The body, if it is text.
+    /// The payload, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub text: Option<String>,
-    /// The body in base64, if it is not.
+    pub payload: Option<String>,
+    /// The payload in base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub base64: Option<String>,
-    /// Its headers: names and values.
+    pub payload_base64: Option<String>,
+    /// Its headers, as name and value pairs.
     pub headers: Vec<(String, String)>,
-    /// When it was accepted: milliseconds of the cluster's clock.
+    /// When it was accepted, in milliseconds of cluster time.
     pub time: u64,
-    /// The sender's stream.
-    pub stream: u64,
-    /// Its number in the stream.
-    pub number: u64,
-    /// Whether another reader may have seen it before.
+    /// The id of the producer that sent it.
+    pub producer: u64,
+    /// Its sequence in that producer.
+    pub sequence: u64,
+    /// Whether an earlier consumer may have received it.
     pub redelivered: bool,
-    /// The channel that it was sent to, if it was.
+    /// The topic it was published to, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub channel: Option<String>,
-    /// It is no message of anybody's, but a delivered receipt whose stream was closed before: there is no body then.
+    pub topic: Option<String>,
+    /// Set if this is a delivery receipt whose producer had closed. There is no payload then.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub notice: Option<Notice>,
+    pub receipt: Option<DeliveryReceipt>,
 }
 
 impl Message {
-    /// Of a delivery and its content.
     pub fn new(delivery: &Delivery, content: &Bytes) -> Self {
-        // Servers take no content that does not decode.
+        // Content is validated on admission, so decoding does not fail in practice.
         let (headers, body) = decode_content(content).unwrap_or_else(|_| (Vec::new(), content.clone()));
-        let is_message = delivery.notice.is_none();
+        let is_message = delivery.receipt.is_none();
         let text = std::str::from_utf8(&body).ok().filter(|_| is_message).map(str::to_owned);
         let base64 = (is_message && text.is_none()).then(|| STANDARD.encode(&body));
         Self {
-            position: delivery.position.0,
+            offset: delivery.offset.0,
             from: delivery.from.to_string(),
-            text,
-            base64,
+            payload: text,
+            payload_base64: base64,
             headers,
             time: delivery.time.0,
-            stream: delivery.stream.0,
-            number: delivery.number.0,
+            producer: delivery.producer.0,
+            sequence: delivery.sequence.0,
             redelivered: delivery.redelivered,
-            channel: delivery.channel.as_ref().map(Name::to_string),
-            notice: delivery.notice.map(Notice::from),
+            topic: delivery.topic.as_ref().map(Name::to_string),
+            receipt: delivery.receipt.map(DeliveryReceipt::from),
         }
     }
 }
 
 impl Inbox {
-    /// What there is to say of an inbox whose messages come one by one: there is nothing above to be acknowledged.
-    pub fn about(client: &Name, seen: &Seen) -> Self {
-        let reader = match seen.reading {
-            Reading::Nobody => Reader::Nobody,
-            Reading::Session => Reader::Session,
-            Reading::Apart => Reader::Http,
+    /// The inbox's state without messages, for streams that send messages separately.
+    pub fn summary(client: &Name, seen: &InboxPage) -> Self {
+        let consumer = match seen.reading {
+            restante_state::ConsumerKind::None => ConsumerKind::None,
+            restante_state::ConsumerKind::Session => ConsumerKind::Session,
+            restante_state::ConsumerKind::Sessionless => ConsumerKind::Http,
         };
         Self {
             client: client.to_string(),
             registration: seen.registration.0,
             epoch: seen.epoch.0,
-            reader,
-            acknowledged: seen.acknowledged.0,
-            waiting: seen.waiting,
+            consumer,
+            acked: seen.acked.0,
+            backlog: seen.backlog,
             messages: Vec::new(),
-            acknowledge: None,
+            ack: None,
         }
     }
 
-    /// Of what was seen behind a position, by whoever is or is not its reader.
-    pub fn new(client: &Name, seen: &Seen, after: Position, is_reader: bool) -> Self {
-        let about = Self::about(client, seen);
-        let may = about.reader == Reader::Nobody || (is_reader && about.reader == Reader::Http);
-        let last = seen.messages.last().map(|(delivery, _)| delivery.position).filter(|_| may);
-        let acknowledge = last.map(|last| Acknowledgement {
+    /// The inbox's state with the messages found after the offset `after`.
+    pub fn new(client: &Name, seen: &InboxPage, after: Offset, is_consumer: bool) -> Self {
+        let summary = Self::summary(client, seen);
+        let can_ack = summary.consumer == ConsumerKind::None || (is_consumer && summary.consumer == ConsumerKind::Http);
+        let last = seen.messages.last().map(|(delivery, _)| delivery.offset).filter(|_| can_ack);
+        let ack = last.map(|last| AckRequest {
             registration: seen.registration.0,
             epoch: seen.epoch.0,
-            // What waits before was not asked for.
-            up_to: if seen.skipped { seen.acknowledged.0 } else { last.0 },
+            // Do not ack the earlier messages that `after` skipped.
+            up_to: if seen.skipped { seen.acked.0 } else { last.0 },
             ranges: if seen.skipped { vec![Range { from: after.0 + 1, to: last.0 }] } else { Vec::new() },
         });
         let messages = seen.messages.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
-        Self { messages, acknowledge, ..about }
+        Self { messages, ack, ..summary }
     }
 }
 
-/// Positions that are acknowledged.
+/// Offsets to ack.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Acknowledgement {
-    /// The registration that the messages were seen in.
-    #[serde(deserialize_with = "whole")]
+pub struct AckRequest {
+    /// The registration in which the messages were received.
+    #[serde(deserialize_with = "integer")]
     pub registration: u64,
-    /// The epoch that they were seen in.
-    #[serde(deserialize_with = "whole")]
+    /// The epoch in which the messages were received.
+    #[serde(deserialize_with = "integer")]
     pub epoch: u64,
-    /// Everything up to here.
-    #[serde(deserialize_with = "whole")]
+    /// Acks every offset up to and including this one.
+    #[serde(deserialize_with = "integer")]
     pub up_to: u64,
-    /// Ranges above `up_to`, both ends included.
+    /// Further ranges to ack, above `up_to`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 128)]
     pub ranges: Vec<Range>,
 }
 
-/// Positions from one to another, both included.
+/// An inclusive range of offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Range {
-    /// The first one.
-    #[serde(deserialize_with = "whole")]
+    /// The first offset.
+    #[serde(deserialize_with = "integer")]
     pub from: u64,
-    /// The last one.
-    #[serde(deserialize_with = "whole")]
+    /// The last offset.
+    #[serde(deserialize_with = "integer")]
     pub to: u64,
 }
 
-/// A whole number, also one that is written with a fraction of zero: JSON has but one kind.
-fn whole<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    as_whole(&serde_json::Number::deserialize(deserializer)?)
+/// Deserializes an integer. Accepts `7.0`, because JSON has only one number type.
+fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    as_integer(&serde_json::Number::deserialize(deserializer)?)
 }
 
-/// The same, of one that may be left out.
-fn whole_or_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+/// Like [`integer`], for an optional field.
+fn optional_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     let number = Option::<serde_json::Number>::deserialize(deserializer)?;
-    number.as_ref().map(as_whole).transpose()
+    number.as_ref().map(as_integer).transpose()
 }
 
-fn as_whole<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
-    let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..EXACT).contains(n));
-    let whole = number.as_u64().or_else(|| written_with_fraction().map(|n| n as u64));
-    whole.ok_or_else(|| E::custom(format!("{number} is no whole number")))
+fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
+    let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..F64_EXACT_MAX).contains(n));
+    let integer = number.as_u64().or_else(|| written_with_fraction().map(|n| n as u64));
+    integer.ok_or_else(|| E::custom(format!("{number} is not a non-negative integer")))
 }
 
-/// How far an inbox is acknowledged.
+/// The result of an ack.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Acknowledged {
-    /// Everything up to here.
-    pub acknowledged: u64,
+pub struct AckResponse {
+    /// The ack floor: every offset up to this one is acked.
+    pub acked: u64,
 }
 
-/// A wish to read an inbox.
+/// A request to attach as an inbox's consumer.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Attaching {
-    /// Only in this registration.
-    #[serde(default, deserialize_with = "whole_or_none")]
+pub struct AttachRequest {
+    /// Attach only if this is the client's registration.
+    #[serde(default, deserialize_with = "optional_integer")]
     pub registration: Option<u64>,
-    /// Only if this is the epoch in force.
-    #[serde(default, deserialize_with = "whole_or_none")]
+    /// Attach only if this is the current epoch.
+    #[serde(default, deserialize_with = "optional_integer")]
     pub epoch: Option<u64>,
-    /// Unacknowledged messages that it is shown at most; 1024 if it is not given.
-    #[serde(default, deserialize_with = "whole_or_none")]
+    /// Maximum number of unacked messages to deliver. Defaults to 1024.
+    #[serde(default, deserialize_with = "optional_integer")]
     #[schema(minimum = 1, maximum = 65536)]
-    pub window: Option<u64>,
-    /// Makes attaching repeatable. Name the epoch, too, or a copy that is late may fence somebody. Hexadecimal.
+    pub prefetch: Option<u64>,
+    /// A hexadecimal id that makes retries idempotent. Also set `epoch`, or a delayed duplicate could fence a newer
+    /// consumer.
     #[schema(min_length = 1, max_length = 32, pattern = "^[0-9a-f]{1,32}$")]
-    pub nonce: Option<String>,
+    pub request_id: Option<String>,
 }
 
-/// A reader of an inbox.
+/// An attached consumer.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Attached {
-    /// The registration.
+pub struct AttachResponse {
+    /// The client's registration id.
     pub registration: u64,
-    /// The epoch that it reads in.
+    /// The consumer's epoch.
     pub epoch: u64,
-    /// Everything up to here is acknowledged.
-    pub acknowledged: u64,
-    /// Unacknowledged messages that it is shown at most.
-    pub window: u32,
+    /// The ack floor: every offset up to this one is acked.
+    pub acked: u64,
+    /// Maximum number of unacked messages delivered to it.
+    pub prefetch: u32,
 }
 
-impl From<ClientRow> for Client {
-    fn from(row: ClientRow) -> Self {
+impl From<ClientInfo> for Client {
+    fn from(row: ClientInfo) -> Self {
         Self {
             name: row.name.to_string(),
             registration: row.registration.0,
-            home: row.home.to_string(),
+            server: row.server.to_string(),
             online: row.online,
             last_seen: row.last_seen.0,
-            waiting: row.waiting,
-            waiting_bytes: row.waiting_bytes,
+            backlog: row.backlog,
+            backlog_bytes: row.backlog_bytes,
         }
     }
 }
@@ -303,13 +302,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_may_be_written_with_a_fraction_of_zero() {
-        let read = |text: &str| serde_json::from_str::<Attaching>(text).map(|attaching| attaching.window);
-        assert_eq!(read(r#"{"window": 7.0}"#).unwrap(), Some(7));
-        assert_eq!(read(r#"{"window": null}"#).unwrap(), None);
+    fn integers_may_have_a_zero_fraction() {
+        let read = |text: &str| serde_json::from_str::<AttachRequest>(text).map(|attaching| attaching.prefetch);
+        assert_eq!(read(r#"{"prefetch": 7.0}"#).unwrap(), Some(7));
+        assert_eq!(read(r#"{"prefetch": null}"#).unwrap(), None);
         assert_eq!(read("{}").unwrap(), None);
-        for bad in [r#"{"window": 7.5}"#, r#"{"window": -1}"#, r#"{"window": "7"}"#, r#"{"window": 1e300}"#] {
-            assert!(read(bad).is_err(), "{bad}");
+        for error in [r#"{"prefetch": 7.5}"#, r#"{"prefetch": -1}"#, r#"{"prefetch": "7"}"#, r#"{"prefetch": 1e300}"#] {
+            assert!(read(error).is_err(), "{error}");
         }
     }
 }

@@ -1,15 +1,16 @@
-//! The OpenAPI document, made of the handlers and the types.
+//! The OpenAPI document, generated from the handlers and their types.
 
 use utoipa::OpenApi;
 
 use super::{channels, clients, events, inbox, keeping, messages, model, presence, report, requests, socket};
-use restante_broker::metrics::chronicle::Happening;
+use restante_broker::metrics::chronicle::ServerEvent;
 
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "Restante",
-        description = "A messaging cluster: clients register under a name and send each other messages, which wait in the recipient's inbox until it calls for them. Any server answers for any client. `docs/api.md` tells more.",
+        description = "A durable message broker. Clients register under a name and exchange messages through \
+             inboxes and topics. Any server can serve any client.",
     ),
     paths(
         messages::send,
@@ -19,24 +20,24 @@ use restante_broker::metrics::chronicle::Happening;
         events::inbox,
         socket::prepare,
         inbox::message,
-        inbox::acknowledge,
+        inbox::ack,
         inbox::attach,
         inbox::detach,
         keeping::settings,
         keeping::set,
-        keeping::history,
-        messages::open_stream,
-        messages::get_stream,
+        keeping::retained,
+        messages::open_producer,
+        messages::get_producer,
         messages::put,
         messages::receipts,
-        messages::close_stream,
+        messages::close_producer,
         channels::list,
         channels::create,
         channels::delete,
-        channels::members,
-        channels::join,
-        channels::leave,
-        channels::enlisted,
+        channels::subscribers,
+        channels::add_subscriber,
+        channels::remove_subscriber,
+        channels::subscriptions,
         channels::subscribe,
         channels::unsubscribe,
         clients::list,
@@ -48,22 +49,22 @@ use restante_broker::metrics::chronicle::Happening;
         clients::status,
         events::watch,
     ),
-    components(schemas(Happening, report::Passing, model::Message)),
+    components(schemas(ServerEvent, report::TrafficSample, model::Message)),
     tags(
         (name = "messages", description = "Sending."),
-        (name = "inbox", description = "Receiving and acknowledging."),
-        (name = "streams", description = "Numbered sends, exact for ever."),
-        (name = "channels", description = "Channels, their members, and subscriptions to patterns of their names."),
-        (name = "clients", description = "Who is registered."),
-        (name = "cluster", description = "The servers, and what happens."),
+        (name = "inbox", description = "Receiving and acking."),
+        (name = "producers", description = "Sends deduplicated by sequence."),
+        (name = "topics", description = "Topics and subscriptions."),
+        (name = "clients", description = "Registration and presence."),
+        (name = "cluster", description = "Server status and events."),
     ),
 )]
 struct Document;
 
-/// The document as JSON.
+/// Returns the document as JSON.
 pub(super) fn document() -> String {
     Document::openapi().to_json().unwrap_or_else(|error| {
-        tracing::error!(%error, "the OpenAPI document cannot be written");
+        tracing::error!(%error, "cannot serialize the OpenAPI document");
         "{}".to_owned()
     })
 }
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_and_the_routes_know_the_same_paths_and_methods() {
+    fn document_matches_the_routes() {
         let document: serde_json::Value = serde_json::from_str(&document()).unwrap();
         assert_eq!(document["openapi"], "3.1.0");
         let mut operations = 0;
@@ -97,6 +98,6 @@ mod tests {
                 operations += usize::from(documented);
             }
         }
-        assert_eq!(operations, 35, "a route that is not in the document is not counted here");
+        assert_eq!(operations, 35, "the number of documented operations changed");
     }
 }

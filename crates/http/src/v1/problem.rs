@@ -1,4 +1,4 @@
-//! Errors as `application/problem+json` (RFC 9457), with the codes of the library's typed errors.
+//! Error responses in the `application/problem+json` format (RFC 9457).
 
 use std::fmt::Debug;
 
@@ -6,78 +6,78 @@ use hyper::StatusCode;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::query::BadQuery;
-use crate::answer::shortened;
-use crate::guard::BadHead;
-use crate::intake::BadBody;
-use restante_broker::Failure;
+use super::query::QueryError;
+use crate::answer::truncate_detail;
+use crate::guard::HeaderError;
+use crate::intake::BodyError;
+use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::sharing::Recipients;
-use restante_proto::{Name, Refusal, SendRefusal};
+use restante_proto::{ErrorCode, Name, SendRejection};
 
-/// What is wrong, and what became of the request.
+/// An error, and whether the request took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Problem {
-    /// Names the kind of problem: a place on the page about it.
+    /// A link to the documentation of this error code.
     #[serde(rename = "type")]
     #[schema(value_type = String)]
     pub kind: Box<str>,
-    /// The status, in words.
+    /// The HTTP status text.
     #[schema(value_type = String)]
     pub title: &'static str,
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
-    /// What is wrong with this request, and what to do about it.
+    /// What failed and what to do about it, for humans.
     #[schema(value_type = String)]
     pub detail: Box<str>,
-    /// The kind of problem as one word, the same as the library's error, e.g. `not_registered`.
+    /// A stable, machine-readable error code, such as `not_registered`.
     #[schema(value_type = String)]
     pub code: Box<str>,
-    /// What became of the request.
+    /// Whether the request took effect.
     pub outcome: Outcome,
-    /// With `gap`: the number that is expected.
+    /// For `gap`: the expected sequence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expected: Option<u64>,
-    /// With `epoch_moved`: the epoch in force.
+    /// For `epoch_mismatch`: the current epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// With `recipients`: those who stood in the way.
+    /// For `recipients`: the recipients that caused the rejection.
     #[serde(skip_serializing_if = "<[Unreachable]>::is_empty")]
     pub recipients: Box<[Unreachable]>,
 }
 
-/// One of several recipients who could not be reached, so that the message went to none.
+/// A recipient that caused a send to several clients to be rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Unreachable {
     /// The recipient's name.
     pub name: String,
-    /// Why: `no_such_client` or `inbox_full`.
+    /// `no_such_client` or `inbox_full`.
     #[schema(value_type = String)]
     pub code: &'static str,
 }
 
-/// What became of a request that failed.
+/// Whether a failed request took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Nothing was done. Asked again it may go well, if the reason is gone.
+    /// Nothing was done. A retry may succeed once the cause is gone.
     NothingDone,
-    /// It was refused for good: asked again under the same number or key, the answer is the same.
-    Refused,
-    /// It was carried out before; what came of it was confirmed and is forgotten.
+    /// The message was rejected. A retry with the same sequence or key gets the same error.
+    Rejected,
+    /// The send was handled earlier. Its outcome was confirmed and is no longer stored.
     AnsweredBefore,
-    /// Nobody knows whether it was carried out, or will be. With a number, a key or a nonce it is safe to ask again.
+    /// The request may or may not take effect. Retrying is safe with a sequence, an idempotency key or a request id.
     Unknown,
 }
 
 impl Problem {
-    /// A problem of that code.
+    /// Creates a problem with the outcome [`Outcome::NothingDone`].
     pub fn new(status: StatusCode, code: &str, detail: impl ToString) -> Self {
         Self {
             kind: format!("/v1/docs#problem-{code}").into(),
             title: status.canonical_reason().unwrap_or("Error"),
             status: status.as_u16(),
-            detail: shortened(detail).into(),
+            detail: truncate_detail(detail).into(),
             code: code.into(),
             outcome: Outcome::NothingDone,
             expected: None,
@@ -86,22 +86,22 @@ impl Problem {
         }
     }
 
-    /// A request that cannot be read, or asks for what cannot be.
+    /// 400: the request is malformed.
     pub fn invalid(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
     }
 
-    /// There is nothing at that path.
+    /// 404: no route matches the path.
     pub fn no_such_path() -> Self {
-        Self::new(StatusCode::NOT_FOUND, "no_such_path", "there is nothing at this path; /v1/docs tells what there is")
+        Self::new(StatusCode::NOT_FOUND, "no_such_path", "no such path; see /v1/docs")
     }
 
-    /// What stood in the way of a send to these.
-    pub fn of_send(failure: Failure, to: &Recipients) -> Self {
+    /// Converts a failed send, naming the recipients in `to` that caused it.
+    pub fn of_send(failure: RequestError, to: &Recipients) -> Self {
         let mut problem = Self::from(failure.clone());
-        if let (Failure::Send(SendRefusal::Recipients(unreached)), Recipients::Clients(names)) = (&failure, to) {
-            let unreachable = |(place, name): (usize, &Name)| {
-                let is_in = |set: u64| set >> place & 1 == 1;
+        if let (RequestError::Send(SendRejection::Recipients(unreached)), Recipients::Clients(names)) = (&failure, to) {
+            let unreachable = |(index, name): (usize, &Name)| {
+                let is_in = |set: u64| set >> index & 1 == 1;
                 let code = match (is_in(unreached.unknown), is_in(unreached.full)) {
                     (true, _) => "no_such_client",
                     (_, true) => "inbox_full",
@@ -118,13 +118,13 @@ impl Problem {
         Self { outcome, ..self }
     }
 
-    /// Whether the same request may go well in a moment, here or at another server.
-    pub fn passes(&self) -> bool {
+    /// Returns whether a retry may succeed shortly, here or at another server.
+    pub fn is_transient(&self) -> bool {
         matches!(self.status, 429 | 503)
     }
 }
 
-/// The name of a variant in `snake_case`: it is the name that the library has for the error, and stays in step with it.
+/// Returns the name of an enum variant in `snake_case`.
 fn code_of(error: &impl Debug) -> String {
     let text = format!("{error:?}");
     let name = text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
@@ -138,49 +138,49 @@ fn code_of(error: &impl Debug) -> String {
     code
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        let status = match &refusal {
-            Refusal::NotRegistered | Refusal::NoSuchServer | Refusal::NoSuchChannel => StatusCode::NOT_FOUND,
-            Refusal::RegistrationEnded
-            | Refusal::EpochMoved { .. }
-            | Refusal::ReadBySession
-            | Refusal::AlreadyRegistered { .. }
-            | Refusal::HomeMoved { .. }
-            | Refusal::ChannelExists
-            | Refusal::ChannelFull { .. }
-            | Refusal::Malformed(_) => StatusCode::CONFLICT,
-            Refusal::TooManyClients { .. }
-            | Refusal::TooManyStreams { .. }
-            | Refusal::TooManyChannels { .. }
-            | Refusal::TooManyEnlistments { .. } => StatusCode::TOO_MANY_REQUESTS,
+impl From<ErrorCode> for Problem {
+    fn from(error_code: ErrorCode) -> Self {
+        let status = match &error_code {
+            ErrorCode::NotRegistered | ErrorCode::NoSuchServer | ErrorCode::NoSuchTopic => StatusCode::NOT_FOUND,
+            ErrorCode::RegistrationEnded
+            | ErrorCode::EpochMismatch { .. }
+            | ErrorCode::AttachedBySession
+            | ErrorCode::AlreadyRegistered { .. }
+            | ErrorCode::ServerMismatch { .. }
+            | ErrorCode::TopicExists
+            | ErrorCode::TopicFull { .. }
+            | ErrorCode::Malformed(_) => StatusCode::CONFLICT,
+            ErrorCode::TooManyClients { .. }
+            | ErrorCode::TooManyProducers { .. }
+            | ErrorCode::TooManyTopics { .. }
+            | ErrorCode::TooManySubscriptions { .. } => StatusCode::TOO_MANY_REQUESTS,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let mut problem = Self::new(status, &code_of(&refusal), &refusal);
-        if let Refusal::EpochMoved { current } = refusal {
+        let mut problem = Self::new(status, &code_of(&error_code), &error_code);
+        if let ErrorCode::EpochMismatch { current } = error_code {
             problem.epoch = Some(current.0);
         }
         problem
     }
 }
 
-impl From<SendRefusal> for Problem {
-    fn from(refusal: SendRefusal) -> Self {
-        let status = match refusal {
-            SendRefusal::NoSuchClient | SendRefusal::NoSuchChannel => StatusCode::NOT_FOUND,
+impl From<SendRejection> for Problem {
+    fn from(error_code: SendRejection) -> Self {
+        let status = match error_code {
+            SendRejection::NoSuchClient | SendRejection::NoSuchTopic => StatusCode::NOT_FOUND,
             _ => StatusCode::CONFLICT,
         };
-        Self::new(status, &code_of(&refusal), refusal).outcome(Outcome::Refused)
+        Self::new(status, &code_of(&error_code), error_code).outcome(Outcome::Rejected)
     }
 }
 
 impl From<SendFailure> for Problem {
     fn from(failure: SendFailure) -> Self {
         let (status, outcome) = match &failure {
-            SendFailure::Unavailable(refusal) => return refusal.clone().into(),
-            SendFailure::StreamClosed => (StatusCode::GONE, Outcome::NothingDone),
-            SendFailure::WindowFull { .. } => (StatusCode::TOO_MANY_REQUESTS, Outcome::NothingDone),
-            SendFailure::AlreadyAnswered => (StatusCode::CONFLICT, Outcome::AnsweredBefore),
+            SendFailure::Unavailable(error_code) => return error_code.clone().into(),
+            SendFailure::ProducerClosed => (StatusCode::GONE, Outcome::NothingDone),
+            SendFailure::TooManyInFlight { .. } => (StatusCode::TOO_MANY_REQUESTS, Outcome::NothingDone),
+            SendFailure::AlreadyConfirmed => (StatusCode::CONFLICT, Outcome::AnsweredBefore),
             _ => (StatusCode::CONFLICT, Outcome::NothingDone),
         };
         let mut problem = Self::new(status, &code_of(&failure), &failure).outcome(outcome);
@@ -191,94 +191,96 @@ impl From<SendFailure> for Problem {
     }
 }
 
-impl From<Failure> for Problem {
-    fn from(failure: Failure) -> Self {
+impl From<RequestError> for Problem {
+    fn from(failure: RequestError) -> Self {
         match failure {
-            Failure::Refused(refusal) | Failure::Unavailable(refusal) => refusal.into(),
-            Failure::Send(refusal) => refusal.into(),
-            Failure::Stream(failure) => failure.into(),
-            Failure::Down(server) => {
-                let detail = format!("server {server} is down: name another one, or ask again");
+            RequestError::Rejected(error_code) | RequestError::Unavailable(error_code) => error_code.into(),
+            RequestError::Send(error_code) => error_code.into(),
+            RequestError::Producer(failure) => failure.into(),
+            RequestError::TargetDown(server) => {
+                let detail = format!("server {server} is down; choose another server or retry");
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "server_down", detail)
             }
-            Failure::Beyond(last) => {
-                let detail = format!("the inbox has no message yet behind position {last}");
-                Self::new(StatusCode::CONFLICT, "beyond_the_end", detail)
+            RequestError::AckBeyondEnd(last) => {
+                let detail = format!("offset is beyond the end of the inbox, whose last offset is {last}");
+                Self::new(StatusCode::CONFLICT, "offset_out_of_range", detail)
             }
-            Failure::Busy => {
-                let detail = "too much is on its way through this server: ask again in a moment, here or elsewhere";
+            RequestError::Busy => {
+                let detail = "the server has too many requests in flight; retry shortly, here or at another server";
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail)
             }
-            Failure::TooManyKeys => {
-                let detail = "too many idempotency keys of this sender hold: ask again later, or number your sends on a \
-                              stream (POST /v1/streams), which is exact for ever and has no such limit";
+            RequestError::TooManyKeys => {
+                let detail = "this sender has too many live idempotency keys; retry later, or use a producer (POST \
+                     /v1/producers), which has no such limit";
                 Self::new(StatusCode::TOO_MANY_REQUESTS, "too_many_keys", detail)
             }
-            Failure::Unknown => {
-                let detail = "the cluster did not answer in time: whether it was carried out, or will be, is not known";
+            RequestError::Unknown => {
+                let detail = "timed out waiting for the cluster; the request may or may not take effect";
                 Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", detail).outcome(Outcome::Unknown)
             }
         }
     }
 }
 
-impl From<BadHead> for Problem {
-    fn from(bad: BadHead) -> Self {
-        match &bad {
-            BadHead::Origin(_) => Self::new(StatusCode::FORBIDDEN, "foreign_origin", bad),
-            BadHead::Host(_) => Self::new(StatusCode::FORBIDDEN, "foreign_host", bad),
-            BadHead::ContentType(_) => Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", bad),
+impl From<HeaderError> for Problem {
+    fn from(error: HeaderError) -> Self {
+        match &error {
+            HeaderError::Origin(_) => Self::new(StatusCode::FORBIDDEN, "foreign_origin", error),
+            HeaderError::Host(_) => Self::new(StatusCode::FORBIDDEN, "foreign_host", error),
+            HeaderError::ContentType(_) => {
+                Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", error)
+            }
         }
     }
 }
 
-impl From<BadBody> for Problem {
-    fn from(bad: BadBody) -> Self {
-        match &bad {
-            BadBody::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", bad),
-            BadBody::Slow => Self::new(StatusCode::REQUEST_TIMEOUT, "slow_body", bad),
-            BadBody::NoRoom => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", bad),
-            BadBody::Broken(_) => Self::invalid(bad),
+impl From<BodyError> for Problem {
+    fn from(error: BodyError) -> Self {
+        match &error {
+            BodyError::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", error),
+            BodyError::Slow => Self::new(StatusCode::REQUEST_TIMEOUT, "slow_body", error),
+            BodyError::NoCapacity => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error),
+            BodyError::Broken(_) => Self::invalid(error),
         }
     }
 }
 
-impl From<BadQuery> for Problem {
-    fn from(bad: BadQuery) -> Self {
-        Self::invalid(bad)
+impl From<QueryError> for Problem {
+    fn from(error: QueryError) -> Self {
+        Self::invalid(error)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::{Epoch, Number};
+    use restante_proto::{Epoch, Sequence};
 
     #[test]
-    fn codes_are_the_librarys_names_and_statuses_fit_them() {
+    fn errors_map_to_codes_statuses_and_outcomes() {
         let of = |problem: Problem| (problem.status, problem.code.to_string(), problem.outcome);
         for (problem, status, code, outcome) in [
-            (Problem::from(Refusal::NotRegistered), 404, "not_registered", Outcome::NothingDone),
-            (Refusal::EpochMoved { current: Epoch(7) }.into(), 409, "epoch_moved", Outcome::NothingDone),
-            (Refusal::TooManyStreams { quota: 1 }.into(), 429, "too_many_streams", Outcome::NothingDone),
-            (Refusal::NoLeader.into(), 503, "no_leader", Outcome::NothingDone),
-            (Refusal::DiskFull.into(), 503, "disk_full", Outcome::NothingDone),
-            (Failure::Send(SendRefusal::NoSuchClient).into(), 404, "no_such_client", Outcome::Refused),
-            (Failure::Send(SendRefusal::InboxFull).into(), 409, "inbox_full", Outcome::Refused),
-            (SendFailure::OtherContent.into(), 409, "other_content", Outcome::NothingDone),
-            (SendFailure::AlreadyAnswered.into(), 409, "already_answered", Outcome::AnsweredBefore),
-            (SendFailure::StreamClosed.into(), 410, "stream_closed", Outcome::NothingDone),
-            (SendFailure::Unavailable(Refusal::DiskFull).into(), 503, "disk_full", Outcome::NothingDone),
-            (Failure::Unknown.into(), 504, "unknown", Outcome::Unknown),
+            (Problem::from(ErrorCode::NotRegistered), 404, "not_registered", Outcome::NothingDone),
+            (ErrorCode::EpochMismatch { current: Epoch(7) }.into(), 409, "epoch_mismatch", Outcome::NothingDone),
+            (ErrorCode::TooManyProducers { quota: 1 }.into(), 429, "too_many_producers", Outcome::NothingDone),
+            (ErrorCode::NoLeader.into(), 503, "no_leader", Outcome::NothingDone),
+            (ErrorCode::DiskFull.into(), 503, "disk_full", Outcome::NothingDone),
+            (RequestError::Send(SendRejection::NoSuchClient).into(), 404, "no_such_client", Outcome::Rejected),
+            (RequestError::Send(SendRejection::InboxFull).into(), 409, "inbox_full", Outcome::Rejected),
+            (SendFailure::ContentMismatch.into(), 409, "content_mismatch", Outcome::NothingDone),
+            (SendFailure::AlreadyConfirmed.into(), 409, "already_confirmed", Outcome::AnsweredBefore),
+            (SendFailure::ProducerClosed.into(), 410, "producer_closed", Outcome::NothingDone),
+            (SendFailure::Unavailable(ErrorCode::DiskFull).into(), 503, "disk_full", Outcome::NothingDone),
+            (RequestError::Unknown.into(), 504, "unknown", Outcome::Unknown),
         ] {
             assert_eq!(of(problem), (status, code.to_owned(), outcome));
         }
-        assert_eq!(Problem::from(SendFailure::Gap { expected: Number(3) }).expected, Some(3));
-        assert_eq!(Problem::from(Refusal::EpochMoved { current: Epoch(7) }).epoch, Some(7));
+        assert_eq!(Problem::from(SendFailure::Gap { expected: Sequence(3) }).expected, Some(3));
+        assert_eq!(Problem::from(ErrorCode::EpochMismatch { current: Epoch(7) }).epoch, Some(7));
     }
 
     #[test]
-    fn an_error_that_repeats_a_body_does_not_repeat_all_of_it() {
+    fn long_detail_is_truncated() {
         let unknown = format!("unknown field `{}`", "ü".repeat(1 << 20));
         let detail = Problem::invalid(&unknown).detail;
         assert!(unknown.starts_with(&*detail) && detail.len() < 4 << 10);

@@ -1,51 +1,36 @@
-//! A query's parameters, each of its type. Pure.
+//! Typed query parameters.
 
 use std::time::Duration;
 
 use crate::route::percent_decoded;
 use restante_proto::limits;
-use restante_proto::{BadName, Epoch, Id, Name, Position, RegistrationId};
+use restante_proto::{BadName, Epoch, Id, Name, Offset, RegistrationId};
 
-/// Largest whole number that is taken: many languages have none that is larger.
-pub(super) const WHOLE_MAX: u64 = i64::MAX as u64;
+/// The largest integer accepted. Many languages have no unsigned 64-bit type.
+pub(super) const INTEGER_MAX: u64 = i64::MAX as u64;
 
-/// Rows in one answer, if nobody says how many.
-const PAGE: usize = 100;
+/// The default for `limit`.
+const PAGE_SIZE_DEFAULT: usize = 100;
 
-/// A query that is not understood.
+/// An invalid query string.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadQuery {
-    /// A parameter is missing.
-    #[error("the query needs `{0}`")]
+pub(super) enum QueryError {
+    #[error("query parameter `{0}` is required")]
     Missing(&'static str),
-    /// A parameter comes twice.
-    #[error("the query has `{0}` twice")]
-    Twice(&'static str),
-    /// A parameter is not what it should be.
-    #[error("the query's `{name}` is no {what}")]
-    Value {
-        /// Which.
-        name: &'static str,
-        /// What it should be.
-        what: &'static str,
-    },
-    /// A name that cannot be.
-    #[error("the query's `{name}`: {why}")]
-    Name {
-        /// Which.
-        name: &'static str,
-        /// What is wrong.
-        why: BadName,
-    },
+    #[error("query parameter `{0}` appears more than once")]
+    Duplicate(&'static str),
+    #[error("query parameter `{name}` must be {what}")]
+    Value { name: &'static str, what: &'static str },
+    #[error("query parameter `{name}`: {why}")]
+    Name { name: &'static str, why: BadName },
 }
 
-/// The parameters of a query, decoded. Those that nobody asks for are passed over.
+/// The decoded parameters of a query string. Unknown parameters are ignored.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads a query.
-    pub fn read(query: Option<&str>) -> Self {
+    pub fn parse(query: Option<&str>) -> Self {
         let parts = query.unwrap_or_default().split('&').filter(|part| !part.is_empty());
         let decoded = |text: &str| percent_decoded(&text.replace('+', " "));
         let pair = |part: &str| {
@@ -55,93 +40,86 @@ impl Query {
         Self(parts.map(pair).collect())
     }
 
-    /// A parameter as text.
-    pub fn text(&self, name: &'static str) -> Result<Option<&str>, BadQuery> {
+    pub fn text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {
         let mut values = self.0.iter().filter(|(known, _)| known == name).map(|(_, value)| value.as_str());
         let first = values.next();
-        if values.next().is_some() { Err(BadQuery::Twice(name)) } else { Ok(first) }
+        if values.next().is_some() { Err(QueryError::Duplicate(name)) } else { Ok(first) }
     }
 
-    /// A parameter as a client's or a server's name.
-    pub fn name(&self, name: &'static str) -> Result<Option<Name>, BadQuery> {
-        let read = |text: &str| Name::new(text).map_err(|why| BadQuery::Name { name, why });
+    pub fn name(&self, name: &'static str) -> Result<Option<Name>, QueryError> {
+        let read = |text: &str| Name::new(text).map_err(|reason| QueryError::Name { name, why: reason });
         self.text(name)?.map(read).transpose()
     }
 
-    /// The same, of one that is needed.
-    pub fn needed_name(&self, name: &'static str) -> Result<Name, BadQuery> {
-        self.name(name)?.ok_or(BadQuery::Missing(name))
+    pub fn required_name(&self, name: &'static str) -> Result<Name, QueryError> {
+        self.name(name)?.ok_or(QueryError::Missing(name))
     }
 
-    /// A parameter as a whole number.
-    pub fn whole(&self, name: &'static str) -> Result<Option<u64>, BadQuery> {
+    pub fn integer(&self, name: &'static str) -> Result<Option<u64>, QueryError> {
         let read = |text: &str| {
-            // `+5` would be one, too.
+            // `parse` alone would accept `+5`.
             let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            let number = text.parse().ok().filter(|number| digits && *number <= WHOLE_MAX);
-            number.ok_or(BadQuery::Value { name, what: "whole number" })
+            let number = text.parse().ok().filter(|number| digits && *number <= INTEGER_MAX);
+            number.ok_or(QueryError::Value { name, what: "a non-negative integer" })
         };
         self.text(name)?.map(read).transpose()
     }
 
-    /// A parameter as a number from 1 to `most`.
-    pub fn count(&self, name: &'static str, most: usize) -> Result<Option<usize>, BadQuery> {
-        match self.whole(name)?.map(usize::try_from) {
+    /// Returns an integer between 1 and `max`.
+    pub fn count(&self, name: &'static str, max: usize) -> Result<Option<usize>, QueryError> {
+        match self.integer(name)?.map(usize::try_from) {
             None => Ok(None),
-            Some(Ok(count)) if (1..=most).contains(&count) => Ok(Some(count)),
-            Some(_) => Err(BadQuery::Value { name, what: "number within its bounds: see /v1/docs" }),
+            Some(Ok(count)) if (1..=max).contains(&count) => Ok(Some(count)),
+            Some(_) => Err(QueryError::Value { name, what: "within the bounds listed at /v1/docs" }),
         }
     }
 
-    /// `limit`: how many rows one answer lists.
-    pub fn limit(&self) -> Result<usize, BadQuery> {
-        Ok(self.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(PAGE))
+    /// Returns the page size.
+    pub fn limit(&self) -> Result<usize, QueryError> {
+        Ok(self.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(PAGE_SIZE_DEFAULT))
     }
 
-    /// A parameter as yes or no.
-    pub fn flag(&self, name: &'static str) -> Result<bool, BadQuery> {
+    pub fn flag(&self, name: &'static str) -> Result<bool, QueryError> {
         match self.text(name)? {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(_) => Err(BadQuery::Value { name, what: "`true` or `false`" }),
+            Some(_) => Err(QueryError::Value { name, what: "`true` or `false`" }),
         }
     }
 
-    /// A parameter as one of two words.
-    pub fn choice(&self, name: &'static str, words: [&'static str; 2]) -> Result<Option<&'static str>, BadQuery> {
+    /// Returns a parameter that must be one of `words`.
+    pub fn choice(&self, name: &'static str, words: [&'static str; 2]) -> Result<Option<&'static str>, QueryError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let known = words.into_iter().find(|word| *word == text);
-        known.map(Some).ok_or(BadQuery::Value { name, what: "word that is known here: see /v1/docs" })
+        known.map(Some).ok_or(QueryError::Value { name, what: "one of the values listed at /v1/docs" })
     }
 
-    /// `wait`, in seconds.
-    pub fn wait(&self) -> Result<Duration, BadQuery> {
-        let most = limits::HTTP_WAIT_MAX.as_secs_f64();
-        let bad = BadQuery::Value { name: "wait", what: "number of seconds from 0 to 60" };
+    /// Returns `wait`, which is given in seconds.
+    pub fn wait(&self) -> Result<Duration, QueryError> {
+        let max = limits::HTTP_WAIT_MAX.as_secs_f64();
+        let invalid = QueryError::Value { name: "wait", what: "a number of seconds between 0 and 60" };
         let Some(text) = self.text("wait")? else { return Ok(Duration::ZERO) };
-        let seconds = text.parse::<f64>().ok().filter(|seconds| (0.0..=most).contains(seconds)).ok_or(bad)?;
+        let seconds = text.parse::<f64>().ok().filter(|seconds| (0.0..=max).contains(seconds)).ok_or(invalid)?;
         Ok(Duration::from_secs_f64(seconds))
     }
 
-    /// `after`: a position.
-    pub fn after(&self) -> Result<Position, BadQuery> {
-        Ok(Position(self.whole("after")?.unwrap_or(0)))
+    pub fn after(&self) -> Result<Offset, QueryError> {
+        Ok(Offset(self.integer("after")?.unwrap_or(0)))
     }
 
-    /// `registration`: the one that positions were seen in.
-    pub fn registration(&self) -> Result<Option<RegistrationId>, BadQuery> {
-        Ok(self.whole("registration")?.map(Id))
+    pub fn registration(&self) -> Result<Option<RegistrationId>, QueryError> {
+        Ok(self.integer("registration")?.map(Id))
     }
 
-    /// `reader`: a registration and an epoch of it, as `REGISTRATION:EPOCH`.
-    pub fn reader(&self) -> Result<Option<(RegistrationId, Epoch)>, BadQuery> {
-        let bad = BadQuery::Value { name: "reader", what: "registration and epoch, as in `reader=65536:1`" };
-        let Some(text) = self.text("reader")? else { return Ok(None) };
-        let whole = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-        let (registration, epoch) = text.split_once(':').ok_or(bad.clone())?;
-        match (whole(registration), whole(epoch)) {
+    /// Returns `consumer`, which is given as `REGISTRATION:EPOCH`.
+    pub fn consumer(&self) -> Result<Option<(RegistrationId, Epoch)>, QueryError> {
+        let invalid = QueryError::Value { name: "consumer", what: "`REGISTRATION:EPOCH`, such as `65536:1`" };
+        let Some(text) = self.text("consumer")? else { return Ok(None) };
+        let integer = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+        let (registration, epoch) = text.split_once(':').ok_or(invalid.clone())?;
+        match (integer(registration), integer(epoch)) {
             (Some(registration), Some(epoch)) => Ok(Some((Id(registration), Epoch(epoch)))),
-            _ => Err(bad),
+            _ => Err(invalid),
         }
     }
 }
@@ -152,23 +130,23 @@ mod tests {
 
     #[test]
     fn parameters_have_types_and_bounds() {
-        let query = |text: &str| Query::read(Some(text));
-        assert_eq!(query("from=a%2Eb&x=1").needed_name("from").unwrap().as_str(), "a.b");
-        assert_eq!(query("").needed_name("from"), Err(BadQuery::Missing("from")));
-        assert!(matches!(query("from=a+b").name("from"), Err(BadQuery::Name { .. })));
-        assert_eq!(query("after=1&after=2").after(), Err(BadQuery::Twice("after")));
-        for bad in ["limit=0", "limit=1001", "limit=", "limit=-1", "limit=%2B1", "limit=1.0"] {
-            assert!(query(bad).count("limit", 1000).is_err(), "{bad}");
+        let query = |text: &str| Query::parse(Some(text));
+        assert_eq!(query("from=a%2Eb&x=1").required_name("from").unwrap().as_str(), "a.b");
+        assert_eq!(query("").required_name("from"), Err(QueryError::Missing("from")));
+        assert!(matches!(query("from=a+b").name("from"), Err(QueryError::Name { .. })));
+        assert_eq!(query("after=1&after=2").after(), Err(QueryError::Duplicate("after")));
+        for invalid in ["limit=0", "limit=1001", "limit=", "limit=-1", "limit=%2B1", "limit=1.0"] {
+            assert!(query(invalid).count("limit", 1000).is_err(), "{invalid}");
         }
         assert_eq!(query("limit=1000").count("limit", 1000), Ok(Some(1000)));
-        for bad in ["wait=-1", "wait=61", "wait=NaN", "wait="] {
-            assert!(query(bad).wait().is_err(), "{bad}");
+        for invalid in ["wait=-1", "wait=61", "wait=NaN", "wait="] {
+            assert!(query(invalid).wait().is_err(), "{invalid}");
         }
         assert_eq!(query("wait=0.5").wait(), Ok(Duration::from_millis(500)));
-        for bad in ["reader=2", "reader=2:", "reader=a:1", "reader=%2B2:1"] {
-            assert!(query(bad).reader().is_err(), "{bad}");
+        for invalid in ["consumer=2", "consumer=2:", "consumer=a:1", "consumer=%2B2:1"] {
+            assert!(query(invalid).consumer().is_err(), "{invalid}");
         }
-        assert_eq!(query("reader=2:1").reader(), Ok(Some((Id(2), Epoch(1)))));
+        assert_eq!(query("consumer=2:1").consumer(), Ok(Some((Id(2), Epoch(1)))));
         assert_eq!((query("local=true").flag("local"), query("").flag("local")), (Ok(true), Ok(false)));
         assert!(query("local=yes").flag("local").is_err());
     }

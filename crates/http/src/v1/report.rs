@@ -1,125 +1,124 @@
-//! What a server tells of itself, as JSON.
+//! The JSON types of `/v1/status` and `/v1/events`.
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use restante_broker::Counts;
+use restante_broker::Usage;
 use restante_broker::metrics::Metrics;
 use restante_proto::client;
 
-/// The cluster as the answering server sees it, and what that server counts since it started.
+/// The responding server's view of the cluster, and its counters.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Status {
-    /// The server that answers.
+    /// The responding server's name.
     pub server: String,
-    /// Its version.
+    /// Its software version.
     #[schema(value_type = String)]
     pub version: &'static str,
-    /// The cluster's id, once it is founded.
+    /// The cluster id, or null before bootstrap.
     pub cluster: Option<String>,
-    /// What the server is: `leader`, `follower`, `candidate`, `learner`, `joining`, `founding`, `starting`, `stopping`.
+    /// `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`.
     pub role: String,
-    /// Who leads, if somebody is known to and heard of.
+    /// The leader, if the server has heard from one recently.
     pub leader: Option<String>,
-    /// Raft's term.
+    /// The Raft term.
     pub term: u64,
-    /// Whether the server serves clients.
-    pub serves: bool,
+    /// Whether the server accepts client requests.
+    pub ready: bool,
     /// Index of the last entry in its log.
     pub last_index: u64,
     /// Index of the last committed entry.
     pub committed_index: u64,
-    /// Index of the last entry that it has applied.
+    /// Index of the last applied entry.
     pub applied_index: u64,
-    /// Index that its last checkpoint covers.
+    /// Index covered by the last checkpoint.
     pub checkpoint_index: u64,
-    /// The cluster's clock, in milliseconds.
+    /// Cluster time in milliseconds.
     pub time: u64,
-    /// Registered clients.
+    /// Number of registered clients.
     pub clients: u64,
-    /// Messages that wait.
-    pub waiting: u64,
-    /// Bytes that wait.
-    pub waiting_bytes: u64,
-    /// Clients that it serves through sessions.
+    /// Number of unacked messages.
+    pub backlog: u64,
+    /// Size of the unacked messages in bytes.
+    pub backlog_bytes: u64,
+    /// Number of native sessions on this server.
     pub sessions: u64,
-    /// Bytes of its log on disk.
+    /// Size of the WAL in bytes.
     pub log_bytes: u64,
-    /// Its disk, where it could be looked at.
+    /// The state of its disk, if it was checked.
     pub disk: Option<Disk>,
-    /// The servers of the cluster, names ascending.
+    /// The cluster's servers, in name order.
     pub servers: Vec<Server>,
-    /// What is wrong, a sentence each.
+    /// Current problems, one sentence each.
     pub problems: Vec<String>,
-    /// What it counts.
-    pub counts: Counted,
+    /// Counters since the server started.
+    pub counts: Counters,
 }
 
-/// A server's disk.
+/// The state of a server's disk.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Disk {
     /// `good`, `full`, `hangs` or `damaged`.
     #[schema(value_type = String)]
     pub condition: &'static str,
-    /// Bytes that can still be written.
+    /// Free space in bytes.
     pub free_bytes: Option<u64>,
-    /// Bytes of the checkpoint.
+    /// Size of the checkpoint in bytes.
     pub checkpoint_bytes: u64,
-    /// How often damaged data was set aside and is still there.
-    pub set_aside: usize,
+    /// Number of quarantined copies of damaged data on the disk.
+    pub quarantined: usize,
 }
 
-/// A server as another one knows it.
+/// A server, as seen by the responding server.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Server {
-    /// Its name.
+    /// The server's name.
     pub name: String,
-    /// Where it is reached, `host:port`.
+    /// Its address, as `host:port`.
     pub address: String,
-    /// Whether it votes.
+    /// Whether it is a voter.
     pub voter: bool,
-    /// Whether the answering server reached or heard it lately. Followers hear the leader only.
+    /// Whether the responding server was recently in contact with it. Followers only hear from the leader.
     pub reachable: bool,
-    /// Entries that it lacks, as the leader knows it.
+    /// How many log entries it is behind. Known only to the leader.
     pub lag: Option<u64>,
-    /// Whether an operator drained it.
+    /// Whether it is drained.
     pub drained: bool,
-    /// What is known about not reaching it.
+    /// Why it is unreachable, if known.
     pub problem: Option<String>,
-    /// Bytes that the answering server has sent to it.
+    /// Bytes sent to it by the responding server.
     pub sent_bytes: u64,
-    /// Bytes that the answering server has received from it, over connections that it opened itself.
+    /// Bytes received from it on connections that the responding server opened.
     pub received_bytes: u64,
 }
 
-/// What a server counts since it started.
+/// A server's counters since it started.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Counted {
-    /// Milliseconds since it started.
+pub struct Counters {
+    /// Uptime in milliseconds.
     pub uptime_ms: u64,
-    /// Sends that came in there and were accepted.
+    /// Sends received by this server and accepted.
     pub accepted: u64,
-    /// Sends that came in there and were refused.
-    pub refused: u64,
-    /// Messages that it handed to readers.
+    /// Sends received by this server and rejected.
+    pub rejected: u64,
+    /// Messages delivered to consumers.
     pub delivered: u64,
-    /// Messages that readers who attached there acknowledged.
-    pub acknowledged: u64,
-    /// Elections that it has seen decided.
+    /// Messages acked by consumers attached to this server.
+    pub acked: u64,
+    /// Completed elections observed.
     pub elections: u64,
-    /// Connections that are open, those of other servers among them.
+    /// Open connections, including those from other servers.
     pub connections: usize,
-    /// Bytes received over connections that others opened.
+    /// Bytes received on inbound connections.
     pub received_bytes: u64,
-    /// Bytes sent over connections that others opened.
+    /// Bytes sent on inbound connections.
     pub sent_bytes: u64,
 }
 
 impl Status {
-    /// Of what a server knows and counts.
-    pub fn new(status: client::Status, counts: &Counts, metrics: &Metrics) -> Self {
+    pub fn new(status: client::Status, counts: &Usage, metrics: &Metrics) -> Self {
         let links = metrics.traffic.opened();
-        let server = |row: client::ServerRow| {
+        let server = |row: client::ServerInfo| {
             let link = links.iter().find(|(address, _)| *address == row.server.address).map(|(_, bytes)| bytes);
             Server {
                 name: row.server.name.to_string(),
@@ -137,7 +136,7 @@ impl Status {
             condition: disk.condition.name(),
             free_bytes: disk.free_bytes,
             checkpoint_bytes: disk.checkpoint_bytes,
-            set_aside: disk.quarantine.len(),
+            quarantined: disk.quarantine.len(),
         });
         Self {
             server: status.server.to_string(),
@@ -146,26 +145,26 @@ impl Status {
             role: status.role,
             leader: status.leader.map(|leader| leader.to_string()),
             term: status.term,
-            serves: status.serves,
+            ready: status.ready,
             last_index: status.last_index,
             committed_index: status.committed_index,
             applied_index: status.applied_index,
             checkpoint_index: status.checkpoint_index,
             time: status.time.0,
             clients: status.clients,
-            waiting: status.waiting,
-            waiting_bytes: counts.totals.waiting_bytes,
+            backlog: status.backlog,
+            backlog_bytes: counts.totals.backlog_bytes,
             sessions: status.sessions,
             log_bytes: status.log_bytes,
             disk,
             servers: status.servers.into_iter().map(server).collect(),
             problems: status.problems,
-            counts: Counted {
+            counts: Counters {
                 uptime_ms: counts.uptime.as_millis() as u64,
                 accepted: metrics.accepted.get(),
-                refused: metrics.refused.get(),
+                rejected: metrics.rejected.get(),
                 delivered: metrics.delivered.get(),
-                acknowledged: metrics.acknowledged.get(),
+                acked: metrics.acked.get(),
                 elections: metrics.elections.get(),
                 connections: counts.connections,
                 received_bytes: metrics.traffic.accepted().received(),
@@ -175,15 +174,15 @@ impl Status {
     }
 }
 
-/// A message on its way through a server, for those who watch. A few a second are told at most.
+/// A sampled message passing through a server. At most a few are reported per second.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Passing {
+pub struct TrafficSample {
     /// The sender.
     pub from: String,
     /// The recipient.
     pub to: String,
-    /// The recipient's home server.
-    pub home: String,
-    /// Bytes, about.
+    /// The recipient's assigned server.
+    pub server: String,
+    /// Approximate size in bytes.
     pub bytes: usize,
 }

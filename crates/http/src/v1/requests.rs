@@ -1,72 +1,77 @@
-//! Requests and replies.
+//! Request/reply.
 
 use std::time::Duration;
 
 use hyper::StatusCode;
 use rand::Rng as _;
 
-use super::model::{Message, MessageSchema, Sending};
+use super::model::{Message, MessageSchema, SendRequest};
 use super::problem::{Outcome, Problem};
 use super::query::Query;
 use super::reply::Reply;
-use crate::intake::Room;
-use restante_broker::{Asked, Visit, request_headers};
+use crate::intake::BufferPermit;
+use restante_broker::{RequestOutcome, Session, request_headers};
 use restante_proto::command::reply_name;
 use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
 
-/// How long a reply is waited for, if nobody says how long.
-const DEADLINE: Duration = Duration::from_secs(10);
+/// The default for `wait`.
+const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Sends a message that asks for a reply, and waits for it. A request to nobody fails at once.
+/// Sends a request and waits for its reply. Fails at once if the recipient is not registered.
 ///
-/// The message has the headers `reply-to`, `correlation-id` and `deadline-ms`. Whoever answers sends a message to the client that
-/// `reply-to` names, with the same `correlation-id` among its headers: `restante reply` does, and so does any program.
+/// The message carries the headers `reply-to`, `correlation-id` and `deadline-ms`. To reply, send a message to the
+/// client named in `reply-to` with the same `correlation-id`, as `restante reply` does.
 #[utoipa::path(
     post, path = "/v1/requests", tag = "messages", operation_id = "request",
-    params(("wait" = Option<u32>, Query, description = "The deadline in seconds; 10 if it is not given.", minimum = 0, maximum = 60)),
+    params(("wait" = Option<u32>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60)),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
         (status = 200, description = "The reply.", body = Message),
-        (status = 400, description = "The body is not understood.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`: the sender; `no_such_client`: the recipient.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`inbox_full`; `not_one_client`: a request goes to one.", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`: unknown recipient.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`inbox_full`; `not_one_client`: `to` must be a single client.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "The body is of another type.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_streams`, `too_many_clients`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Not now: `Retry-After` says when to ask again.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "`no_reply`: none came in time, and the request may still be answered; or nobody knows whether it was sent.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_producers`, `too_many_clients`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "`no_reply`: the request was sent but not answered in time; `unknown`: it may or may not have \
+             been sent.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn request(
-    visit: &Visit,
+    visit: &Session,
     query: &Query,
-    sending: Sending,
-    (body, room): (Vec<u8>, Room),
+    sending: SendRequest,
+    (body, permit): (Vec<u8>, BufferPermit),
 ) -> Result<Reply, Problem> {
     let from = sending.from()?;
-    let deadline = match query.whole("wait")? {
-        None => DEADLINE,
+    let deadline = match query.integer("wait")? {
+        None => REPLY_TIMEOUT_DEFAULT,
         Some(_) => query.wait()?,
     };
     let until = runtime::now() + deadline;
     let replies = reply_name(&from, runtime::rng().next_u64()).map_err(Problem::invalid)?;
     let outgoing = sending.outgoing_with(request_headers(&replies, deadline))?;
     if !matches!(outgoing.to, Recipients::Client(_)) {
-        return Err(Problem::new(StatusCode::CONFLICT, "not_one_client", "a request goes to one client"));
+        return Err(Problem::new(
+            StatusCode::CONFLICT,
+            "not_one_client",
+            "a request must be addressed to exactly one client",
+        ));
     }
     let sent = visit.request(&from, &replies, &outgoing).await;
     let inbox = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
-    // It may wait for long, and others are not to wait for its room.
-    drop((sending, outgoing, body, room));
-    let silence = match inbox.reply(until).await {
-        Asked::Replied(delivery, content, room) => {
-            return Ok(Reply::json(StatusCode::OK, &Message::new(&delivery, &content)).holding(room));
+    // Release the request's buffer budget before the wait, which can be long.
+    drop((sending, outgoing, body, permit));
+    let cause = match inbox.reply(until).await {
+        RequestOutcome::Replied(delivery, content, permit) => {
+            return Ok(Reply::json(StatusCode::OK, &Message::new(&delivery, &content)).with_permit(permit));
         }
-        Asked::NoReply => format!("no reply came within {deadline:?}"),
-        Asked::Left => "this server could not wait for the reply any longer".to_owned(),
+        RequestOutcome::NoReply => format!("no reply within {deadline:?}"),
+        RequestOutcome::Interrupted => "the server stopped waiting for the reply".to_owned(),
     };
-    let detail = format!("{silence}; the request was sent, and may still be answered");
+    let detail = format!("{cause}; the request was sent and may still be processed");
     let problem = Problem::new(StatusCode::GATEWAY_TIMEOUT, "no_reply", detail);
     Err(Problem { outcome: Outcome::Unknown, ..problem })
 }

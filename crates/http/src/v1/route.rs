@@ -1,11 +1,10 @@
-//! What a request of `/v1` asks for, by its method and path. Pure.
+//! The routes of `/v1`.
 
 use super::problem::Problem;
-use super::query::WHOLE_MAX;
+use super::query::INTEGER_MAX;
 use crate::route::percent_decoded;
-use restante_proto::{Id, Name, Number, Position, StreamId};
+use restante_proto::{Id, Name, Offset, ProducerId, Sequence};
 
-/// What a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
     OpenApi,
@@ -22,37 +21,34 @@ pub(super) enum Route {
     Inbox(Name),
     InboxEvents(Name),
     InboxSocket(Name),
-    Message(Name, Position),
-    Acknowledge(Name),
+    Message(Name, Offset),
+    Ack(Name),
     Attach(Name),
     Detach(Name),
-    OpenStream,
-    Stream(StreamId),
-    CloseStream(StreamId),
-    Put(StreamId, Number),
-    Receipts(StreamId),
-    Channels,
-    CreateChannel,
-    DeleteChannel(Name),
-    Members(Name),
+    OpenProducer,
+    Producer(ProducerId),
+    CloseProducer(ProducerId),
+    Put(ProducerId, Sequence),
+    Receipts(ProducerId),
+    Topics,
+    CreateTopic,
+    DeleteTopic(Name),
+    Subscribers(Name),
     Join(Name, Name),
     Leave(Name, Name),
-    Enlisted(Name),
+    Subscriptions(Name),
     Subscribe(Name, String),
     Unsubscribe(Name, String),
     InboxSettings(Name),
     SetInbox(Name),
-    History(Name),
+    Retained(Name),
     Presence,
     PresenceEvents,
 }
 
-/// A request that asks for nothing there is.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadRoute {
-    /// What is wrong with the path.
     Path(Problem),
-    /// The path takes these methods.
     Method(&'static str),
 }
 
@@ -63,7 +59,6 @@ impl From<Problem> for BadRoute {
 }
 
 impl Route {
-    /// Reads a method, and a path behind `/v1/`.
     pub fn parse(method: &str, path: &str) -> Result<Self, BadRoute> {
         let method = if method == "HEAD" { "GET" } else { method };
         let parts: Vec<String> = path.split('/').map(percent_decoded).collect();
@@ -93,57 +88,57 @@ impl Route {
                 "PUT" => Ok(Self::SetInbox(client(name)?)),
                 _ => Err(BadRoute::Method("GET, HEAD, PUT")),
             },
-            ["clients", name, "inbox", "history"] => get(Self::History(client(name)?)),
+            ["clients", name, "inbox", "retained"] => get(Self::Retained(client(name)?)),
             ["presence"] => get(Self::Presence),
             ["presence", "events"] => get(Self::PresenceEvents),
-            ["clients", name, "inbox", "acknowledgements"] => post(Self::Acknowledge(client(name)?)),
-            ["clients", name, "inbox", "reader"] => match method {
+            ["clients", name, "inbox", "acks"] => post(Self::Ack(client(name)?)),
+            ["clients", name, "inbox", "consumer"] => match method {
                 "POST" => Ok(Self::Attach(client(name)?)),
                 "DELETE" => Ok(Self::Detach(client(name)?)),
                 _ => Err(BadRoute::Method("POST, DELETE")),
             },
-            ["clients", name, "messages", position] => {
-                get(Self::Message(client(name)?, Position(number(position, "position")?)))
+            ["clients", name, "messages", offset] => {
+                get(Self::Message(client(name)?, Offset(number(offset, "offset")?)))
             }
             ["messages"] => post(Self::Send),
             ["messages", "batch"] => post(Self::SendBatch),
             ["requests"] => post(Self::Request),
-            ["streams"] => post(Self::OpenStream),
-            ["streams", stream] => {
-                let stream = Id(number(stream, "stream")?);
+            ["producers"] => post(Self::OpenProducer),
+            ["producers", producer] => {
+                let producer = Id(number(producer, "producer")?);
                 match method {
-                    "GET" => Ok(Self::Stream(stream)),
-                    "DELETE" => Ok(Self::CloseStream(stream)),
+                    "GET" => Ok(Self::Producer(producer)),
+                    "DELETE" => Ok(Self::CloseProducer(producer)),
                     _ => Err(BadRoute::Method("GET, HEAD, DELETE")),
                 }
             }
-            ["streams", stream, "receipts"] => get(Self::Receipts(Id(number(stream, "stream")?))),
-            ["channels"] => match method {
-                "GET" => Ok(Self::Channels),
-                "POST" => Ok(Self::CreateChannel),
+            ["producers", producer, "receipts"] => get(Self::Receipts(Id(number(producer, "producer")?))),
+            ["topics"] => match method {
+                "GET" => Ok(Self::Topics),
+                "POST" => Ok(Self::CreateTopic),
                 _ => Err(BadRoute::Method("GET, HEAD, POST")),
             },
-            ["channels", channel] => match method {
-                "DELETE" => Ok(Self::DeleteChannel(client(channel)?)),
+            ["topics", topic] => match method {
+                "DELETE" => Ok(Self::DeleteTopic(client(topic)?)),
                 _ => Err(BadRoute::Method("DELETE")),
             },
-            ["channels", channel, "members"] => get(Self::Members(client(channel)?)),
-            ["channels", channel, "members", name] => match method {
-                "PUT" => Ok(Self::Join(client(channel)?, client(name)?)),
-                "DELETE" => Ok(Self::Leave(client(channel)?, client(name)?)),
+            ["topics", topic, "subscribers"] => get(Self::Subscribers(client(topic)?)),
+            ["topics", topic, "subscribers", name] => match method {
+                "PUT" => Ok(Self::Join(client(topic)?, client(name)?)),
+                "DELETE" => Ok(Self::Leave(client(topic)?, client(name)?)),
                 _ => Err(BadRoute::Method("PUT, DELETE")),
             },
-            ["clients", name, "subscriptions"] => get(Self::Enlisted(client(name)?)),
-            ["clients", name, "subscriptions", pattern] => match method {
-                "PUT" => Ok(Self::Subscribe(client(name)?, pattern.to_owned())),
-                "DELETE" => Ok(Self::Unsubscribe(client(name)?, pattern.to_owned())),
+            ["clients", name, "subscriptions"] => get(Self::Subscriptions(client(name)?)),
+            ["clients", name, "subscriptions", filter] => match method {
+                "PUT" => Ok(Self::Subscribe(client(name)?, filter.to_owned())),
+                "DELETE" => Ok(Self::Unsubscribe(client(name)?, filter.to_owned())),
                 _ => Err(BadRoute::Method("PUT, DELETE")),
             },
-            ["streams", stream, at] => {
-                let (stream, at) = (Id(number(stream, "stream")?), Number(number(at, "number of a send")?));
+            ["producers", producer, at] => {
+                let (producer, at) = (Id(number(producer, "producer")?), Sequence(number(at, "number of a send")?));
                 match method {
-                    _ if at == Number(0) => Err(Problem::invalid("sends are numbered from 1").into()),
-                    "PUT" => Ok(Self::Put(stream, at)),
+                    _ if at == Sequence(0) => Err(Problem::invalid("sequences start at 1").into()),
+                    "PUT" => Ok(Self::Put(producer, at)),
                     _ => Err(BadRoute::Method("PUT")),
                 }
             }
@@ -153,13 +148,13 @@ impl Route {
 }
 
 fn client(part: &str) -> Result<Name, Problem> {
-    Name::new(part).map_err(|why| Problem { status: 404, title: "Not Found", ..Problem::invalid(why) })
+    Name::new(part).map_err(|reason| Problem { status: 404, title: "Not Found", ..Problem::invalid(reason) })
 }
 
 fn number(part: &str, what: &str) -> Result<u64, Problem> {
     let digits = !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let number = part.parse().ok().filter(|number| digits && *number <= WHOLE_MAX);
-    number.ok_or_else(|| Problem::invalid(format!("{:?} is no {what}", part.chars().take(80).collect::<String>())))
+    let sequence = part.parse().ok().filter(|sequence| digits && *sequence <= INTEGER_MAX);
+    sequence.ok_or_else(|| Problem::invalid(format!("{:?} is no {what}", part.chars().take(80).collect::<String>())))
 }
 
 #[cfg(test)]
@@ -175,22 +170,22 @@ mod tests {
             ("POST", "clients", Route::Register),
             ("DELETE", "clients/a%2Eb", Route::Deregister(name("a.b"))),
             ("GET", "clients/bob/inbox/events", Route::InboxEvents(name("bob"))),
-            ("GET", "clients/bob/messages/7", Route::Message(name("bob"), Position(7))),
-            ("PUT", "streams/7/1", Route::Put(Id(7), Number(1))),
-            ("GET", "streams/7/receipts", Route::Receipts(Id(7))),
-            ("PUT", "channels/orders.new/members/bob", Route::Join(name("orders.new"), name("bob"))),
+            ("GET", "clients/bob/messages/7", Route::Message(name("bob"), Offset(7))),
+            ("PUT", "producers/7/1", Route::Put(Id(7), Sequence(1))),
+            ("GET", "producers/7/receipts", Route::Receipts(Id(7))),
+            ("PUT", "topics/orders.new/subscribers/bob", Route::Join(name("orders.new"), name("bob"))),
             ("DELETE", "clients/bob/subscriptions/orders.%3E", Route::Unsubscribe(name("bob"), "orders.>".to_owned())),
         ] {
             assert_eq!(Route::parse(method, path), Ok(route), "{method} {path}");
         }
         assert_eq!(Route::parse("PATCH", "clients"), Err(BadRoute::Method("GET, HEAD, POST")));
-        assert_eq!(Route::parse("GET", "streams/7/1"), Err(BadRoute::Method("PUT")));
+        assert_eq!(Route::parse("GET", "producers/7/1"), Err(BadRoute::Method("PUT")));
         for (method, path, status) in [
             ("PUT", "nothing", 404),
             ("GET", "clients/no name", 404),
             ("PUT", "clients/bob/x", 404),
-            ("PUT", "streams/+7/1", 400),
-            ("PUT", "streams/7/0", 400),
+            ("PUT", "producers/+7/1", 400),
+            ("PUT", "producers/7/0", 400),
             ("PUT", "status/", 404),
         ] {
             let Err(BadRoute::Path(problem)) = Route::parse(method, path) else { panic!("{path} is a path") };

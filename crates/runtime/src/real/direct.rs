@@ -1,7 +1,7 @@
-//! Appending past the system's cache (`O_DIRECT`), as the logs of TigerBeetle and Redpanda do.
+//! Appends with `O_DIRECT`.
 //!
-//! What is synced at once and hardly ever read has no use for the cache. To find pages for it, clear them and write
-//! them back took a tenth of the processor time of a loaded cluster.
+//! The WAL is synced immediately and rarely read, so the page cache does not help it. Managing those pages cost about a
+//! tenth of a loaded cluster's CPU time.
 
 use std::io;
 use std::ops::Range;
@@ -11,95 +11,96 @@ use std::os::unix::fs::FileExt as _;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 
-use super::{RealFile, on};
+use super::{RealFile, path_error};
 use crate::File;
 
-/// Only whole blocks are written, as the cache would: of less, a disk has to read the rest first.
-const BLOCK: usize = 4096;
-/// So many bytes are written at once, at most.
-const PIECE: usize = 1 << 20;
+/// Writes are whole blocks of this size, to avoid read-modify-write cycles on the device.
+const BLOCK_BYTES: usize = 4096;
+/// Maximum size of one direct write.
+const BUFFER_BYTES: usize = 1 << 20;
 
-/// See [`File::appender`]. All but writing is done the usual way.
+/// The handle returned by [`File::appender`]. Only writes are direct.
 #[derive(Debug)]
 pub(super) struct DirectFile {
-    usual: RealFile,
+    buffered: RealFile,
     direct: std::fs::File,
-    last: Mutex<Piece>,
+    last: Mutex<WriteBuffer>,
 }
 
-/// What was written last. The next write begins in it, as a rule.
+/// The most recent write. The next one usually starts in its last block.
 #[derive(Debug)]
-struct Piece {
-    /// Its bytes, from the first address on that is a multiple of [`BLOCK`].
+struct WriteBuffer {
+    /// The data, starting at the first address aligned to [`BLOCK_BYTES`].
     memory: Vec<u8>,
-    /// Where in the file they are.
-    place: Range<u64>,
+    /// The file range that `memory` holds.
+    range: Range<u64>,
 }
 
 impl DirectFile {
-    /// Opens the same file once more, by its descriptor: it may have another name by now.
-    pub(super) fn of(file: &RealFile) -> io::Result<Self> {
-        // Some file systems take the flag and then go through the cache, at a higher cost. They name no alignment.
+    /// Reopens a file for direct I/O through its descriptor, since it may have been renamed.
+    pub(super) fn reopen(file: &RealFile) -> io::Result<Self> {
+        // Some file systems accept `O_DIRECT` but still use the cache, at extra cost. They report no alignment.
         let stat = rustix::fs::statx(&file.file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN | StatxFlags::SIZE)?;
-        let fits = |alignment: u32| (1..=BLOCK as u32).contains(&alignment);
-        if !fits(stat.stx_dio_offset_align) || !fits(stat.stx_dio_mem_align) || stat.stx_size % BLOCK as u64 != 0 {
+        let fits = |alignment: u32| (1..=BLOCK_BYTES as u32).contains(&alignment);
+        if !fits(stat.stx_dio_offset_align) || !fits(stat.stx_dio_mem_align) || stat.stx_size % BLOCK_BYTES as u64 != 0
+        {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        // Whoever may only read it gains no more by this.
+        // Keep the access mode, so that a read-only handle stays read-only.
         let access = rustix::fs::fcntl_getfl(&file.file)? & OFlags::RWMODE;
         let same = format!("/proc/self/fd/{}", file.file.as_raw_fd());
         Ok(Self {
-            usual: RealFile { file: file.file.try_clone()?, path: file.path.clone() },
+            buffered: RealFile { file: file.file.try_clone()?, path: file.path.clone() },
             direct: rustix::fs::open(same, access | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?.into(),
-            last: Mutex::new(Piece { memory: vec![0; PIECE + BLOCK], place: 0..0 }),
+            last: Mutex::new(WriteBuffer { memory: vec![0; BUFFER_BYTES + BLOCK_BYTES], range: 0..0 }),
         })
     }
 }
 
 impl File for DirectFile {
     fn len(&self) -> io::Result<u64> {
-        self.usual.len()
+        self.buffered.len()
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.usual.read_at(offset, buffer)
+        self.buffered.read_at(offset, buffer)
     }
 
     fn write_at(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
-        let Piece { memory, place } = &mut *self.last.lock();
-        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK;
-        let memory = &mut memory[aligned..][..PIECE];
+        let WriteBuffer { memory, range } = &mut *self.last.lock();
+        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        let memory = &mut memory[aligned..][..BUFFER_BYTES];
         while !bytes.is_empty() {
-            let before = (offset % BLOCK as u64) as usize;
+            let before = (offset % BLOCK_BYTES as u64) as usize;
             let start = offset - before as u64;
-            // Nothing is known of it if this fails.
-            let known = std::mem::take(place);
-            if known.contains(&start) {
-                let at = (start - known.start) as usize;
+            // Invalidate the buffer first, in case the write fails.
+            let cached = std::mem::take(range);
+            if cached.contains(&start) {
+                let at = (start - cached.start) as usize;
                 memory.copy_within(at..at + before, 0);
             } else {
-                self.usual.read_at(start, &mut memory[..before])?;
+                self.buffered.read_at(start, &mut memory[..before])?;
             }
-            let (piece, rest) = bytes.split_at(bytes.len().min(PIECE - before));
+            let (piece, rest) = bytes.split_at(bytes.len().min(BUFFER_BYTES - before));
             let end = before + piece.len();
-            let blocks = &mut memory[..end.next_multiple_of(BLOCK)];
+            let blocks = &mut memory[..end.next_multiple_of(BLOCK_BYTES)];
             blocks[before..end].copy_from_slice(piece);
             blocks[end..].fill(0);
-            self.direct.write_all_at(blocks, start).map_err(|error| on(error, "write", &self.usual.path))?;
-            *place = start..start + blocks.len() as u64;
+            self.direct.write_all_at(blocks, start).map_err(|error| path_error(error, "write", &self.buffered.path))?;
+            *range = start..start + blocks.len() as u64;
             (offset, bytes) = (offset + piece.len() as u64, rest);
         }
         Ok(())
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.last.lock().place = 0..0;
-        self.usual.set_len(bytes)
+        self.last.lock().range = 0..0;
+        self.buffered.set_len(bytes)
     }
 
-    /// The device has a cache of its own, and the file system has to note which blocks were written.
+    /// Direct writes still need a sync, for the device's cache and the file system's metadata.
     fn sync(&self) -> io::Result<()> {
-        self.usual.sync()
+        self.buffered.sync()
     }
 }
 
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
     use crate::{Disk as _, OpenMode, RealDisk};
 
-    /// A file of zeros behind a few bytes, and its appender, unless the file system has no direct writes.
+    /// A zero-filled file with a short prefix, and its appender. `None` if direct I/O is unsupported.
     fn file_of(bytes: usize) -> Option<(Arc<dyn File>, Arc<dyn File>)> {
         let directory = tempfile::tempdir().unwrap();
         let file = RealDisk::new(directory.path()).unwrap().open("a", OpenMode::CreateNew).unwrap();
@@ -129,32 +130,36 @@ mod tests {
     }
 
     fn length() -> impl Strategy<Value = usize> {
-        prop_oneof![1..2 * BLOCK, (1..20_usize).prop_map(|sectors| sectors * 512), PIECE - BLOCK..PIECE + BLOCK]
+        prop_oneof![
+            1..2 * BLOCK_BYTES,
+            (1..20_usize).prop_map(|sectors| sectors * 512),
+            BUFFER_BYTES - BLOCK_BYTES..BUFFER_BYTES + BLOCK_BYTES
+        ]
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// As the log does it: with zeros ahead, and some taken back.
+        /// Writes like the WAL: with zero padding ahead, and occasional rollbacks.
         #[test]
-        fn what_is_appended_is_read_the_usual_way(
+        fn direct_writes_are_visible_to_buffered_reads(
             writes in prop::collection::vec((length(), prop_oneof![Just(0), length()], prop::bool::weighted(0.2)), 1..6),
         ) {
-            let mut expected = vec![0; 8 * PIECE];
+            let mut expected = vec![0; 8 * BUFFER_BYTES];
             let Some((file, appender)) = file_of(expected.len()) else { return Ok(()) };
             expected[..5].copy_from_slice(b"there");
             let mut at = 5;
-            for (bytes, ahead, is_taken_back) in writes {
-                let mut written: Vec<u8> = (at..at + bytes).map(|place| (1 + place % 251) as u8).collect();
+            for (bytes, ahead, is_rolled_back) in writes {
+                let mut written: Vec<u8> = (at..at + bytes).map(|range| (1 + range % 251) as u8).collect();
                 written.resize(bytes + ahead, 0);
                 appender.write_at(at as u64, &written).unwrap();
-                if is_taken_back {
+                if is_rolled_back {
                     appender.write_at(at as u64, &vec![0; written.len()]).unwrap();
                 } else {
                     expected[at..][..written.len()].copy_from_slice(&written);
                     at += bytes;
                 }
-                // Which also puts all of it into the cache, before the next write.
+                // This read also loads the whole file into the page cache before the next direct write.
                 let mut found = vec![1; expected.len()];
                 file.read_at(0, &mut found).unwrap();
                 prop_assert!(found == expected, "after {bytes} bytes up to {at}");
@@ -164,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_meanwhile_finds_all_that_was_written() {
+    fn concurrent_reads_see_completed_writes() {
         const SECTORS: usize = 400;
         let Some((file, appender)) = file_of(2 * SECTORS * 512) else { return };
         let written = AtomicUsize::new(1);
@@ -185,13 +190,13 @@ mod tests {
     }
 
     #[test]
-    fn neither_what_is_only_read_nor_what_would_grow_is_written_directly() {
+    fn no_direct_writes_to_read_only_or_unaligned_files() {
         let directory = tempfile::tempdir().unwrap();
         let file = RealDisk::new(directory.path()).unwrap().open("a", OpenMode::CreateNew).unwrap();
         file.allocate(512).unwrap();
         assert!(file.appender().is_none());
-        file.allocate(BLOCK as u64).unwrap();
+        file.allocate(BLOCK_BYTES as u64).unwrap();
         let file = RealDisk::read_only(directory.path()).unwrap().open("a", OpenMode::Existing).unwrap();
-        assert!(file.appender().unwrap_or(file).write_at(0, &[1; BLOCK]).is_err());
+        assert!(file.appender().unwrap_or(file).write_at(0, &[1; BLOCK_BYTES]).is_err());
     }
 }

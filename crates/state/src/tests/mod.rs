@@ -1,4 +1,4 @@
-//! Rules of the post office as a whole, one test each. The parts' own rules are tested beside them.
+//! Tests of the whole state machine. Each component's own rules are tested in its module.
 
 mod apart;
 mod checkpoints;
@@ -9,20 +9,20 @@ use bytes::{Bytes, BytesMut};
 use super::*;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::{Epoch, Id, Nonce, Number, Origin, Position, RegistrationId, StreamId};
+use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, RequestId, Sequence};
 
-const ORIGIN: Origin = Origin { incarnation: 1, boot: 1 };
+const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 
-/// A post office and the log that is written for it.
+/// A state machine with a batch counter and a clock for building its entries.
 #[derive(Default)]
-struct Log {
-    office: PostOffice,
+struct Fixture {
+    state: StateMachine,
     sequence: u64,
     time: u64,
 }
 
-impl Log {
-    /// Applies one entry with one batch of these commands; what it brought about, the batch's own verdict aside.
+impl Fixture {
+    /// Applies `commands` as one entry and returns their effects.
     fn run(&mut self, commands: &[(Command<'_>, &[u8])]) -> Vec<Effect<'static>> {
         let mut frames = BytesMut::new();
         commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
@@ -35,9 +35,9 @@ impl Log {
         let mut effects = self.entry(&[batch]);
         assert_eq!(
             effects.remove(0),
-            Effect::Batch { origin: ORIGIN, sequence: self.sequence, verdict: BatchVerdict::Applied }
+            Effect::Batch { origin: ORIGIN, sequence: self.sequence, outcome: BatchOutcome::Applied }
         );
-        // Those are held against the model, and what they are about is told besides.
+        // Presence events are covered by the model test.
         effects.retain(|effect| !matches!(effect, Effect::Presence(_)));
         effects
     }
@@ -45,46 +45,46 @@ impl Log {
     fn entry(&mut self, batches: &[Batch]) -> Vec<Effect<'static>> {
         let mut effects = Vec::new();
         let entry = encode_entry(Time(self.time), batches);
-        let index = self.office.applied() + 1;
-        self.office.apply_entry(index, &entry, &mut |effect| effects.push(owned(&effect))).expect("a good entry");
+        let index = self.state.applied() + 1;
+        self.state.apply_entry(index, &entry, &mut |effect| effects.push(owned(&effect))).expect("a good entry");
         effects
     }
 
-    /// Applies one command and gives its answer.
-    fn ask(&mut self, command: Command<'_>) -> Answer {
+    /// Applies one command and returns its response.
+    fn request(&mut self, command: Command<'_>) -> Response {
         let answers: Vec<_> = self
             .run(&[(command, b"")])
             .into_iter()
             .filter_map(|effect| match effect {
-                Effect::Answered { answer, .. } => Some(answer),
+                Effect::Responded { response: answer, .. } => Some(answer),
                 _ => None,
             })
             .collect();
-        let [answer] = <[Answer; 1]>::try_from(answers).expect("one answer");
+        let [answer] = <[Response; 1]>::try_from(answers).expect("one answer");
         answer
     }
 
     fn register(&mut self, name: &str) -> RegistrationId {
-        match self.ask(register(1, name)) {
-            Answer::Registered { registration } => registration,
+        match self.request(register(1, name)) {
+            Response::Registered { registration } => registration,
             other => panic!("{other:?}"),
         }
     }
 
-    fn open(&mut self, nonce: Nonce, name: &str) -> StreamId {
-        match self.ask(Command::OpenStream { nonce, name }) {
-            Answer::StreamOpened { stream, .. } => stream,
+    fn open(&mut self, request_id: RequestId, name: &str) -> ProducerId {
+        match self.request(Command::OpenProducer { request_id, name }) {
+            Response::ProducerOpened { producer, .. } => producer,
             other => panic!("{other:?}"),
         }
     }
 
-    fn send(&mut self, stream: StreamId, number: u64, to: &str, content: &[u8]) -> Vec<Effect<'static>> {
-        self.run(&[(send(stream, number, 0, to), content)])
+    fn send(&mut self, producer: ProducerId, sequence: u64, to: &str, content: &[u8]) -> Vec<Effect<'static>> {
+        self.run(&[(send(producer, sequence, 0, to), content)])
     }
 
-    fn waiting(&self, registration: RegistrationId) -> Vec<(u64, bool)> {
-        let waiting = self.office.waiting(registration, Position(0), usize::MAX, usize::MAX);
-        waiting.iter().map(|w| (w.delivery.position.0, w.delivery.redelivered)).collect()
+    fn backlog(&self, registration: RegistrationId) -> Vec<(u64, bool)> {
+        let backlog = self.state.backlog(registration, Offset(0), usize::MAX, usize::MAX);
+        backlog.iter().map(|w| (w.delivery.offset.0, w.delivery.redelivered)).collect()
     }
 }
 
@@ -92,39 +92,43 @@ fn batch(origin: Origin, sequence: u64, frames: Bytes, commands: u32) -> Batch {
     Batch { header: BatchHeader { origin, sequence, bytes: frames.len() as u32, commands }, frames }
 }
 
-fn register(nonce: Nonce, name: &str) -> Command<'_> {
-    Command::Register { nonce, name, home: "home" }
+fn register(request_id: RequestId, name: &str) -> Command<'_> {
+    Command::Register { request_id, name, server: "home" }
 }
 
-fn send(stream: StreamId, number: u64, confirmed: u64, to: &str) -> Command<'_> {
-    Command::Send { stream, number: Number(number), confirmed: Number(confirmed), to }
+fn send(producer: ProducerId, sequence: u64, confirmed: u64, to: &str) -> Command<'_> {
+    Command::Send { producer, sequence: Sequence(sequence), confirmed: Sequence(confirmed), to }
 }
 
-fn attach(nonce: Nonce, name: &str, expected: u64, window: u32) -> Command<'_> {
-    Command::Attach { nonce, name, home: "home", expected: Epoch(expected), resumes: None, window }
+fn attach(request_id: RequestId, name: &str, expected: u64, prefetch: u32) -> Command<'_> {
+    Command::Attach { request_id, name, server: "home", expected: Epoch(expected), resumes: None, prefetch }
 }
 
-fn acknowledge(registration: RegistrationId, epoch: u64, up_to: u64, ranges: &[(u64, u64)]) -> Command<'static> {
-    let ranges = ranges.iter().map(|(a, b)| (Position(*a), Position(*b))).collect();
-    Command::Acknowledge { registration, epoch: Epoch(epoch), up_to: Position(up_to), ranges }
+fn ack(registration: RegistrationId, epoch: u64, up_to: u64, ranges: &[(u64, u64)]) -> Command<'static> {
+    let ranges = ranges.iter().map(|(a, b)| (Offset(*a), Offset(*b))).collect();
+    Command::Ack { registration, epoch: Epoch(epoch), up_to: Offset(up_to), ranges }
 }
 
-/// The same effect, with nothing borrowed.
+/// Converts an effect to one that borrows nothing.
 fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
-        Effect::Batch { origin, sequence, verdict } => Effect::Batch { origin, sequence, verdict },
-        // Whether it is a repeat is held against the model.
-        Effect::Sent { origin, stream, number, result, .. } => {
-            Effect::Sent { origin, stream, number, result, repeated: false }
+        Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
+        // The `duplicate` flag is covered by the model test.
+        Effect::Sent { origin, producer, sequence: number, result, .. } => {
+            Effect::Sent { origin, producer, sequence: number, result, duplicate: false }
         }
-        Effect::Answered { origin, nonce, answer } => Effect::Answered { origin, nonce, answer },
-        Effect::Arrived { registration, position } => Effect::Arrived { registration, position },
-        Effect::Acknowledged { registration, epoch, up_to } => Effect::Acknowledged { registration, epoch, up_to },
+        Effect::Responded { origin, request_id, response: answer } => {
+            Effect::Responded { origin, request_id, response: answer }
+        }
+        Effect::Appended { registration, offset } => Effect::Appended { registration, offset },
+        Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
-        Effect::Left { registration, epoch, home } => Effect::Left { registration, epoch, home },
-        Effect::StreamClosed { stream } => Effect::StreamClosed { stream },
-        Effect::Withdrawn { registration, position, dropped } => Effect::Withdrawn { registration, position, dropped },
-        Effect::Delivered { stream, sequence, number, fate } => Effect::Delivered { stream, sequence, number, fate },
+        Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
+        Effect::ProducerClosed { producer } => Effect::ProducerClosed { producer },
+        Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
+        Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome } => {
+            Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome }
+        }
         Effect::Presence(event) => Effect::Presence(event),
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
     }

@@ -4,26 +4,26 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::blocks::Blocks;
+use super::blocks::ChecksummedFile;
 use super::error::Detached;
 
-/// A file that redb lives in, until it is detached.
+/// A redb backend that can be detached from its file.
 ///
-/// redb writes when its database is dropped. A process that dies, real or simulated, writes nothing: so a database
-/// that was not closed on purpose is detached first, and what redb then wants to write fails.
+/// redb writes when its database is dropped, but a crashed process, real or simulated, writes nothing. A database that
+/// was not closed explicitly is therefore detached first, so that those writes fail.
 #[derive(Debug)]
 pub struct Backend {
-    blocks: Arc<Blocks>,
+    blocks: Arc<ChecksummedFile>,
     detached: Arc<AtomicBool>,
 }
 
 impl Backend {
-    /// Over a file; `detached` becomes true when it is to be left alone.
-    pub fn new(blocks: Arc<Blocks>, detached: Arc<AtomicBool>) -> Self {
+    /// Creates a backend whose operations fail once `detached` is set.
+    pub fn new(blocks: Arc<ChecksummedFile>, detached: Arc<AtomicBool>) -> Self {
         Self { blocks, detached }
     }
 
-    fn attached(&self) -> io::Result<()> {
+    fn check_attached(&self) -> io::Result<()> {
         if self.detached.load(Ordering::SeqCst) {
             return Err(io::Error::other(Detached));
         }
@@ -33,30 +33,30 @@ impl Backend {
 
 impl redb::StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        self.attached()?;
+        self.check_attached()?;
         self.blocks.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.attached()?;
+        self.check_attached()?;
         let read = self.blocks.read(offset, out);
-        // Whoever has the file now may have written to it meanwhile, which looks like damage from here.
-        self.attached()?;
+        // Check again: the file's new owner may have written during the read, which would look like damage.
+        self.check_attached()?;
         read
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.attached()?;
+        self.check_attached()?;
         self.blocks.set_len(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.attached()?;
+        self.check_attached()?;
         self.blocks.sync()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.attached()?;
+        self.check_attached()?;
         self.blocks.write(offset, data)
     }
 }

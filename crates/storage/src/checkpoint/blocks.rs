@@ -1,9 +1,8 @@
-//! A file that knows what it was given.
+//! Detects changes to a file while it is open, using in-memory block checksums.
 //!
-//! redb verifies its pages when a file is opened, and trusts them from then on. So the checksum of every block is kept
-//! in memory (4 bytes for 4 KiB) from the first time that it is read or written, and compared each time it is read
-//! again: by redb, to which a changed page could make a key disappear without a word, and by the scrub, which reads
-//! blocks that redb has in its cache or has no use for now.
+//! redb verifies its pages on open and trusts them afterwards, so a corrupted page could silently drop a key. This
+//! module records a checksum (4 bytes per 4 KiB) when a block is first read or written and compares it on every later
+//! read. The scrubber uses the same checksums for blocks that redb has cached or does not currently need.
 
 use std::io;
 use std::sync::Arc;
@@ -14,27 +13,27 @@ use parking_lot::RwLock;
 
 use restante_runtime::File;
 
-/// What has one checksum.
+/// The size of a checksummed block.
 pub const BLOCK_BYTES: u64 = 4096;
 const BLOCK: usize = BLOCK_BYTES as usize;
 
-/// See the module.
+/// A file whose blocks are verified on every read.
 #[derive(Debug)]
-pub struct Blocks {
+pub struct ChecksummedFile {
     file: Arc<dyn File>,
-    /// Of each block, if it is known. Locked while a block is read or written, so that the two agree.
-    sums: RwLock<Vec<Option<u32>>>,
-    /// A block was needed that is not as it was.
+    /// The checksum of each block seen so far. Locked during I/O so that data and checksum agree.
+    checksums: RwLock<Vec<Option<u32>>>,
+    /// A read or partial write hit a checksum mismatch.
     damaged: AtomicBool,
 }
 
-impl Blocks {
-    /// Of `file`, of which nothing is known yet.
+impl ChecksummedFile {
+    /// Wraps `file`, with no checksums recorded yet.
     pub fn new(file: Arc<dyn File>) -> Self {
-        Self { file, sums: RwLock::default(), damaged: AtomicBool::new(false) }
+        Self { file, checksums: RwLock::default(), damaged: AtomicBool::new(false) }
     }
 
-    /// The file's length.
+    /// Returns the file's length in bytes.
     pub fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -44,53 +43,53 @@ impl Blocks {
         self.file.sync()
     }
 
-    /// See [`File::read_at`].
+    /// Like [`File::read_at`], verifying every whole block.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] if a block is not as it was; the disk's.
+    /// [`io::ErrorKind::InvalidData`] on a checksum mismatch, or any other I/O error.
     pub fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let mut news = Vec::new();
+        let mut unseen = Vec::new();
         {
-            let sums = self.sums.read();
+            let checksums = self.checksums.read();
             self.file.read_at(offset, out)?;
             for (number, bytes) in whole_blocks(offset, out) {
                 let sum = crc32c(bytes);
-                match known(&sums, number) {
-                    Some(before) if before != sum => return Err(self.needed(number)),
+                match checksum_of(&checksums, number) {
+                    Some(before) if before != sum => return Err(self.mark_damaged(number)),
                     Some(_) => {}
-                    None => news.push((number, sum)),
+                    None => unseen.push((number, sum)),
                 }
             }
         }
-        if !news.is_empty() {
-            let mut sums = self.sums.write();
-            for (number, sum) in news {
-                // One that was written meanwhile is known by now, and another one.
-                if known(&sums, number).is_none() {
-                    learn(&mut sums, number, Some(sum));
+        if !unseen.is_empty() {
+            let mut checksums = self.checksums.write();
+            for (number, sum) in unseen {
+                // Keep a checksum recorded by a concurrent write, which is newer.
+                if checksum_of(&checksums, number).is_none() {
+                    set_checksum(&mut checksums, number, Some(sum));
                 }
             }
         }
         Ok(())
     }
 
-    /// See [`File::write_at`].
+    /// Like [`File::write_at`], updating the checksums.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] if a block that is overwritten in part is not as it was; the disk's.
+    /// [`io::ErrorKind::InvalidData`] if a partly overwritten block is corrupt, or any other I/O error.
     pub fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut sums = self.sums.write();
+        let mut checksums = self.checksums.write();
         let mut after = Vec::new();
         let end = offset + data.len() as u64;
         for number in offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let start = number * BLOCK_BYTES;
             let sum = if start >= offset && start + BLOCK_BYTES <= end {
                 Some(crc32c(&data[(start - offset) as usize..][..BLOCK]))
-            } else if let Some(before) = known(&sums, number) {
+            } else if let Some(before) = checksum_of(&checksums, number) {
                 let mut block = vec![0; BLOCK];
                 self.file.read_at(start, &mut block)?;
                 if crc32c(&block) != before {
-                    return Err(self.needed(number));
+                    return Err(self.mark_damaged(number));
                 }
                 let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES));
                 block[(from - start) as usize..(to - start) as usize]
@@ -103,110 +102,110 @@ impl Blocks {
         }
         let written = self.file.write_at(offset, data);
         for (number, sum) in after {
-            learn(&mut sums, number, sum.filter(|_| written.is_ok()));
+            set_checksum(&mut checksums, number, sum.filter(|_| written.is_ok()));
         }
         written
     }
 
-    fn needed(&self, number: u64) -> io::Error {
+    fn mark_damaged(&self, number: u64) -> io::Error {
         self.damaged.store(true, Ordering::Relaxed);
-        changed(number)
+        mismatch_error(number)
     }
 
-    /// Whether a block was read or changed in part that is not as it was. What the scrub finds does not count.
+    /// Returns whether a read or write hit a checksum mismatch. Scrub findings do not count.
     pub fn is_damaged(&self) -> bool {
         self.damaged.load(Ordering::Relaxed)
     }
 
     /// See [`File::set_len`].
     pub fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let mut sums = self.sums.write();
-        // What is cut off and grown again is zeros.
-        sums.truncate((bytes / BLOCK_BYTES) as usize);
+        let mut checksums = self.checksums.write();
+        // Drop the checksums of truncated blocks, which read as zeros if the file grows again.
+        checksums.truncate((bytes / BLOCK_BYTES) as usize);
         self.file.set_len(bytes)
     }
 
-    /// Reads block `number` once, so that it is known.
+    /// Reads block `number` to record its checksum.
     ///
     /// # Errors
-    /// As [`Blocks::read`].
-    pub fn learn(&self, number: u64) -> io::Result<()> {
+    /// As for [`Self::read`].
+    pub fn record_block(&self, number: u64) -> io::Result<()> {
         if self.len()? >= (number + 1) * BLOCK_BYTES {
             self.read(number * BLOCK_BYTES, &mut vec![0; BLOCK])?;
         }
         Ok(())
     }
 
-    /// Reads the known ones of so many blocks from `number` on, from the medium, and compares them. Gives the next
-    /// block, `None` behind the last one.
+    /// Verifies up to `blocks` blocks starting at `number`, bypassing the page cache. Returns the next block, or `None`
+    /// at the end.
     ///
     /// # Errors
-    /// As [`Blocks::read`].
+    /// As for [`Self::read`].
     pub fn scrub(&self, number: u64, blocks: u64) -> io::Result<Option<u64>> {
-        let sums = self.sums.read();
-        let end = (number + blocks).min(sums.len() as u64);
+        let checksums = self.checksums.read();
+        let end = (number + blocks).min(checksums.len() as u64);
         if number >= end {
             return Ok(None);
         }
-        self.file.forget(number * BLOCK_BYTES, (end - number) * BLOCK_BYTES);
+        self.file.evict_cache(number * BLOCK_BYTES, (end - number) * BLOCK_BYTES);
         let mut block = vec![0; BLOCK];
         for number in number..end {
-            if let Some(before) = known(&sums, number) {
+            if let Some(before) = checksum_of(&checksums, number) {
                 match self.file.read_at(number * BLOCK_BYTES, &mut block) {
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(changed(number)),
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(mismatch_error(number)),
                     read => read?,
                 }
                 if crc32c(&block) != before {
-                    return Err(changed(number));
+                    return Err(mismatch_error(number));
                 }
             }
         }
-        Ok((end < sums.len() as u64).then_some(end))
+        Ok((end < checksums.len() as u64).then_some(end))
     }
 }
 
-fn known(sums: &[Option<u32>], number: u64) -> Option<u32> {
-    sums.get(number as usize).copied().flatten()
+fn checksum_of(checksums: &[Option<u32>], number: u64) -> Option<u32> {
+    checksums.get(number as usize).copied().flatten()
 }
 
-fn learn(sums: &mut Vec<Option<u32>>, number: u64, sum: Option<u32>) {
+fn set_checksum(checksums: &mut Vec<Option<u32>>, number: u64, sum: Option<u32>) {
     let at = number as usize;
-    if sums.len() <= at {
-        sums.resize(at + 1, None);
+    if checksums.len() <= at {
+        checksums.resize(at + 1, None);
     }
-    sums[at] = sum;
+    checksums[at] = sum;
 }
 
-/// The blocks that lie whole in `bytes`, which are at `offset`.
+/// Returns the complete blocks within `bytes`, which starts at file offset `offset`.
 fn whole_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let first = offset.div_ceil(BLOCK_BYTES);
     let skipped = ((first * BLOCK_BYTES - offset) as usize).min(bytes.len());
     (first..).zip(bytes[skipped..].chunks_exact(BLOCK))
 }
 
-fn changed(number: u64) -> io::Error {
-    let text = format!("the block at {} is not as it was written", number * BLOCK_BYTES);
+fn mismatch_error(number: u64) -> io::Error {
+    let text = format!("checksum mismatch in the block at byte {}", number * BLOCK_BYTES);
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Dice, FaultDisk};
+    use crate::testing::{FaultDisk, SplitMix64};
     use restante_runtime::{Disk, OpenMode};
 
     #[test]
-    fn whatever_is_written_and_read_every_changed_byte_of_it_is_found_and_nothing_else() {
+    fn detects_every_changed_byte_without_false_positives() {
         let disk = FaultDisk::new();
         let file = disk.open("x", OpenMode::Create).unwrap();
-        let blocks = Blocks::new(file.clone());
-        let mut dice = Dice(3);
+        let blocks = ChecksummedFile::new(file.clone());
+        let mut rng = SplitMix64(3);
         blocks.set_len(10 * BLOCK_BYTES).unwrap();
         blocks.read(0, &mut [0; 10 * BLOCK]).unwrap();
         for _ in 0..500 {
-            let offset = dice.below(9 * BLOCK_BYTES);
-            let length = dice.below((10 * BLOCK_BYTES - offset).min(3 * BLOCK_BYTES));
-            let data: Vec<u8> = (0..length).map(|_| dice.next() as u8).collect();
+            let offset = rng.below(9 * BLOCK_BYTES);
+            let length = rng.below((10 * BLOCK_BYTES - offset).min(3 * BLOCK_BYTES));
+            let data: Vec<u8> = (0..length).map(|_| rng.next() as u8).collect();
             blocks.write(offset, &data).unwrap();
             let mut back = vec![0; length as usize];
             blocks.read(offset, &mut back).unwrap();
@@ -232,7 +231,7 @@ mod tests {
             blocks.scrub(0, 10).unwrap();
         }
         file.set_len(9 * BLOCK_BYTES + 1).unwrap();
-        assert!(blocks.scrub(0, 10).is_err(), "it has become shorter");
+        assert!(blocks.scrub(0, 10).is_err(), "the file was truncated");
         blocks.set_len(4 * BLOCK_BYTES).unwrap();
         blocks.scrub(0, 10).unwrap();
     }

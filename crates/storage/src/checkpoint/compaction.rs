@@ -1,24 +1,25 @@
-//! Giving room back to the disk.
+//! Returns unused checkpoint space to the file system.
 //!
-//! redb keeps what a file has grown to: of a backlog that was drained the empty pages stay, and if it was as large as the disk, there is
-//! room for nothing else. So a file that is mostly empty is written anew.
+//! redb keeps the free pages left by a drained backlog, which can fill the disk. A mostly empty file is therefore
+//! rewritten.
 
 use bytes::Bytes;
 
 use super::{Checkpoint, StorageError};
 use restante_proto::records::Change;
 
-/// So many bytes of records are written at once.
-const PART: u64 = 1 << 20;
+/// Bytes of records written per transaction.
+const WRITE_BATCH_BYTES: u64 = 1 << 20;
 
 impl Checkpoint {
-    /// Writes all records into a new file, which becomes the checkpoint, unless they are more than `most` bytes, or `goes_on` says no
-    /// on the way. Says whether it did. Nobody may flush meanwhile, or take in a snapshot. Readers of the file before go on reading that.
-    /// Blocks.
+    /// Copies all records to a new file that replaces the checkpoint. Returns `false` and changes nothing if the
+    /// records exceed `max_bytes` or `should_continue` returns `false`. Blocks.
+    ///
+    /// The caller must prevent concurrent flushes and snapshot transfers. Existing readers keep the old file.
     ///
     /// # Errors
-    /// Damage; the disk's, also that there is no room for both files: then all is as it was.
-    pub fn compact(&self, most: u64, goes_on: &dyn Fn() -> bool) -> Result<bool, StorageError> {
+    /// Fails on damage or an I/O error. If both files do not fit on the disk, the checkpoint is unchanged.
+    pub fn compact(&self, max_bytes: u64, should_continue: &dyn Fn() -> bool) -> Result<bool, StorageError> {
         let reader = self.snapshot()?;
         let Some(meta) = reader.meta()? else { return Ok(false) };
         let mut writer = self.snapshot_writer()?;
@@ -27,21 +28,21 @@ impl Checkpoint {
             let (key, value): (Vec<u8>, Bytes) = record?;
             bytes += (key.len() + value.len()) as u64;
             part_bytes += (key.len() + value.len()) as u64;
-            let is_full = part_bytes > PART;
-            if bytes > most || (is_full && !goes_on()) {
+            let is_full = part_bytes > WRITE_BATCH_BYTES;
+            if bytes > max_bytes || (is_full && !should_continue()) {
                 drop(writer);
                 self.remove_unfinished()?;
                 return Ok(false);
             }
             part.push(Change::Put { key, head: Vec::new(), content: value });
             if is_full {
-                self.inner.check_room(&part)?;
+                self.inner.check_space(&part)?;
                 writer.put(&part)?;
                 part.clear();
                 part_bytes = 0;
             }
         }
-        self.inner.check_room(&part)?;
+        self.inner.check_space(&part)?;
         writer.put(&part)?;
         writer.complete(&meta)?;
         Ok(true)

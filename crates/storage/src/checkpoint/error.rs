@@ -1,59 +1,62 @@
-//! What can go wrong with a checkpoint, and how redb's errors and panics become that.
+//! Checkpoint errors, and their conversion from redb's errors and panics.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// redb is to leave its file alone.
+/// The error that a detached backend returns to redb.
 #[derive(Debug, thiserror::Error)]
 #[error("the checkpoint was replaced or closed")]
 pub(super) struct Detached;
 
-/// Why a checkpoint cannot be read or written.
+/// An error while reading or writing a checkpoint.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// What is there is not what was written.
-    #[error("the checkpoint is damaged{}: {why}. Set the data aside and join anew", at(.key.as_deref()))]
+    /// The stored data differs from what was written.
+    #[error("the checkpoint is damaged{}: {why}. Quarantine the data directory and rejoin the cluster", key_suffix(.key.as_deref()))]
     Damaged {
-        /// The key whose value it is, if it is one value.
+        /// The affected key, if the damage is in a single value.
         key: Option<Vec<u8>>,
-        /// What was found.
+        /// The check that failed.
         why: String,
     },
-    /// It was written by a newer version.
-    #[error("the checkpoint was made by a newer version (format {found}; this one knows {known}): upgrade this server")]
+    /// The checkpoint was written by a newer version.
+    #[error(
+        "the checkpoint was written by a newer version (format {found}, this version supports {known}); \
+         upgrade this server"
+    )]
     NewerFormat {
-        /// Its format.
+        /// The checkpoint's format version.
         found: u32,
-        /// The newest format this version knows.
+        /// The newest format version supported.
         known: u32,
     },
-    /// A snapshot's chunk is malformed, damaged, or not the one that comes next.
-    #[error("the snapshot cannot be taken over: {0}. It must be sent again from the beginning")]
+    /// A snapshot chunk is malformed, corrupt or out of order.
+    #[error("invalid snapshot: {0}. The transfer must restart")]
     BadChunk(&'static str),
-    /// Its file was given up while it was read, since a write to it had failed. Whoever wrote knows whether that was for want of
-    /// room, after which it is opened again.
-    #[error("the checkpoint's file was given up while it was read")]
-    GivenUp,
-    /// What is read of its file keeps its room until then, and the disk is short of that.
-    #[error("the checkpoint is read too slowly: it has grown meanwhile, and the disk runs out of room")]
-    TooSlow,
-    /// The disk failed.
-    #[error("the checkpoint cannot be read or written: {0}")]
+    /// The file was closed during a read because a write failed. The writer gets the cause; after a full disk, the file
+    /// is reopened.
+    #[error("the checkpoint file was closed during a read because a write failed")]
+    Detached,
+    /// A slow snapshot reader was aborted because it pinned space on a nearly full disk.
+    #[error("checkpoint read aborted: the reader is too slow and the disk is running out of space")]
+    ReaderTooSlow,
+    /// An I/O operation failed.
+    #[error("checkpoint I/O failed: {0}")]
     Io(#[from] io::Error),
 }
 
-fn at(key: Option<&[u8]>) -> String {
+fn key_suffix(key: Option<&[u8]>) -> String {
     key.map_or_else(String::new, |key| format!(" at key {}", key.escape_ascii()))
 }
 
 impl StorageError {
-    /// Damage of one value.
+    /// Creates an error for a damaged value.
     pub fn damaged(key: &[u8], why: &str) -> Self {
         Self::Damaged { key: Some(key.to_vec()), why: why.to_owned() }
     }
 
-    /// Damage of the file's own structure.
-    pub fn broken(why: impl ToString) -> Self {
+    /// Creates an error for damage to the file's structure.
+    pub fn damaged_file(why: impl ToString) -> Self {
         Self::Damaged { key: None, why: why.to_string() }
     }
 }
@@ -61,16 +64,16 @@ impl StorageError {
 impl From<redb::Error> for StorageError {
     fn from(error: redb::Error) -> Self {
         match error {
-            // redb says so of a file that is not its own, and passes on what it was told of a file that is too short.
+            // redb returns these kinds for a foreign file and for a truncated one.
             redb::Error::Io(error)
                 if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
             {
-                Self::broken(error)
+                Self::damaged_file(error)
             }
-            redb::Error::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<Detached>()) => Self::GivenUp,
+            redb::Error::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<Detached>()) => Self::Detached,
             redb::Error::Io(error) => Self::Io(error),
-            redb::Error::PreviousIo | redb::Error::DatabaseClosed => Self::GivenUp,
-            error => Self::broken(error),
+            redb::Error::PreviousIo | redb::Error::DatabaseClosed => Self::Detached,
+            error => Self::damaged_file(error),
         }
     }
 }
@@ -102,15 +105,14 @@ impl From<redb::SetDurabilityError> for StorageError {
     }
 }
 
-/// Runs something that touches redb. redb trusts its pages, so a damaged one may make it panic rather than complain:
-/// that is damage like any other, and must not take the process along.
+/// Runs `work`, converting a panic to a damage error. redb trusts its pages and may panic on a corrupt one.
 ///
 /// # Errors
-/// The work's; [`StorageError::Damaged`] if it panicked.
-pub fn contain<T>(work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+/// Returns the error of `work`, or [`StorageError::Damaged`] if it panicked.
+pub fn catch_redb_panic<T>(work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(StorageError::broken(format!("redb gave up: {}", text.unwrap_or("for an unknown reason"))))
+        Err(StorageError::damaged_file(format!("redb panicked: {}", text.unwrap_or("no message"))))
     })
 }
 

@@ -1,17 +1,10 @@
-//! The state on disk up to some log index: keys and values in redb, and one opaque meta value that says up to where.
+//! The checkpoint: the state up to some log index, as key-value records in redb plus one opaque meta value.
 //!
-//! * [`database`]: one redb file, its tables, every value with a CRC32C over its key and itself, since redb checks
-//!   none on an ordinary read.
-//! * [`snapshot`]: the way to another server.
-//! * [`compaction`]: giving room back to the disk.
-//! * [`blocks`]: the file, which notices what changes in it while it is open.
-//! * [`backend`], [`error`]: redb over [`restante_runtime::Disk`], and its errors and panics as ours.
+//! Every value has a CRC32C over its key and data, because redb verifies nothing on an ordinary read. Each flush is one
+//! redb transaction and is atomic across crashes. redb spills a large transaction to disk, so memory stays bounded.
 //!
-//! The changes of a flush are one redb transaction: there is no state between for a crash to uncover. redb writes
-//! pages out while a transaction grows beyond its cache, so a large one costs disk and not memory.
-//!
-//! A crash while redb makes a file leaves one that will not open. So every file is made under a temporary name, closed,
-//! renamed, and the directory synced; left-overs are removed at start.
+//! A crash while redb creates a file leaves it unopenable. Files are therefore created under a temporary name, closed,
+//! renamed and synced. Leftovers are removed at startup.
 
 mod backend;
 mod blocks;
@@ -44,14 +37,16 @@ use restante_runtime::Disk;
 const DIRECTORY: &str = "checkpoint";
 const PATH: &str = "checkpoint/state.redb";
 
-const BEGUN_ANEW: &str = "another snapshot was begun meanwhile";
+const SUPERSEDED: &str = "superseded by a newer snapshot";
 
 fn temporary(number: u64) -> String {
     format!("{DIRECTORY}/{number}.new")
 }
 
-/// The checkpoint of one server. A cheap clone. All calls block. When the last clone is dropped without
-/// [`Checkpoint::close`], that is as if the process had died: nothing is written, and the next start verifies more.
+/// A server's checkpoint. Cheap to clone. All methods block.
+///
+/// Dropping the last clone without [`Checkpoint::close`] behaves like a crash: nothing is written, and the next open
+/// does more verification.
 #[derive(Debug, Clone)]
 pub struct Checkpoint {
     inner: Arc<Inner>,
@@ -61,32 +56,32 @@ pub struct Checkpoint {
 struct Inner {
     disk: Arc<dyn Disk>,
     cache_bytes: usize,
-    /// `None` after an error that leaves unknown what is on disk.
+    /// `None` after an error that leaves the file's contents unknown.
     open: Mutex<Option<Arc<RedbFile>>>,
-    /// One writes at a time.
+    /// Serializes writers.
     writing: Mutex<()>,
-    temporaries: AtomicU64,
-    /// Damage that a flush met.
+    next_temporary: AtomicU64,
+    /// Damage found by a flush.
     damage: Mutex<Option<String>>,
-    /// See [`Checkpoint::end`]. Changes with `open` locked.
-    ended: AtomicBool,
-    /// See [`Checkpoint::set_short_of_room`].
-    short_of_room: AtomicBool,
+    /// Set by [`Checkpoint::release`] while `open` is locked.
+    released: AtomicBool,
+    /// See [`Checkpoint::set_low_on_space`].
+    low_on_space: AtomicBool,
 }
 
 impl Checkpoint {
-    /// Opens the checkpoint, or makes an empty one where there is none. Verifies every page of it.
+    /// Opens the checkpoint, creating an empty one if none exists, and verifies every page.
     ///
     /// # Errors
-    /// Damage, after which the caller sets the directory aside; a newer format; the disk's.
+    /// Fails on a newer format, an I/O error or damage. After damage the caller should quarantine the directory.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         Self::open_with_cache(disk, limits::CHECKPOINT_CACHE_BYTES_DEFAULT)
     }
 
-    /// The same, with so much memory for redb's pages.
+    /// Like [`Self::open`], with a page cache of `cache_bytes`.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Self::open`].
     pub fn open_with_cache(disk: Arc<dyn Disk>, cache_bytes: usize) -> Result<Self, StorageError> {
         disk.create_directory(DIRECTORY)?;
         disk.sync_directory("")?;
@@ -100,7 +95,7 @@ impl Checkpoint {
                 disk.remove(&path)?;
             }
         }
-        // What the last process renamed, it may not have lived to sync.
+        // The previous process may have crashed between a rename and its sync.
         disk.sync_directory(DIRECTORY)?;
         if !exists {
             temporaries += 1;
@@ -113,40 +108,42 @@ impl Checkpoint {
         let open = Mutex::new(Some(Arc::new(open)));
         let temporaries = AtomicU64::new(temporaries + 1);
         let (writing, damage) = (Mutex::new(()), Mutex::new(None));
-        let (ended, short_of_room) = (AtomicBool::new(false), AtomicBool::new(false));
-        let inner = Inner { disk, cache_bytes, open, writing, temporaries, damage, ended, short_of_room };
+        let (released, low_on_space) = (AtomicBool::new(false), AtomicBool::new(false));
+        let inner =
+            Inner { disk, cache_bytes, open, writing, next_temporary: temporaries, damage, released, low_on_space };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The meta value of the last flush, or of the snapshot that was taken in since.
+    /// Returns the meta value of the last flush or installed snapshot.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn meta(&self) -> Result<Option<Bytes>, StorageError> {
         self.read(View::meta)
     }
 
-    /// The value of `key`.
+    /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.read(|view| view.get(key))
     }
 
-    /// The values of several keys, as of one moment: quicker than one after the other.
+    /// Returns the values of `keys` from one consistent view. Faster than separate calls to [`Self::get`].
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn get_all(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StorageError> {
         self.read(|view| view.get_all(keys))
     }
 
-    /// Reads from the latest state. A flush that finds no room costs its readers the file, and opens it again before it is over.
+    /// Reads from the latest state. A flush that hits a full disk detaches and reopens the file, so wait for it and
+    /// retry once.
     fn read<T>(&self, work: impl Fn(&View) -> Result<T, StorageError>) -> Result<T, StorageError> {
         let read = || work(&View::new(&*self.inner.current()?)?);
         match read() {
-            Err(StorageError::GivenUp) => {
+            Err(StorageError::Detached) => {
                 drop(self.inner.writing.lock());
                 read()
             }
@@ -154,15 +151,15 @@ impl Checkpoint {
         }
     }
 
-    /// Applies `changes`, in their order, and sets the meta value: durable when it returns, and all of it or nothing.
-    /// Sorted by key it is fastest by far.
+    /// Atomically applies `changes` in order and sets the meta value. Durable on return. Much faster if `changes` is
+    /// sorted by key.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`], after which everything is as before and it can be tried again; any other
-    /// error of the disk, after which the checkpoint must be opened anew; damage.
+    /// After [`io::ErrorKind::StorageFull`] nothing has changed and the flush can be retried. After damage or any other
+    /// I/O error the checkpoint must be reopened.
     pub fn flush(&self, changes: &[Change], meta: &[u8]) -> Result<(), StorageError> {
         let _writing = self.inner.writing.lock();
-        self.inner.check_room(changes)?;
+        self.inner.check_space(changes)?;
         let open = self.inner.current()?;
         let flushed = open.apply(changes, Some(meta), true);
         if let Err(error) = &flushed {
@@ -172,10 +169,10 @@ impl Checkpoint {
         flushed
     }
 
-    /// Shows `each` all keys in order with their values, until it breaks.
+    /// Calls `each` for every record in key order until it breaks.
     ///
     /// # Errors
-    /// Damage, at the first place where it is found; the disk's.
+    /// Fails at the first damaged record or on an I/O error.
     pub fn scan(&self, each: &mut dyn FnMut(Vec<u8>, Bytes) -> ControlFlow<()>) -> Result<(), StorageError> {
         for record in self.snapshot()?.records(None)? {
             let (key, value) = record?;
@@ -186,39 +183,37 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// The checkpoint as it is now, to be read while writing goes on.
+    /// Returns a consistent reader of the current state. Writes may continue meanwhile.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn snapshot(&self) -> Result<SnapshotReader, StorageError> {
         SnapshotReader::new(&self.inner)
     }
 
-    /// Says whether the disk is about to be full. As long as it is, whoever carries away a [`SnapshotReader`]'s chunks has to be done
-    /// before the file grows for it.
-    pub fn set_short_of_room(&self, is_short: bool) {
-        self.inner.short_of_room.store(is_short, Ordering::Relaxed);
+    /// Sets whether the disk is nearly full. While it is, [`SnapshotReader::chunk`] fails for readers that make the
+    /// file grow.
+    pub fn set_low_on_space(&self, is_low: bool) {
+        self.inner.low_on_space.store(is_low, Ordering::Relaxed);
     }
 
-    /// Begins to take in another server's snapshot. It makes a file beside the checkpoint; what an earlier writer
-    /// left there is removed.
+    /// Starts receiving a snapshot into a temporary file, removing any left by an earlier writer.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on an I/O error.
     pub fn snapshot_writer(&self) -> Result<SnapshotWriter, StorageError> {
         self.remove_unfinished()?;
-        let number = self.inner.temporaries.fetch_add(1, Ordering::Relaxed);
+        let number = self.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
         SnapshotWriter::new(self.inner.clone(), number)
     }
 
-    /// Removes what a writer left that did not come to its end, and a sealed snapshot that was not installed. Nothing after
-    /// [`Checkpoint::end`].
+    /// Removes the files of unfinished or uninstalled snapshots. Does nothing after [`Checkpoint::release`].
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on an I/O error.
     pub fn remove_unfinished(&self) -> Result<(), StorageError> {
         let _open = self.inner.open.lock();
-        if self.inner.ended.load(Ordering::Relaxed) {
+        if self.inner.released.load(Ordering::Relaxed) {
             return Ok(());
         }
         for name in self.inner.disk.list(DIRECTORY)? {
@@ -229,30 +224,29 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// What was found damaged when it was needed, if anything was. Does not block: while its file is being opened again, that
-    /// one is not asked.
+    /// Returns the damage found by reads and flushes, if any. Never blocks, so it skips a file that is being reopened.
     pub fn damage(&self) -> Option<String> {
         let found = self.inner.damage.lock().clone();
         found.or_else(|| {
             let open = self.inner.open.try_lock()?.clone();
             let damaged = open.is_some_and(|open| open.blocks().is_damaged());
-            damaged.then(|| changed().to_string())
+            damaged.then(|| changed_on_disk().to_string())
         })
     }
 
-    /// Bytes of its file.
+    /// Returns the file's size in bytes.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on an I/O error.
     pub fn bytes_on_disk(&self) -> Result<u64, StorageError> {
         Ok(self.inner.current()?.blocks().len()?)
     }
 
-    /// Reads about `max_bytes` of the file from the medium, from `block` on ([`BLOCK_BYTES`] each), and compares them with what was written:
-    /// call it again with what it gives until that is `None`. Nothing is done about what is found.
+    /// Verifies about `max_bytes` of the file starting at `block` (in units of [`BLOCK_BYTES`]), bypassing the page
+    /// cache. Returns the block to continue from, or `None` at the end. Damage is only reported.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn scrub(&self, block: u64, max_bytes: u64) -> Result<Option<u64>, StorageError> {
         let open = self.inner.current()?;
         let is_gone = || {
@@ -260,31 +254,31 @@ impl Checkpoint {
             Ok::<_, io::Error>(!names.iter().any(|name| format!("{DIRECTORY}/{name}") == PATH))
         };
         if block == 0 && is_gone()? {
-            // It may just be replaced by a snapshot, which happens under this lock.
+            // A snapshot may be replacing the file, which happens under this lock.
             let _writing = self.inner.writing.lock();
             if is_gone()? {
-                return Err(StorageError::broken("its file is gone"));
+                return Err(StorageError::damaged_file("the file is missing"));
             }
         }
         match open.blocks().scrub(block, max_bytes.div_ceil(BLOCK_BYTES).max(1)) {
-            // It was opened again meanwhile, and what is written to it since looks like damage from here.
+            // The file was reopened meanwhile, so new writes look like damage. Retry this block.
             Err(_) if open.is_detached() => Ok(Some(block)),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StorageError::broken(error)),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StorageError::damaged_file(error)),
             scrubbed => Ok(scrubbed?),
         }
     }
 
-    /// Nothing takes its place any more, nor is anything beside it removed: the directory is about to belong to another one, while something
-    /// may still be at work on this one.
-    pub fn end(&self) {
+    /// Stops this checkpoint from replacing or removing files. Call it before handing the directory to a new checkpoint
+    /// while background work may still use this one.
+    pub fn release(&self) {
         let _open = self.inner.open.lock();
-        self.inner.ended.store(true, Ordering::Relaxed);
+        self.inner.released.store(true, Ordering::Relaxed);
     }
 
-    /// Closes the file so that it is found clean, if nobody else reads it.
+    /// Closes the file cleanly, unless a reader still has it open.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on an I/O error.
     pub fn close(self) -> Result<(), StorageError> {
         let _writing = self.inner.writing.lock();
         match self.inner.open.lock().take().map(Arc::try_unwrap) {
@@ -294,43 +288,48 @@ impl Checkpoint {
     }
 }
 
-/// What is known of damage that was met by somebody else.
-fn changed() -> StorageError {
-    StorageError::broken("it has changed since it was written")
+/// The error for damage that another caller detected.
+fn changed_on_disk() -> StorageError {
+    StorageError::damaged_file("the file changed after it was written")
 }
 
 impl Inner {
     fn current(&self) -> Result<Arc<RedbFile>, StorageError> {
         let open = self.open.lock().clone();
         open.ok_or_else(|| match *self.damage.lock() {
-            Some(_) => StorageError::GivenUp,
-            None => StorageError::Io(io::Error::other("the checkpoint is closed, or has failed before")),
+            Some(_) => StorageError::Detached,
+            None => StorageError::Io(io::Error::other("the checkpoint is closed or failed earlier")),
         })
     }
 
-    /// Looks for space first: finding none in the middle of a transaction costs a verification of the whole file. A
-    /// removal counts little, though it may have a page written anew: what is refused here could be what makes room.
-    fn check_room(&self, changes: &[Change]) -> Result<(), StorageError> {
-        const SLACK: u64 = 1 << 20;
+    /// Checks free space up front, because running out during a transaction forces a verification of the whole file.
+    /// Removals count for little although they may rewrite a page: rejecting them could block the flush that frees
+    /// space.
+    fn check_space(&self, changes: &[Change]) -> Result<(), StorageError> {
+        const SPARE_BYTES: u64 = 1 << 20;
         let bytes: u64 = changes.iter().map(Change::bytes).sum();
         let free = self.disk.free_bytes()?;
-        if free < bytes.saturating_mul(2).saturating_add(SLACK) {
-            let text = format!("{} has {free} bytes left; {bytes} are to be written", self.disk.describe());
+        if free < bytes.saturating_mul(2).saturating_add(SPARE_BYTES) {
+            let text = format!(
+                "not enough disk space in {}: {free} bytes free, and a checkpoint of {bytes} bytes needs \
+                 twice its size plus 1 MiB",
+                self.disk.describe()
+            );
             return Err(io::Error::new(io::ErrorKind::StorageFull, text).into());
         }
         Ok(())
     }
 
-    /// redb does nothing more after an I/O error. If there was only no space, it is opened again; the readers of
-    /// before lose their file, since redb will use its pages for something else.
+    /// Discards the database, which redb disables after an I/O error, and reopens it if the disk was only full. Old
+    /// readers are detached because redb will reuse their pages.
     fn after_failure(&self, error: &StorageError) {
         let mut open = self.open.lock();
         let old = open.take();
-        let metas = old.as_ref().map(|old| old.metas()).unwrap_or_default();
-        // A reader may have met the damage first: redb tells whoever writes only that something has failed.
+        let metas = old.as_ref().map(|old| old.possible_metas()).unwrap_or_default();
+        // If a reader hit the damage first, redb gives the writer only a generic error.
         let damage = match error {
             StorageError::Damaged { .. } => Some(error.to_string()),
-            _ => old.as_ref().filter(|old| old.blocks().is_damaged()).map(|_| changed().to_string()),
+            _ => old.as_ref().filter(|old| old.blocks().is_damaged()).map(|_| changed_on_disk().to_string()),
         };
         if let Some(damage) = damage {
             self.damage.lock().get_or_insert(damage);
@@ -341,45 +340,49 @@ impl Inner {
         if let StorageError::Io(io) = error
             && crate::is_full(io)
         {
-            let again = self.open_again(&metas);
-            if let Err(why) = &again {
-                tracing::error!(%why, "the checkpoint found no room, and cannot be opened again");
+            let reopened = self.reopen(&metas);
+            if let Err(why) = &reopened {
+                tracing::error!(%why, "cannot reopen the checkpoint after the disk filled up");
                 if let StorageError::Damaged { .. } = why {
                     self.damage.lock().get_or_insert_with(|| why.to_string());
                 }
             }
-            *open = again.ok().map(Arc::new);
+            *open = reopened.ok().map(Arc::new);
         }
     }
 
-    /// Opens the file again, in which one of these meta values has to be. If redb finds the last transaction damaged,
-    /// it goes back to the one before: what is flushed from then on would lack the changes of the last one.
-    fn open_again(&self, metas: &[Option<Bytes>]) -> Result<RedbFile, StorageError> {
-        let again = RedbFile::open(&*self.disk, PATH, self.cache_bytes)?;
-        if again.metas().iter().all(|meta| metas.contains(meta)) { Ok(again) } else { Err(changed()) }
+    /// Reopens the file and checks that it has one of `metas`. redb silently rolls back a damaged last transaction, and
+    /// later flushes would then lack its changes.
+    fn reopen(&self, metas: &[Option<Bytes>]) -> Result<RedbFile, StorageError> {
+        let reopened = RedbFile::open(&*self.disk, PATH, self.cache_bytes)?;
+        if reopened.possible_metas().iter().all(|meta| metas.contains(meta)) {
+            Ok(reopened)
+        } else {
+            Err(changed_on_disk())
+        }
     }
 
-    /// The closed file of that number becomes the checkpoint.
+    /// Replaces the checkpoint with the closed temporary file `number`.
     fn replace(&self, number: u64) -> Result<(), StorageError> {
         let _writing = self.writing.lock();
         let path = temporary(number);
-        let begun_anew = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        // All of it is verified first, which takes long if it is large: until then the one before is there for its readers.
+        let is_superseded = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        // Verification is slow for a large file, so do it while readers can still use the old one.
         let new = match RedbFile::open(&*self.disk, &path, self.cache_bytes) {
-            Err(StorageError::Io(error)) if begun_anew(&error) => return Err(StorageError::BadChunk(BEGUN_ANEW)),
+            Err(StorageError::Io(error)) if is_superseded(&error) => return Err(StorageError::BadChunk(SUPERSEDED)),
             new => Arc::new(new?),
         };
         let mut open = self.open.lock();
-        if self.ended.load(Ordering::Relaxed) {
-            return Err(StorageError::BadChunk(BEGUN_ANEW));
+        if self.released.load(Ordering::Relaxed) {
+            return Err(StorageError::BadChunk(SUPERSEDED));
         }
         let moved = match self.disk.rename(&path, PATH) {
-            Err(error) if begun_anew(&error) => return Err(StorageError::BadChunk(BEGUN_ANEW)),
-            // Without room for a name nothing has changed, and the one before is still good.
+            Err(error) if is_superseded(&error) => return Err(StorageError::BadChunk(SUPERSEDED)),
+            // A rename that fails on a full disk changes nothing, so the old file stays valid.
             Err(error) if crate::is_full(&error) => return Err(error.into()),
             moved => moved,
         };
-        // If this fails, whether the old or the new one is there is unknown.
+        // After a failure here it is unknown which file has the name, so leave the checkpoint closed.
         *open = None;
         moved.and_then(|()| self.disk.sync_directory(DIRECTORY))?;
         *open = Some(new);

@@ -11,13 +11,13 @@ use super::error::StorageError;
 use super::{Inner, temporary};
 use restante_proto::records::Change;
 
-/// The checkpoint as it was at one moment, consistent while writing goes on. A cheap clone. All calls block.
+/// A consistent view of the checkpoint, isolated from later writes. Cheap to clone. All methods block.
 #[derive(Debug, Clone)]
 pub struct SnapshotReader {
     view: Arc<View>,
-    // The file stays open as long as somebody reads it, even if another checkpoint has taken its place.
+    // Keeps the file open even after another checkpoint replaces it.
     open: Arc<RedbFile>,
-    /// How large that was.
+    /// The file's size when the reader was created.
     bytes: u64,
     inner: Weak<Inner>,
 }
@@ -29,49 +29,49 @@ impl SnapshotReader {
         Ok(Self { view, open, bytes, inner: Arc::downgrade(inner) })
     }
 
-    /// Whether it takes room that the disk is short of. Nothing is written over what it reads, so that the file grows; and one that
-    /// was replaced is there until nobody reads it. What any file grows by under traffic is no reason: a server that lags would never get
-    /// a snapshot.
-    fn is_in_the_way(&self) -> Result<bool, StorageError> {
-        let Some(inner) = self.inner.upgrade().filter(|inner| inner.short_of_room.load(Ordering::Relaxed)) else {
+    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced file or by preventing page
+    /// reuse. Growth of up to a quarter is tolerated, or a lagging server would never get a snapshot under load.
+    fn pins_needed_space(&self) -> Result<bool, StorageError> {
+        let Some(inner) = self.inner.upgrade().filter(|inner| inner.low_on_space.load(Ordering::Relaxed)) else {
             return Ok(false);
         };
         let is_current = inner.open.lock().as_ref().is_some_and(|open| Arc::ptr_eq(open, &self.open));
         Ok(!is_current || self.open.blocks().len()? > self.bytes + self.bytes / 4)
     }
 
-    /// The meta value of that moment.
+    /// Returns the meta value.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn meta(&self) -> Result<Option<Bytes>, StorageError> {
         self.view.meta()
     }
 
-    /// The value of `key` at that moment.
+    /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Damage; the disk's.
+    /// Fails on damage or an I/O error.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.view.get(key)
     }
 
-    /// All keys behind `after` in order, with their values.
+    /// Iterates over the records after key `after`, in key order.
     ///
     /// # Errors
-    /// Damage; the disk's; also of each record.
+    /// The call and each item fail on damage or an I/O error.
     pub fn records(&self, after: Option<&[u8]>) -> Result<Records, StorageError> {
         self.view.records(after)
     }
 
-    /// The chunk that follows the key `after`, of about `max_bytes`: at least one record, if there is one.
+    /// Encodes the records after key `after` into a chunk of about `max_bytes`. The chunk has at least one record if
+    /// any remain.
     ///
     /// # Errors
-    /// [`StorageError::TooSlow`], after which it is to be dropped and begun anew; damage; the disk's.
+    /// Fails on damage or an I/O error. After [`StorageError::ReaderTooSlow`], drop the reader and start over.
     pub fn chunk(&self, after: Option<&[u8]>, max_bytes: usize) -> Result<Chunk, StorageError> {
-        if self.is_in_the_way()? {
-            tracing::warn!("the disk runs out of room: whoever takes the checkpoint so slowly has to begin anew");
-            return Err(StorageError::TooSlow);
+        if self.pins_needed_space()? {
+            tracing::warn!("disk space is low; aborting a slow snapshot or backup reader, which must start over");
+            return Err(StorageError::ReaderTooSlow);
         }
         let mut body = Vec::new();
         let mut last_key = None;
@@ -94,8 +94,8 @@ impl SnapshotReader {
     }
 }
 
-/// Takes a snapshot in, beside the checkpoint, and replaces that in the end. All calls block. What is dropped
-/// unfinished leaves a file that the next writer or the next start removes.
+/// Writes a snapshot to a temporary file that finally replaces the checkpoint. All methods block. If the writer is
+/// dropped unfinished, the next writer or the next startup removes the file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     inner: Arc<Inner>,
@@ -113,79 +113,80 @@ impl SnapshotWriter {
         Ok(Self { inner, number, open, last_key: Vec::new(), end: false })
     }
 
-    /// Takes in the next chunk.
+    /// Adds the next chunk.
     ///
     /// # Errors
-    /// [`StorageError::BadChunk`]: it is damaged, or another one comes next; the disk's, also that it is full: then it is
-    /// all begun again when there is room.
+    /// [`StorageError::BadChunk`] if it is corrupt or out of order, or an I/O error. After a full disk the transfer
+    /// must restart.
     pub fn chunk(&mut self, chunk: &Bytes) -> Result<(), StorageError> {
         let ChunkRecords { after, records, end } =
             ChunkRecords::read(chunk).map_err(|bad| StorageError::BadChunk(bad.0))?;
         if self.end || after != self.last_key {
-            return Err(StorageError::BadChunk("a chunk is missing, or came twice"));
+            return Err(StorageError::BadChunk("missing or duplicate chunk"));
         }
         let mut changes = Vec::with_capacity(records.len());
         for (key, value) in records {
-            // No key is empty, so the first one is above what `last_key` begins with, too.
+            // Keys are never empty, so the first key also exceeds the initially empty `last_key`.
             if key <= self.last_key {
                 return Err(StorageError::BadChunk("the keys are out of order"));
             }
             self.last_key = key.to_vec();
             changes.push(Change::Put { key: key.to_vec(), head: Vec::new(), content: value });
         }
-        self.inner.check_room(&changes)?;
-        // Nothing counts before the end, so nothing needs to be synced before it.
+        self.inner.check_space(&changes)?;
+        // The file is unused until it is sealed, so it needs no sync yet.
         self.open.apply(&changes, None, false)?;
         self.end = end;
         Ok(())
     }
 
-    /// Takes in records that are made here, keys ascending.
+    /// Adds locally produced records in ascending key order.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails on an I/O error.
     pub fn put(&mut self, changes: &[Change]) -> Result<(), StorageError> {
         self.open.apply(changes, None, false)
     }
 
-    /// [`SnapshotWriter::finish`] of one that was made here.
+    /// Like [`SnapshotWriter::finish`], for a snapshot built with [`SnapshotWriter::put`].
     ///
     /// # Errors
-    /// As there.
+    /// As for [`SnapshotWriter::finish`].
     pub fn complete(mut self, meta: &[u8]) -> Result<(), StorageError> {
         self.end = true;
         self.finish(meta)
     }
 
-    /// Whether the last chunk is in.
+    /// Returns whether the last chunk has been added.
     pub fn is_complete(&self) -> bool {
         self.end
     }
 
-    /// The last chunk is in: with `meta` as its meta value the snapshot is made durable. That is all that needs room on
-    /// the disk, and the checkpoint is as it was.
+    /// Sets the meta value and makes the snapshot durable, without touching the checkpoint. Installing it needs no
+    /// further disk space.
     ///
     /// # Errors
-    /// [`StorageError::BadChunk`]: the last chunk is not in; the disk's.
+    /// [`StorageError::BadChunk`] if the last chunk is missing, or an I/O error.
     pub fn seal(self, meta: &[u8]) -> Result<SealedSnapshot, StorageError> {
         if !self.end {
-            return Err(StorageError::BadChunk("it is not complete"));
+            return Err(StorageError::BadChunk("the last chunk is missing"));
         }
         self.open.apply(&[], Some(meta), true)?;
         self.open.close()?;
         Ok(SealedSnapshot { inner: self.inner, number: self.number })
     }
 
-    /// [`SnapshotWriter::seal`] and [`SealedSnapshot::install`].
+    /// Seals and installs the snapshot.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`SnapshotWriter::seal`] and [`SealedSnapshot::install`].
     pub fn finish(self, meta: &[u8]) -> Result<(), StorageError> {
         self.seal(meta)?.install()
     }
 }
 
-/// A snapshot that is whole and durable beside the checkpoint. If it is dropped, the next writer or the next start removes it.
+/// A complete, durable snapshot that is ready to install. If it is dropped, the next writer or the next startup removes
+/// its file.
 #[derive(Debug)]
 pub struct SealedSnapshot {
     inner: Arc<Inner>,
@@ -193,11 +194,11 @@ pub struct SealedSnapshot {
 }
 
 impl SealedSnapshot {
-    /// It becomes the checkpoint, durably and at once. Readers of the one before go on reading that. Blocks.
+    /// Atomically and durably replaces the checkpoint. Existing readers keep the old one. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::BadChunk`]: another one was begun since; the disk's, after which it is unknown which of the two
-    /// the next start will find. Both are whole.
+    /// [`StorageError::BadChunk`] if a newer snapshot has been started. After an I/O error the next startup may find
+    /// either file; both are complete.
     pub fn install(self) -> Result<(), StorageError> {
         self.inner.replace(self.number)
     }

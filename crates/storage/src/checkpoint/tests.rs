@@ -1,4 +1,4 @@
-//! The checkpoint over a disk that crashes and rots.
+//! Checkpoint tests under crashes, corruption and full disks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::testing::{Dice, FaultDisk};
+use crate::testing::{FaultDisk, SplitMix64};
 use restante_runtime::{OpenMode, RealDisk};
 
 type State = BTreeMap<Vec<u8>, Bytes>;
@@ -43,7 +43,7 @@ fn apply(state: &mut State, changes: &[Change]) {
 }
 
 #[test]
-fn what_is_flushed_is_there_after_a_restart_and_ranges_are_removed() {
+fn flushed_changes_survive_restart() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new(directory.path()).unwrap());
     let checkpoint = Checkpoint::open(disk.clone()).unwrap();
@@ -64,55 +64,55 @@ fn what_is_flushed_is_there_after_a_restart_and_ranges_are_removed() {
     checkpoint.close().unwrap();
 }
 
-/// Runs of neighbours are written, removed and read in ways of their own, which must end where something is between.
+/// Runs of adjacent keys use fast paths for insert, remove and read, which must stop at any interleaved key.
 #[test]
-fn runs_of_keys_end_where_others_are_in_between() {
+fn key_runs_stop_at_interleaved_keys() {
     let checkpoint = open(&FaultDisk::new()).unwrap();
-    let (mut state, mut dice) = (State::new(), Dice(11));
-    let run = |dice: &mut Dice| {
-        let (from, length, step) = (dice.below(400), dice.below(150), 1 + dice.below(3));
+    let (mut state, mut rng) = (State::new(), SplitMix64(11));
+    let run = |rng: &mut SplitMix64| {
+        let (from, length, step) = (rng.below(400), rng.below(150), 1 + rng.below(3));
         (from..from + length).step_by(step as usize).map(key)
     };
     for round in 0..100 {
         let mut changes = Vec::new();
         for _ in 0..4 {
-            let removes = dice.below(3) == 0;
+            let removes = rng.below(3) == 0;
             let change = |key| if removes { Change::Remove { key } } else { put(key, vec![round; 200]) };
-            changes.extend(run(&mut dice).map(change));
+            changes.extend(run(&mut rng).map(change));
         }
         checkpoint.flush(&changes, b"meta").unwrap();
         apply(&mut state, &changes);
         assert_eq!(contents(&checkpoint).unwrap(), state, "round {round}");
-        let keys: Vec<_> = run(&mut dice).chain(run(&mut dice)).collect();
+        let keys: Vec<_> = run(&mut rng).chain(run(&mut rng)).collect();
         let values: Vec<_> = keys.iter().map(|key| state.get(key).cloned()).collect();
         assert_eq!(checkpoint.get_all(&keys).unwrap(), values, "round {round}");
     }
 }
 
-/// A random flush and what it leads to.
-fn random_changes(dice: &mut Dice) -> Vec<Change> {
+/// Generates the changes of a random flush.
+fn random_changes(rng: &mut SplitMix64) -> Vec<Change> {
     let mut changes = Vec::new();
-    for _ in 0..dice.below(40) + 1 {
-        let at = dice.below(200);
-        changes.push(match dice.below(8) {
+    for _ in 0..rng.below(40) + 1 {
+        let at = rng.below(200);
+        changes.push(match rng.below(8) {
             0 => Change::Remove { key: key(at) },
-            1 => Change::RemoveRange { from: key(at), to: key(at + dice.below(20)) },
-            _ => put(key(at), vec![dice.next() as u8; dice.clone().below(900) as usize]),
+            1 => Change::RemoveRange { from: key(at), to: key(at + rng.below(20)) },
+            _ => put(key(at), vec![rng.next() as u8; rng.clone().below(900) as usize]),
         });
     }
     changes
 }
 
 #[test]
-fn a_crash_leaves_the_state_before_a_flush_or_after_it() {
+fn flush_is_atomic_across_crashes() {
     for seed in 0..60 {
-        let mut dice = Dice(seed);
+        let mut rng = SplitMix64(seed);
         let mut disk = FaultDisk::new();
         let (mut state, mut meta) = (State::new(), 0u64);
         let mut next: Option<State> = None;
         for _ in 0..12 {
-            let after = dice.below(120);
-            disk.knobs(|knobs| knobs.dies_after = Some(after));
+            let after = rng.below(120);
+            disk.faults(|faults| faults.crash_after = Some(after));
             if let Ok(checkpoint) = open(&disk).inspect_err(|e| assert!(matches!(e, StorageError::Io(_)), "{e}")) {
                 let found = checkpoint.meta().unwrap().map_or(0, |m| u64::from_le_bytes(m[..].try_into().unwrap()));
                 if found == meta + 1 {
@@ -121,11 +121,11 @@ fn a_crash_leaves_the_state_before_a_flush_or_after_it() {
                 assert_eq!(found, meta, "seed {seed}");
                 assert_eq!(contents(&checkpoint).unwrap(), state, "seed {seed}");
                 for _ in 0..5 {
-                    let changes = random_changes(&mut dice);
+                    let changes = random_changes(&mut rng);
                     let mut after = state.clone();
                     apply(&mut after, &changes);
                     next = Some(after.clone());
-                    let flushed = if dice.below(4) == 0 {
+                    let flushed = if rng.below(4) == 0 {
                         replace(&checkpoint, &after, meta + 1)
                     } else {
                         checkpoint.flush(&changes, &(meta + 1).to_le_bytes())
@@ -137,13 +137,13 @@ fn a_crash_leaves_the_state_before_a_flush_or_after_it() {
                     }
                 }
             }
-            disk = disk.crash(&mut dice);
+            disk = disk.crash(&mut rng);
         }
         assert!(meta > 0, "seed {seed} did nothing");
     }
 }
 
-/// Takes `state` in as another server's snapshot.
+/// Installs `state` through a snapshot transfer.
 fn replace(checkpoint: &Checkpoint, state: &State, meta: u64) -> Result<(), StorageError> {
     let other = open(&FaultDisk::new()).unwrap();
     let changes: Vec<Change> = state
@@ -168,7 +168,7 @@ fn chunks(reader: &SnapshotReader, max_bytes: usize) -> Vec<Chunk> {
 }
 
 #[test]
-fn a_snapshot_is_of_one_moment_and_becomes_the_checkpoint() {
+fn snapshot_is_consistent_and_installs() {
     let (one, two) = (open(&FaultDisk::new()).unwrap(), FaultDisk::new());
     let changes: Vec<Change> = (0..300).map(|i| put(key(i), vec![1; 500])).collect();
     one.flush(&changes, b"1").unwrap();
@@ -190,22 +190,22 @@ fn a_snapshot_is_of_one_moment_and_becomes_the_checkpoint() {
     }
     writer.finish(b"1").unwrap();
     assert_eq!(contents(&checkpoint).unwrap(), before);
-    assert_eq!(old.get(b"old").unwrap().as_deref(), Some(&b"head:\x01"[..]), "who reads the old one goes on");
+    assert_eq!(old.get(b"old").unwrap().as_deref(), Some(&b"head:\x01"[..]), "existing readers keep the old file");
     checkpoint.flush(&[put(*b"z", vec![1])], b"3").unwrap();
-    let again = open(&two.crash(&mut Dice(1))).unwrap();
-    assert_eq!(contents(&again).unwrap().len(), 301);
-    assert_eq!(again.meta().unwrap().as_deref(), Some(&b"3"[..]));
+    let reopened = open(&two.crash(&mut SplitMix64(1))).unwrap();
+    assert_eq!(contents(&reopened).unwrap().len(), 301);
+    assert_eq!(reopened.meta().unwrap().as_deref(), Some(&b"3"[..]));
 }
 
 #[test]
-fn a_chunk_that_is_damaged_lost_or_repeated_is_refused() {
+fn damaged_missing_or_repeated_chunk_is_rejected() {
     let one = open(&FaultDisk::new()).unwrap();
     one.flush(&(0..100).map(|i| put(key(i), vec![1; 100])).collect::<Vec<_>>(), b"1").unwrap();
     let all = chunks(&one.snapshot().unwrap(), 4000);
     assert!(all.len() >= 3);
     let disk = FaultDisk::new();
     let two = open(&disk).unwrap();
-    let refused = |result: Result<(), StorageError>| matches!(result, Err(StorageError::BadChunk(_)));
+    let rejected = |result: Result<(), StorageError>| matches!(result, Err(StorageError::BadChunk(_)));
     for at in 0..all[0].bytes.len() {
         let mut bytes = all[0].bytes.to_vec();
         bytes[at] ^= 1 << (at % 8);
@@ -215,16 +215,16 @@ fn a_chunk_that_is_damaged_lost_or_repeated_is_refused() {
         assert!(super::ChunkRecords::read(&all[0].bytes.slice(..cut)).is_err(), "cut at {cut}");
     }
     let mut writer = two.snapshot_writer().unwrap();
-    assert!(refused(writer.chunk(&all[1].bytes)), "not the first");
+    assert!(rejected(writer.chunk(&all[1].bytes)), "not the first");
     writer.chunk(&all[0].bytes).unwrap();
-    assert!(refused(writer.chunk(&all[0].bytes)), "twice");
-    assert!(refused(writer.chunk(&all[2].bytes)), "one is missing");
-    assert!(refused(writer.finish(b"1")), "not complete");
-    // The key before the first one is the empty one, which no record has: it could come in every chunk that follows nothing.
+    assert!(rejected(writer.chunk(&all[0].bytes)), "twice");
+    assert!(rejected(writer.chunk(&all[2].bytes)), "one is missing");
+    assert!(rejected(writer.finish(b"1")), "not complete");
+    // The empty key marks the start of a snapshot, so a record with that key could be replayed forever.
     let empty = open(&FaultDisk::new()).unwrap();
     empty.flush(&[put(*b"", vec![1])], b"1").unwrap();
     let mut writer = two.snapshot_writer().unwrap();
-    assert!(refused(writer.chunk(&chunks(&empty.snapshot().unwrap(), 4000)[0].bytes)), "an empty key");
+    assert!(rejected(writer.chunk(&chunks(&empty.snapshot().unwrap(), 4000)[0].bytes)), "an empty key");
     assert!(contents(&two).unwrap().is_empty());
     drop(two);
     open(&disk.kill()).unwrap();
@@ -232,7 +232,7 @@ fn a_chunk_that_is_damaged_lost_or_repeated_is_refused() {
 }
 
 #[test]
-fn flipped_bits_are_damage_or_do_no_harm_and_never_a_panic() {
+fn bit_flips_are_detected_or_harmless() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
     checkpoint.flush(&(0..150).map(|i| put(key(i), vec![i as u8; 300])).collect::<Vec<_>>(), b"meta").unwrap();
@@ -241,13 +241,13 @@ fn flipped_bits_are_damage_or_do_no_harm_and_never_a_panic() {
     let files = disk.kill().files();
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
-    let mut dice = Dice(7);
+    let mut rng = SplitMix64(7);
     let (mut damaged, mut harmless) = (0, 0);
     let length = files[PATH].len() as u64;
-    let places: Vec<u64> = (0..400).chain((0..600).map(|_| dice.below(length))).collect();
-    for at in places {
+    let offsets: Vec<u64> = (0..400).chain((0..600).map(|_| rng.below(length))).collect();
+    for at in offsets {
         let mut files = files.clone();
-        files.get_mut(PATH).unwrap()[at as usize] ^= 1 << dice.below(8);
+        files.get_mut(PATH).unwrap()[at as usize] ^= 1 << rng.below(8);
         let found = open(&FaultDisk::with(&files)).and_then(|c| Ok((contents(&c)?, c.meta()?)));
         match found {
             Ok((state, meta)) => {
@@ -275,8 +275,8 @@ fn scrub(checkpoint: &Checkpoint) -> (Result<(), StorageError>, u32) {
 }
 
 #[test]
-fn what_rots_while_it_is_open_is_told_on_reading_and_by_the_scrub() {
-    // A cache that hides what happens on the disk, and one too small to.
+fn reads_and_scrub_detect_corruption_while_open() {
+    // One cache large enough to hide disk corruption, and none at all.
     for cache in [1 << 20, 0] {
         let disk = FaultDisk::new();
         let checkpoint = Checkpoint::open_with_cache(Arc::new(disk.clone()), cache).unwrap();
@@ -289,19 +289,19 @@ fn what_rots_while_it_is_open_is_told_on_reading_and_by_the_scrub() {
         assert!(steps > 3);
         let bytes = disk.files()[PATH].clone();
         let file = restante_runtime::Disk::open(&disk, PATH, OpenMode::Existing).unwrap();
-        // Wherever a value is now, and in the header.
+        // Corrupt every stored copy of one value, and the header.
         let needle = b"value 0000000123 2";
-        let mut places: Vec<usize> =
+        let mut offsets: Vec<usize> =
             (0..bytes.len() - needle.len()).filter(|&at| bytes[at..].starts_with(needle)).collect();
-        assert!(!places.is_empty());
-        places.push(9);
-        for &at in &places {
+        assert!(!offsets.is_empty());
+        offsets.push(9);
+        for &at in &offsets {
             file.write_at(at as u64, &[bytes[at] ^ 1]).unwrap();
             assert!(matches!(scrub(&checkpoint).0, Err(StorageError::Damaged { .. })), "byte {at}");
             file.write_at(at as u64, &[bytes[at]]).unwrap();
             scrub(&checkpoint).0.unwrap();
         }
-        file.write_at(places[0] as u64, &[bytes[places[0]] ^ 1]).unwrap();
+        file.write_at(offsets[0] as u64, &[bytes[offsets[0]] ^ 1]).unwrap();
         if cache == 0 {
             assert!(matches!(checkpoint.get(&key(123)), Err(StorageError::Damaged { .. })));
         } else {
@@ -311,7 +311,7 @@ fn what_rots_while_it_is_open_is_told_on_reading_and_by_the_scrub() {
 }
 
 #[test]
-fn a_checkpoint_that_is_removed_or_cut_while_it_is_open_is_told_by_the_scrub() {
+fn scrub_detects_removed_or_truncated_file() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
     checkpoint.flush(&(0..400).map(|i| put(key(i), vec![1; 300])).collect::<Vec<_>>(), b"m").unwrap();
@@ -326,56 +326,56 @@ fn a_checkpoint_that_is_removed_or_cut_while_it_is_open_is_told_by_the_scrub() {
 }
 
 #[test]
-fn a_full_disk_refuses_a_flush_and_takes_it_when_there_is_space() {
+fn flush_fails_on_full_disk_and_can_be_retried() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
     checkpoint.flush(&[put(key(1), vec![1; 100])], b"1").unwrap();
     let many: Vec<Change> = (0..4000).map(|i| put(key(i), vec![2; 1000])).collect();
-    // First it is noticed before anything is written, then (the disk lies about its space) in the middle.
+    // The first capacity fails the space check; the second can run out in the middle of the transaction.
     for capacity in [2 << 20, 9 << 20] {
-        disk.knobs(|knobs| knobs.capacity = Some(capacity));
-        let on_its_way = checkpoint.snapshot().unwrap();
-        let refused = checkpoint.flush(&many, b"2");
-        assert!(refused.is_err() || capacity > 2 << 20, "there is no room for 4 MB");
-        match on_its_way.chunk(None, 1000) {
+        disk.faults(|faults| faults.capacity = Some(capacity));
+        let open_reader = checkpoint.snapshot().unwrap();
+        let rejected = checkpoint.flush(&many, b"2");
+        assert!(rejected.is_err() || capacity > 2 << 20, "4 MB cannot fit");
+        match open_reader.chunk(None, 1000) {
             Ok(chunk) => assert_eq!(chunk.records, 1),
-            Err(error) => assert!(matches!(error, StorageError::GivenUp), "it is no fault of the disk: {error}"),
+            Err(error) => assert!(matches!(error, StorageError::Detached), "expected a detached reader: {error}"),
         }
-        if let Err(StorageError::Io(error)) = &refused {
+        if let Err(StorageError::Io(error)) = &rejected {
             assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-            assert_eq!(checkpoint.get(&key(1)).unwrap().map(|value| value.len()), Some(105), "reading goes on");
+            assert_eq!(checkpoint.get(&key(1)).unwrap().map(|value| value.len()), Some(105), "reads still work");
             assert_eq!(checkpoint.meta().unwrap().as_deref(), Some(&b"1"[..]));
         } else {
-            refused.unwrap();
+            rejected.unwrap();
         }
     }
-    disk.knobs(|knobs| knobs.capacity = None);
+    disk.faults(|faults| faults.capacity = None);
     checkpoint.flush(&many, b"2").unwrap();
     assert_eq!(contents(&checkpoint).unwrap().len(), 4000);
 }
 
 #[test]
-fn what_is_opened_again_for_want_of_room_is_as_it_was_flushed_or_damaged() {
-    for is_rotten in [false, true] {
+fn reopen_after_full_disk_never_rolls_back_silently() {
+    for is_corrupt in [false, true] {
         let disk = FaultDisk::new();
         let checkpoint = open(&disk).unwrap();
         checkpoint.flush(&[put(key(1), vec![7; 3000])], b"1").unwrap();
-        if is_rotten {
+        if is_corrupt {
             let at = disk.files()[PATH].windows(3000).position(|bytes| bytes.iter().all(|byte| *byte == 7)).unwrap();
             let file = restante_runtime::Disk::open(&disk, PATH, OpenMode::Existing).unwrap();
             file.write_at(at as u64, &[0]).unwrap();
         }
         checkpoint.inner.after_failure(&StorageError::Io(io::ErrorKind::StorageFull.into()));
-        assert_eq!(checkpoint.damage().is_some(), is_rotten);
+        assert_eq!(checkpoint.damage().is_some(), is_corrupt);
         match checkpoint.meta() {
-            Ok(meta) => assert!(!is_rotten && meta.as_deref() == Some(&b"1"[..])),
-            Err(error) => assert!(is_rotten && matches!(error, StorageError::GivenUp), "{error}"),
+            Ok(meta) => assert!(!is_corrupt && meta.as_deref() == Some(&b"1"[..])),
+            Err(error) => assert!(is_corrupt && matches!(error, StorageError::Detached), "{error}"),
         }
     }
 }
 
 #[test]
-fn a_full_disk_refuses_a_snapshot_and_takes_it_when_there_is_space() {
+fn snapshot_fails_on_full_disk_and_can_be_retried() {
     let one = open(&FaultDisk::new()).unwrap();
     one.flush(&(0..400).map(|i| put(key(i), vec![1; 1000])).collect::<Vec<_>>(), b"1").unwrap();
     let all = chunks(&one.snapshot().unwrap(), 100_000);
@@ -383,42 +383,42 @@ fn a_full_disk_refuses_a_snapshot_and_takes_it_when_there_is_space() {
     let two = open(&disk).unwrap();
     two.flush(&[put(*b"old", vec![1])], b"0").unwrap();
     let used = || disk.files().values().map(|bytes| bytes.len() as u64).sum::<u64>();
-    let mut refused = 0;
-    let mut room = 64 << 10;
-    // Wherever it is that there is no room, the checkpoint is as it was, and nothing of the snapshot stays behind.
+    let mut rejected = 0;
+    let mut free = 64 << 10;
+    // Wherever space runs out, the checkpoint must be unchanged and no temporary file may remain.
     loop {
         let before = used();
-        disk.knobs(|knobs| knobs.capacity = Some(before + room));
+        disk.faults(|faults| faults.capacity = Some(before + free));
         let sealed = two.snapshot_writer().and_then(|mut writer| {
             all.iter().try_for_each(|chunk| writer.chunk(&chunk.bytes))?;
             writer.seal(b"1")
         });
         match sealed {
             Ok(sealed) => {
-                // What was sealed needs no more room.
+                // Installing a sealed snapshot needs no more space.
                 let used = used();
-                disk.knobs(|knobs| knobs.capacity = Some(used));
+                disk.faults(|faults| faults.capacity = Some(used));
                 sealed.install().unwrap();
                 break;
             }
             Err(StorageError::Io(error)) => assert!(crate::is_full(&error), "{error}"),
             Err(error) => panic!("{error}"),
         }
-        refused += 1;
+        rejected += 1;
         two.remove_unfinished().unwrap();
         assert_eq!(used(), before);
         assert_eq!(two.meta().unwrap().as_deref(), Some(&b"0"[..]));
-        room += 64 << 10;
+        free += 64 << 10;
     }
-    assert!(refused > 10, "{refused} refused");
+    assert!(rejected > 10, "{rejected} attempts failed");
     assert_eq!(contents(&two).unwrap(), contents(&one).unwrap());
 }
 
 #[test]
-fn what_has_ended_removes_nothing_of_who_has_the_directory_now() {
+fn released_checkpoint_leaves_successors_files_alone() {
     let disk = FaultDisk::new();
     let before = open(&disk).unwrap();
-    before.end();
+    before.release();
     let now = open(&disk).unwrap();
     let writer = now.snapshot_writer().unwrap();
     before.remove_unfinished().unwrap();
@@ -427,7 +427,7 @@ fn what_has_ended_removes_nothing_of_who_has_the_directory_now() {
 }
 
 #[test]
-fn a_newer_format_is_told_as_that() {
+fn newer_format_is_reported() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
     checkpoint.inner.current().unwrap().set_format(9).unwrap();
@@ -436,7 +436,7 @@ fn a_newer_format_is_told_as_that() {
 }
 
 #[test]
-fn what_was_removed_gives_its_room_back_to_the_disk() {
+fn compaction_frees_disk_space() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new(directory.path()).unwrap());
     let checkpoint = Checkpoint::open(disk.clone()).unwrap();
@@ -444,17 +444,17 @@ fn what_was_removed_gives_its_room_back_to_the_disk() {
         let backlog: Vec<Change> = (0..500).map(|i| put(key(part * 500 + i), vec![i as u8; 4000])).collect();
         checkpoint.flush(&backlog, b"").unwrap();
     }
-    // Here and there something stays.
+    // Keep every 200th record so that live data is scattered through the file.
     let drained: Vec<Change> = (0..10_000).filter(|i| i % 200 != 7).map(|i| Change::Remove { key: key(i) }).collect();
     checkpoint.flush(&drained, b"drained").unwrap();
     let (full, before) = (checkpoint.bytes_on_disk().unwrap(), contents(&checkpoint).unwrap());
     assert!(full > 40_000_000 && before.len() == 50);
     let reader = checkpoint.snapshot().unwrap();
-    assert!(!checkpoint.compact(1000, &|| true).unwrap(), "there is more");
+    assert!(!checkpoint.compact(1000, &|| true).unwrap(), "the records exceed the limit");
     assert_eq!(checkpoint.bytes_on_disk().unwrap(), full);
     assert!(checkpoint.compact(full / 4, &|| true).unwrap());
     assert!(checkpoint.bytes_on_disk().unwrap() < full / 10);
-    assert_eq!(reader.records(None).unwrap().count(), 50, "whoever read the file before goes on");
+    assert_eq!(reader.records(None).unwrap().count(), 50, "existing readers keep the old file");
     assert_eq!(contents(&checkpoint).unwrap(), before);
     drop((checkpoint, reader));
     let checkpoint = Checkpoint::open(disk).unwrap();
@@ -463,7 +463,7 @@ fn what_was_removed_gives_its_room_back_to_the_disk() {
 }
 
 #[test]
-fn whoever_reads_it_too_slowly_begins_anew_when_the_disk_needs_the_room() {
+fn slow_reader_is_aborted_when_space_is_low() {
     let checkpoint = open(&FaultDisk::new()).unwrap();
     let flush = |part: u64| {
         let changes: Vec<Change> = (0..200).map(|i| put(key(part * 200 + i), vec![1; 900])).collect();
@@ -472,15 +472,15 @@ fn whoever_reads_it_too_slowly_begins_anew_when_the_disk_needs_the_room() {
     flush(0);
     let slow = checkpoint.snapshot().unwrap();
     let before = checkpoint.bytes_on_disk().unwrap();
-    checkpoint.set_short_of_room(true);
-    assert!(slow.chunk(None, 1000).is_ok(), "nothing has grown for it");
+    checkpoint.set_low_on_space(true);
+    assert!(slow.chunk(None, 1000).is_ok(), "the file has not grown yet");
     let mut part = 0;
     while checkpoint.bytes_on_disk().unwrap() <= before + before / 4 {
         part += 1;
         flush(part);
     }
-    assert!(matches!(slow.chunk(None, 1000), Err(StorageError::TooSlow)));
-    assert!(checkpoint.snapshot().unwrap().chunk(None, 1000).is_ok(), "it is begun anew");
-    checkpoint.set_short_of_room(false);
+    assert!(matches!(slow.chunk(None, 1000), Err(StorageError::ReaderTooSlow)));
+    assert!(checkpoint.snapshot().unwrap().chunk(None, 1000).is_ok(), "a new reader works");
+    checkpoint.set_low_on_space(false);
     assert!(slow.chunk(None, 1000).is_ok());
 }

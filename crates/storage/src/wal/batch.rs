@@ -1,35 +1,34 @@
-//! The shape of a batch on disk: pure encoding and checking.
+//! The on-disk format of a WAL batch. No I/O.
 //!
-//! A batch starts at a sector boundary and spans whole 512-byte sectors, each of which is verified by itself:
+//! A batch starts at a sector boundary and spans whole 512-byte sectors, each verified separately:
 //!
 //! ```text
 //! header sector        magic · payload length · batch number · records · CRCs of data sectors … · own CRC
 //! continuation sector  CRCs of further data sectors …                                           · own CRC
-//! data sector          512 bytes of payload (the last one padded with zeros); its CRC stands above
+//! data sector          512 bytes of payload (the last one padded with zeros)
 //! ```
 //!
-//! * The header sector and the continuation sectors end with a CRC of their own, so they need nobody else.
-//! * A small payload lives in the header sector, in place of the CRCs: such a batch is one sector, written whole or
-//!   not at all.
-//! * Every CRC is seeded with the segment's salt, and all but the header's also with the batch number and the sector's
-//!   place. A sector that ended up in the wrong place, or was left over from another batch, does not verify. The salt
-//!   is random and never leaves the server, so no client can send a body that would pass for a batch.
+//! * Header and continuation sectors end with their own CRC.
+//! * A small payload is stored in the header sector in place of the CRCs, so the batch is written atomically.
+//! * Every CRC is seeded with the segment's salt, and all but the header's also with the batch number and sector
+//!   position. A misplaced or stale sector fails verification. The salt is random and never leaves the server, so a
+//!   client cannot forge a batch inside a message.
 
 use crc32c::crc32c_append;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit that a disk writes atomically, in bytes.
 pub const SECTOR: usize = 512;
-/// Longest payload of one batch, in bytes.
+/// The maximum payload of one batch.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"RSTB";
-const FIXED: usize = 24;
+const FIXED_HEADER_BYTES: usize = 24;
 const CRC_AT: usize = SECTOR - 4;
-const INLINE_BYTES_MAX: usize = CRC_AT - FIXED;
+const INLINE_BYTES_MAX: usize = CRC_AT - FIXED_HEADER_BYTES;
 const CRCS_IN_HEADER: usize = INLINE_BYTES_MAX / 4;
 const CRCS_IN_CONTINUATION: usize = CRC_AT / 4;
 
-/// Where the sectors of a batch with a payload of some length are.
+/// The sector layout of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     payload: usize,
@@ -38,7 +37,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// That of a payload of so many bytes.
+    /// Returns the layout for a payload of `payload` bytes.
     pub fn of(payload: usize) -> Self {
         if payload <= INLINE_BYTES_MAX {
             return Self { payload, continuation: 0, data: 0 };
@@ -48,36 +47,36 @@ impl Layout {
         Self { payload, continuation, data }
     }
 
-    /// Bytes of the whole batch: a multiple of the sector's.
+    /// Returns the batch's total size, a multiple of [`SECTOR`].
     pub fn bytes(self) -> usize {
         (1 + self.continuation + self.data) * SECTOR
     }
 
-    /// Where the payload starts, from the batch's start.
+    /// Returns the payload's offset within the batch.
     pub fn payload_at(self) -> usize {
-        if self.data == 0 { FIXED } else { (1 + self.continuation) * SECTOR }
+        if self.data == 0 { FIXED_HEADER_BYTES } else { (1 + self.continuation) * SECTOR }
     }
 
-    /// Where the CRC of data sector `i` is.
+    /// Returns the offset of the CRC of data sector `i`.
     fn crc_at(i: usize) -> usize {
         match i.checked_sub(CRCS_IN_HEADER) {
-            None => FIXED + i * 4,
+            None => FIXED_HEADER_BYTES + i * 4,
             Some(i) => (1 + i / CRCS_IN_CONTINUATION) * SECTOR + i % CRCS_IN_CONTINUATION * 4,
         }
     }
 }
 
-/// A batch in the making: the payload is written where it will stay.
+/// Builds a batch in place, without copying the payload.
 #[derive(Debug)]
-pub struct Builder {
+pub struct BatchBuilder {
     layout: Layout,
     bytes: Vec<u8>,
 }
 
-impl Builder {
-    /// For a payload of exactly so many bytes. Uses the memory of `bytes`, whatever is in it.
+impl BatchBuilder {
+    /// Starts a batch with a payload of exactly `payload` bytes, reusing the allocation of `bytes`.
     pub fn new(mut bytes: Vec<u8>, payload: usize) -> Self {
-        assert!(payload <= PAYLOAD_BYTES_MAX, "the caller splits what does not fit a batch");
+        assert!(payload <= PAYLOAD_BYTES_MAX, "the caller splits oversized batches");
         let layout = Layout::of(payload);
         bytes.clear();
         bytes.reserve(layout.bytes());
@@ -85,15 +84,15 @@ impl Builder {
         Self { layout, bytes }
     }
 
-    /// Where the payload goes, behind what is there.
+    /// Returns the buffer to append the payload to.
     pub fn payload(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// The finished batch.
+    /// Fills in the header and checksums and returns the encoded batch.
     pub fn seal(mut self, salt: u64, number: u64, records: u32) -> Vec<u8> {
         let layout = self.layout;
-        assert_eq!(self.bytes.len(), layout.payload_at() + layout.payload, "the payload is as long as was said");
+        assert_eq!(self.bytes.len(), layout.payload_at() + layout.payload, "the payload has the declared length");
         self.bytes.resize(layout.bytes(), 0);
         let bytes = &mut self.bytes;
         bytes[..4].copy_from_slice(&MAGIC);
@@ -113,59 +112,58 @@ impl Builder {
     }
 }
 
-/// What a header sector says.
+/// A decoded header sector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// Counts the batches over the log's life.
+    /// The batch number, consecutive over the life of the WAL.
     pub number: u64,
-    /// How many records the payload holds.
+    /// The number of records in the payload.
     pub records: u32,
-    /// Where things are.
+    /// The sector layout.
     pub layout: Layout,
 }
 
-/// What was found where a batch may start.
+/// The contents of a sector where a batch may start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
-    /// A header that verifies.
+pub enum SectorKind {
+    /// A valid header.
     Header(Header),
-    /// Zeros: nothing was ever written here.
-    Nothing,
-    /// Something that no writer of this segment left behind.
+    /// All zeros: never written.
+    Unwritten,
+    /// Neither zeros nor a valid header for this segment.
     Bad,
 }
 
-/// Judges the sector where a batch may start.
-pub fn find(sector: &[u8], salt: u64) -> Found {
+/// Classifies a sector where a batch may start.
+pub fn classify(sector: &[u8], salt: u64) -> SectorKind {
     if is_zero(sector) {
-        return Found::Nothing;
+        return SectorKind::Unwritten;
     }
     let payload = u32_at(sector, 4) as usize;
     if sector[..4] != MAGIC || u32_at(sector, CRC_AT) != own_crc(sector, salt, 0, 0) || payload > PAYLOAD_BYTES_MAX {
-        return Found::Bad;
+        return SectorKind::Bad;
     }
-    Found::Header(Header { number: u64_at(sector, 8), records: u32_at(sector, 16), layout: Layout::of(payload) })
+    SectorKind::Header(Header { number: u64_at(sector, 8), records: u32_at(sector, 16), layout: Layout::of(payload) })
 }
 
-/// A sector of a batch that does not verify.
+/// A sector that failed verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadSector {
-    /// Which one, counted from the batch's header.
+    /// The sector's index within the batch.
     pub sector: usize,
-    /// It is all zeros: it may never have been written. Otherwise it was, and has changed since.
+    /// The sector is all zeros and may never have been written. Otherwise it is corrupt.
     pub unwritten: bool,
 }
 
 impl Header {
-    /// Checks every sector of the batch in `bytes`, whose header this is. Reports a changed sector rather than an
-    /// unwritten one.
+    /// Verifies every sector of the batch in `bytes`.
     ///
     /// # Errors
-    /// The sector that does not verify.
+    /// Returns a bad sector, preferring a corrupt one to an unwritten one.
     pub fn check(&self, bytes: &[u8], salt: u64) -> Result<(), BadSector> {
         let layout = self.layout;
         let mut unwritten = None;
-        let mut judge = |sector: usize, good: bool| {
+        let mut check_sector = |sector: usize, good: bool| {
             if good {
                 return Ok(());
             }
@@ -175,50 +173,50 @@ impl Header {
             unwritten.get_or_insert(BadSector { sector, unwritten: true });
             Ok(())
         };
-        // A data sector can be judged only if the sector that holds its CRC is good.
-        let mut holder_good = vec![true; 1 + layout.continuation];
+        // A data sector can be checked only if the sector holding its CRC is valid.
+        let mut crc_sector_valid = vec![true; 1 + layout.continuation];
         for sector in 1..=layout.continuation {
             let own = &bytes[sector * SECTOR..][..SECTOR];
             let good = u32_at(own, CRC_AT) == own_crc(own, salt, self.number, sector);
-            holder_good[sector] = good;
-            judge(sector, good)?;
+            crc_sector_valid[sector] = good;
+            check_sector(sector, good)?;
         }
         for i in 0..layout.data {
             let at = Layout::crc_at(i);
-            if holder_good[at / SECTOR] {
+            if crc_sector_valid[at / SECTOR] {
                 let sector = 1 + layout.continuation + i;
                 let crc = crc32c_append(seed(salt, self.number, sector), &bytes[sector * SECTOR..][..SECTOR]);
-                judge(sector, crc == u32_at(bytes, at))?;
+                check_sector(sector, crc == u32_at(bytes, at))?;
             }
         }
         unwritten.map_or(Ok(()), Err)
     }
 
-    /// The payload of the batch in `bytes`.
+    /// Returns the payload of the batch in `bytes`.
     pub fn payload<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         &bytes[self.layout.payload_at()..][..self.layout.payload]
     }
 }
 
-/// Whether nothing was ever written there.
+/// Returns whether all bytes are zero.
 pub fn is_zero(bytes: &[u8]) -> bool {
-    // Comparing slices is a `memcmp`: a start reads whole segments of zeros.
+    // Slice comparison compiles to `memcmp`, which matters because recovery scans whole segments of zeros.
     static ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
 fn seed(salt: u64, number: u64, sector: usize) -> u32 {
-    let mut place = [0; 24];
-    place[..8].copy_from_slice(&salt.to_le_bytes());
-    place[8..16].copy_from_slice(&number.to_le_bytes());
-    place[16..].copy_from_slice(&(sector as u64).to_le_bytes());
-    crc32c::crc32c(&place)
+    let mut position = [0; 24];
+    position[..8].copy_from_slice(&salt.to_le_bytes());
+    position[8..16].copy_from_slice(&number.to_le_bytes());
+    position[16..].copy_from_slice(&(sector as u64).to_le_bytes());
+    crc32c::crc32c(&position)
 }
 
-/// The CRC at the end of a header or continuation sector. The header's covers the batch number, so it is not in its
-/// seed: the reader does not know the number before.
-fn own_crc(sector: &[u8], salt: u64, number: u64, place: usize) -> u32 {
-    crc32c_append(seed(salt, if place == 0 { 0 } else { number }, place), &sector[..CRC_AT])
+/// Computes the trailing CRC of a header or continuation sector. The header's seed omits the batch number, which the
+/// reader learns only from the header.
+fn own_crc(sector: &[u8], salt: u64, number: u64, position: usize) -> u32 {
+    crc32c_append(seed(salt, if position == 0 { 0 } else { number }, position), &sector[..CRC_AT])
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -234,20 +232,20 @@ mod tests {
     use super::*;
 
     fn batch(payload: &[u8], salt: u64, number: u64) -> Vec<u8> {
-        let mut builder = Builder::new(vec![0xff; 5000], payload.len());
+        let mut builder = BatchBuilder::new(vec![0xff; 5000], payload.len());
         builder.payload().extend_from_slice(payload);
         builder.seal(salt, number, 1)
     }
 
     fn header(bytes: &[u8], salt: u64) -> Header {
-        match find(&bytes[..SECTOR], salt) {
-            Found::Header(header) => header,
+        match classify(&bytes[..SECTOR], salt) {
+            SectorKind::Header(header) => header,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn what_is_sealed_is_read_back_at_every_boundary_of_the_layout() {
+    fn round_trips_at_every_layout_boundary() {
         let full = CRCS_IN_HEADER * SECTOR;
         let more = full + CRCS_IN_CONTINUATION * SECTOR;
         for bytes in [0, 1, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 512, 513, full, full + 1, more, more + 1, 300_000] {
@@ -261,16 +259,16 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_told_as_a_change_and_every_wiped_sector_as_unwritten() {
+    fn distinguishes_corrupt_from_unwritten_sectors() {
         for bytes in [100, 600, CRCS_IN_HEADER * SECTOR + 900] {
             let good = batch(&vec![0x5a; bytes], 3, 8);
             for at in 0..good.len() {
                 let mut bad = good.clone();
                 bad[at] ^= 1 << (at % 8);
-                match find(&bad[..SECTOR], 3) {
-                    Found::Bad => assert!(at < SECTOR),
-                    Found::Nothing => panic!("it is not zero"),
-                    Found::Header(header) => {
+                match classify(&bad[..SECTOR], 3) {
+                    SectorKind::Bad => assert!(at < SECTOR),
+                    SectorKind::Unwritten => panic!("a nonzero sector was classified as unwritten"),
+                    SectorKind::Header(header) => {
                         assert_eq!(header.check(&bad, 3), Err(BadSector { sector: at / SECTOR, unwritten: false }));
                     }
                 }
@@ -284,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn a_sector_of_another_batch_or_place_or_segment_does_not_verify() {
+    fn misplaced_sector_fails_verification() {
         let good = batch(&[0x5a; 2000], 3, 8);
-        assert_eq!(find(&good[..SECTOR], 4), Found::Bad, "another segment's salt");
+        assert_eq!(classify(&good[..SECTOR], 4), SectorKind::Bad, "another segment's salt");
         let other = batch(&[0x5a; 2000], 3, 9);
         let mut mixed = good.clone();
         mixed[SECTOR..][..SECTOR].copy_from_slice(&other[SECTOR..][..SECTOR]);
-        assert_eq!(header(&mixed, 3).check(&mixed, 3), Ok(()), "data of equal bytes is equal");
+        assert_eq!(header(&mixed, 3).check(&mixed, 3), Ok(()), "identical data sectors are interchangeable");
         let long = batch(&vec![1; CRCS_IN_HEADER * SECTOR + 900], 3, 8);
         let mut mixed = batch(&vec![1; CRCS_IN_HEADER * SECTOR + 900], 3, 9);
         mixed[SECTOR..][..SECTOR].copy_from_slice(&long[SECTOR..][..SECTOR]);

@@ -1,63 +1,63 @@
-//! What a batch holds: pure encoding and decoding of records.
+//! Encodes and decodes the records inside a batch. No I/O.
 //!
-//! An entry carries a CRC of its own besides those of its sectors, so that reading one back needs nothing but its
-//! bytes. It is salted like the sectors', so that a read which the disk misdirects does not verify.
+//! Each entry has its own CRC in addition to the sector CRCs, so it can be verified without reading its whole batch.
+//! That CRC is also salted, so a misdirected read fails verification.
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 
-use super::{LogEntry, MetaKey};
+use super::{MetaKey, WalEntry};
 
 const ENTRY: u8 = 1;
-const KEEP_BELOW: u8 = 2;
-const DROP_BELOW: u8 = 3;
+const TRUNCATE: u8 = 2;
+const PURGE_BELOW: u8 = 3;
 const META: u8 = 4;
 const START: u8 = 5;
 
-/// Bytes of an entry's record apart from its head and body.
+/// The size of an entry record excluding its head and body.
 pub const ENTRY_OVERHEAD: usize = 21;
 
-/// The first record of a segment: what a reader must know if all earlier segments are gone. The meta values of that
-/// moment follow it as records of their own.
+/// A segment's first record, with the state that recovery needs once earlier segments are removed. It is followed by a
+/// record for each current meta value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Start {
-    /// The segment before, 0 for none.
+    /// The previous segment's number, or 0.
     pub previous: u64,
-    /// Where the batches of the segment before end.
+    /// The offset at which the previous segment's batches end.
     pub previous_end: u64,
     /// Entries below this index were purged.
     pub floor: u64,
-    /// Index of the first entry in earlier segments that counts at this moment.
+    /// Index of the first live entry in earlier segments.
     pub base: u64,
-    /// The index behind the last one.
+    /// One past the index of the last such entry.
     pub next: u64,
 }
 
-/// One record.
+/// A decoded record.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// An entry; where its record begins and how long it is follow from what was taken.
+    /// A log entry. The caller derives its location from the bytes consumed.
     Entry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
     },
-    /// The log ends below this index from here on.
-    KeepBelow(u64),
-    /// The log begins at this index, or behind it, from here on.
-    DropBelow(u64),
-    /// A small value that belongs to the log.
+    /// Removes the entries from this index on.
+    Truncate(u64),
+    /// Removes the entries below this index.
+    PurgeBelow(u64),
+    /// Sets a meta value.
     Meta(MetaKey, &'a [u8]),
-    /// See there.
+    /// Starts a segment.
     Start(Start),
 }
 
-/// Bytes of the record of `entry`.
-pub fn entry_bytes(entry: &LogEntry) -> usize {
+/// Returns the encoded size of `entry`.
+pub fn entry_bytes(entry: &WalEntry) -> usize {
     ENTRY_OVERHEAD + entry.head.len() + entry.body.len()
 }
 
 /// Appends the record of `entry`.
-pub fn put_entry(buffer: &mut Vec<u8>, salt: u64, entry: &LogEntry) {
+pub fn put_entry(buffer: &mut Vec<u8>, salt: u64, entry: &WalEntry) {
     let fixed = fixed(entry.index, entry.head.len() as u32, entry.body.len() as u32);
     buffer.push(ENTRY);
     buffer.extend_from_slice(&fixed);
@@ -66,8 +66,8 @@ pub fn put_entry(buffer: &mut Vec<u8>, salt: u64, entry: &LogEntry) {
     buffer.extend_from_slice(&entry.body);
 }
 
-/// Reads the record of the entry at `index`, which is all of `bytes`, without copying it. `None`: it is not that.
-pub fn read_entry(bytes: &Bytes, salt: u64, index: u64) -> Option<LogEntry> {
+/// Decodes `bytes` as exactly the record of entry `index`, without copying. Returns `None` if verification fails.
+pub fn read_entry(bytes: &Bytes, salt: u64, index: u64) -> Option<WalEntry> {
     let mut rest: &[u8] = bytes;
     if take::<1>(&mut rest)? != [ENTRY] {
         return None;
@@ -83,28 +83,28 @@ pub fn read_entry(bytes: &Bytes, salt: u64, index: u64) -> Option<LogEntry> {
         return None;
     }
     let rest = bytes.slice(ENTRY_OVERHEAD..);
-    Some(LogEntry { index, head: rest.slice(..head), body: rest.slice(head..) })
+    Some(WalEntry { index, head: rest.slice(..head), body: rest.slice(head..) })
 }
 
-/// The record of an entry, which is a part of what was `read`. The entry stays in memory as long as a message in it waits, and all that
-/// it shares memory with would stay with it, which nobody counts: unless it is much of that, it gets memory of its own.
-pub fn apart(record: Bytes, read: &Bytes) -> Bytes {
+/// Copies `record` if it is a small part of the buffer `read`. An entry lives as long as any message in it is pending,
+/// and would otherwise pin the whole buffer outside memory accounting.
+pub fn copy_if_small(record: Bytes, read: &Bytes) -> Bytes {
     if record.len() < read.len() / 4 { Bytes::copy_from_slice(&record) } else { record }
 }
 
-/// Appends a record that says that the log ends below `index`.
-pub fn put_keep_below(buffer: &mut Vec<u8>, index: u64) {
-    buffer.push(KEEP_BELOW);
+/// Appends a record that removes the entries from `index` on.
+pub fn put_truncate(buffer: &mut Vec<u8>, index: u64) {
+    buffer.push(TRUNCATE);
     buffer.extend_from_slice(&index.to_le_bytes());
 }
 
-/// Appends a record that says that the log begins at `index` or behind it.
-pub fn put_drop_below(buffer: &mut Vec<u8>, index: u64) {
-    buffer.push(DROP_BELOW);
+/// Appends a record that removes the entries below `index`.
+pub fn put_purge_below(buffer: &mut Vec<u8>, index: u64) {
+    buffer.push(PURGE_BELOW);
     buffer.extend_from_slice(&index.to_le_bytes());
 }
 
-/// Bytes of a [`put_keep_below`] or [`put_drop_below`].
+/// The encoded size of a truncate or purge record.
 pub const BOUND_BYTES: usize = 9;
 
 /// Appends a meta value.
@@ -115,7 +115,7 @@ pub fn put_meta(buffer: &mut Vec<u8>, key: MetaKey, value: &[u8]) {
     buffer.extend_from_slice(value);
 }
 
-/// Bytes of a meta value's record.
+/// Returns the encoded size of a meta record.
 pub fn meta_bytes(value: &[u8]) -> usize {
     6 + value.len()
 }
@@ -128,10 +128,10 @@ pub fn put_start(buffer: &mut Vec<u8>, start: &Start) {
     }
 }
 
-/// Bytes of a [`put_start`].
+/// The encoded size of a [`Start`] record.
 pub const START_BYTES: usize = 41;
 
-/// Takes the next record off `bytes`, whose sectors were checked before. `None`: it is not well formed.
+/// Decodes the next record from `bytes`, whose sectors are already verified. Returns `None` if it is malformed.
 pub fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
     let [kind] = take(bytes)?;
     Some(match kind {
@@ -143,8 +143,8 @@ pub fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
             take_slice(bytes, head.checked_add(body)?)?;
             Record::Entry { index }
         }
-        KEEP_BELOW => Record::KeepBelow(u64::from_le_bytes(take(bytes)?)),
-        DROP_BELOW => Record::DropBelow(u64::from_le_bytes(take(bytes)?)),
+        TRUNCATE => Record::Truncate(u64::from_le_bytes(take(bytes)?)),
+        PURGE_BELOW => Record::PurgeBelow(u64::from_le_bytes(take(bytes)?)),
         META => {
             let [key] = take(bytes)?;
             let length = u32::from_le_bytes(take(bytes)?) as usize;
@@ -193,8 +193,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_back_as_they_were_put() {
-        let entry = LogEntry { index: 7, head: Bytes::from_static(b"head"), body: Bytes::from_static(b"body!") };
+    fn records_round_trip() {
+        let entry = WalEntry { index: 7, head: Bytes::from_static(b"head"), body: Bytes::from_static(b"body!") };
         let start = Start { previous: 1, previous_end: 2, floor: 3, base: 4, next: 5 };
         let mut buffer = Vec::new();
         put_start(&mut buffer, &start);
@@ -203,14 +203,14 @@ mod tests {
         assert_eq!(buffer.len(), START_BYTES + meta_bytes(b"v"));
         put_entry(&mut buffer, 5, &entry);
         assert_eq!(buffer.len(), START_BYTES + meta_bytes(b"v") + entry_bytes(&entry));
-        put_keep_below(&mut buffer, 8);
-        put_drop_below(&mut buffer, 2);
+        put_truncate(&mut buffer, 8);
+        put_purge_below(&mut buffer, 2);
         let mut rest = &buffer[..];
         assert_eq!(take_record(&mut rest), Some(Record::Start(start)));
         assert_eq!(take_record(&mut rest), Some(Record::Meta(MetaKey::Vote, b"v")));
         assert_eq!(take_record(&mut rest), Some(Record::Entry { index: 7 }));
-        assert_eq!(take_record(&mut rest), Some(Record::KeepBelow(8)));
-        assert_eq!(take_record(&mut rest), Some(Record::DropBelow(2)));
+        assert_eq!(take_record(&mut rest), Some(Record::Truncate(8)));
+        assert_eq!(take_record(&mut rest), Some(Record::PurgeBelow(2)));
         assert!(rest.is_empty());
         for cut in 0..buffer.len() {
             let mut rest = &buffer[..cut];
@@ -219,18 +219,18 @@ mod tests {
     }
 
     #[test]
-    fn a_small_entry_keeps_nothing_else_in_memory() {
+    fn small_entry_does_not_pin_read_buffer() {
         let read = Bytes::from(vec![7; 100]);
         for (bytes, shares) in [(24, false), (25, true)] {
-            let record = apart(read.slice(..bytes), &read);
+            let record = copy_if_small(read.slice(..bytes), &read);
             assert_eq!(record, read.slice(..bytes));
             assert_eq!(record.as_ptr() == read.as_ptr(), shares);
         }
     }
 
     #[test]
-    fn an_entry_verifies_only_as_itself() {
-        let entry = LogEntry { index: 7, head: Bytes::from_static(b"head"), body: Bytes::from_static(b"body!") };
+    fn entry_checksum_covers_salt_index_and_data() {
+        let entry = WalEntry { index: 7, head: Bytes::from_static(b"head"), body: Bytes::from_static(b"body!") };
         let mut buffer = Vec::new();
         put_entry(&mut buffer, 5, &entry);
         assert_eq!(read_entry(&Bytes::from(buffer.clone()), 5, 7), Some(entry));

@@ -1,100 +1,98 @@
-//! Reading the log at start: what is good, what was never finished, what is damage.
+//! Recovers the WAL at startup, distinguishing a torn tail from damage.
 //!
-//! * Every segment's first batch says where the one before ends, so all but the last must hold exactly the batches up
-//!   to there; anything else is damage.
-//! * In the last one the batches go on until a sector is bad. If that sector is all zeros, it was never written, and
-//!   then nothing behind it was acknowledged: batch N+1 is written only after N is synced. So a valid later batch
-//!   proves that the zeros are damage; otherwise the tail is **torn** and cut.
-//! * A bad sector that is not all zeros was written once, since the file began as zeros and a disk writes a sector
-//!   whole or not at all: it is **damage**, whether or not its batch was acknowledged.
+//! * Each segment's first batch records where the previous segment ends. Every segment but the last must have valid
+//!   batches exactly up to there.
+//! * The last segment is read until a sector fails verification. An all-zero sector was never written, so nothing after
+//!   it was acked: batch N+1 is written only after N is synced. The tail is **torn** and is cut, unless a valid later
+//!   batch proves that the zeros are damage.
+//! * A nonzero bad sector is always **damage**, because segments start as zeros and sector writes are atomic.
+//! * The marker in [`super::newest`] detects the loss of whole trailing segments.
 //!
-//! * That the last segments are there at all is known from the note of [`super::newest`].
-//!
-//! A tail is cut by writing zeros over it and syncing them, so that what follows is again as if never written; that
-//! needs no new file, and so no space on a full disk. If the process dies in the middle of it, the tail is still torn
-//! and is cut again.
+//! A torn tail is cut by zeroing and syncing it, which needs no free space. After a crash during the cut, the tail is
+//! still torn and is cut again.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
 
-use super::batch::{self, Found, Header, SECTOR};
-use super::index::{Index, Place};
-use super::newest::Note;
+use super::batch::{self, Header, SECTOR, SectorKind};
+use super::index::{Index, Location};
+use super::newest::NewestMarker;
 use super::record::{self, Record, Start, read_entry, take_record};
-use super::segment::{self, FIRST_BATCH, Named, Segment};
-use super::{LogEntry, LogError, MetaKey, newest};
+use super::segment::{self, EntryName, FIRST_BATCH, Segment};
+use super::{MetaKey, WalEntry, WalError, newest};
 use restante_proto::ShardId;
 use restante_runtime::Disk;
 
 const SCAN_BYTES: usize = 1 << 20;
 
-/// What was found.
+/// The result of recovery.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The entries that count.
+    /// The live entries.
     pub index: Index,
     /// The latest meta values.
     pub meta: BTreeMap<MetaKey, Bytes>,
-    /// The segments with batches, by number.
+    /// The segments that contain batches, by number.
     pub segments: BTreeMap<u64, Segment>,
-    /// Where the batches of each of them end.
+    /// The offset at which each segment's batches end.
     pub ends: BTreeMap<u64, u64>,
-    /// Where the next batch goes: a segment (the last of `segments`) and an offset.
+    /// The segment and offset for the next batch.
     pub end: Option<(Segment, u64)>,
-    /// A segment that has been made and not been used.
+    /// A preallocated, unused segment.
     pub spare: Option<Segment>,
     /// The number of the next batch.
     pub next_batch: u64,
-    /// The number of the next segment that is made.
+    /// The number of the next segment to create.
     pub next_segment: u64,
-    /// A tail that was cut, for the record: segment, offset.
-    pub cut: Option<(u64, u64)>,
+    /// The segment and offset of a torn tail that was cut, for logging.
+    pub torn_tail: Option<(u64, u64)>,
 }
 
-/// Reads the log of `shard`, cuts a torn tail, and makes sure that everything it found is durable. The newest entries stay in
-/// memory, as many as `cache_bytes` hold, since they are what is applied next.
+/// Reads the WAL of `shard`, cuts a torn tail and makes the result durable. Caches up to `cache_bytes` of the newest
+/// entries, which are applied next.
 ///
 /// # Errors
-/// The disk's; damage; a newer format.
-pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Recovered, LogError> {
+/// Fails on damage, a newer format or an I/O error.
+pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Recovered, WalError> {
     disk.create_directory(segment::DIRECTORY)?;
     disk.sync_directory("")?;
     let (mut numbers, mut unfinished) = (Vec::new(), Vec::new());
     for name in disk.list(segment::DIRECTORY)? {
         match segment::parse(&name) {
-            Named::Segment(number) => numbers.push(number),
-            Named::Unfinished(number) => unfinished.push(number),
-            Named::Foreign => {}
+            EntryName::Segment(number) => numbers.push(number),
+            EntryName::Unfinished(number) => unfinished.push(number),
+            EntryName::Foreign => {}
         }
     }
-    let note = newest::read(disk)?;
+    let marker = newest::read(disk)?;
     let next_segment = numbers
         .iter()
         .chain(&unfinished)
-        .chain(note.as_ref().map(|note| &note.newest))
+        .chain(marker.as_ref().map(|marker| &marker.newest))
         .max()
         .map_or(1, |last| last + 1);
     segment::remove_unfinished(disk, &unfinished)?;
 
     let (mut all, mut extra) = open_all(disk, shard, &numbers)?;
-    let used = all.iter().rposition(|(_, begun)| begun.start().is_some()).map_or(0, |last| last + 1);
-    newest::check(note, &numbers, used.checked_sub(1).map_or(0, |last| all[last].0.number))?;
+    let used = all.iter().rposition(|(_, segment_start)| segment_start.start().is_some()).map_or(0, |last| last + 1);
+    newest::check(marker, &numbers, used.checked_sub(1).map_or(0, |last| all[last].0.number))?;
     let mut replay = Replay { cache_bytes, ..Replay::default() };
     let mut ends = BTreeMap::new();
     let mut end = None;
-    let mut cut = None;
+    let mut torn_tail = None;
     for at in 0..used {
-        let (segment, begun) = &all[at];
-        let Some(start) = begun.start() else {
-            return Err(damage(segment, FIRST_BATCH, "its first batch is missing, but a later segment was written"));
+        let (segment, segment_start) = &all[at];
+        let Some(start) = segment_start.start() else {
+            return Err(damage(segment, FIRST_BATCH, "the first batch is missing, but a later segment was written"));
         };
         if at > 0 && start.previous != all[at - 1].0.number {
-            return Err(damage(segment, FIRST_BATCH, &format!("segment {} before it is missing", start.previous)));
+            return Err(damage(segment, FIRST_BATCH, &format!("the preceding segment {} is missing", start.previous)));
         }
-        let stated = all.get(at + 1).and_then(|(_, begun)| begun.start()).map(|start| start.previous_end);
-        let (reached, tail) = replay.segment(segment, stated)?;
+        let expected_end =
+            all.get(at + 1).and_then(|(_, segment_start)| segment_start.start()).map(|start| start.previous_end);
+        let (reached, tail) = replay.segment(segment, expected_end)?;
         ends.insert(segment.number, reached);
         if at + 1 == used {
             end = Some((segment.clone(), reached, tail));
@@ -102,34 +100,34 @@ pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Reco
     }
     replay.finish()?;
 
-    // What the last process wrote, but did not live to sync, may be in the system's memory only. A failed sync may
-    // even have left pages there that the system takes for clean: so the last batch is written once more.
+    // The last batch may exist only in the page cache, and a failed sync may even have marked those pages clean.
+    // Rewrite it before syncing.
     if let Some((segment, reached, tail)) = &end {
         if *tail == Tail::Torn {
-            cut_tail(segment, *reached)?;
-            cut = Some((segment.number, *reached));
+            zero_tail(segment, *reached)?;
+            torn_tail = Some((segment.number, *reached));
         }
         segment.file.write_at(replay.last_at, &replay.last)?;
         segment.file.sync()?;
     }
     let mut spare = None;
-    for (segment, begun) in &all[used..] {
+    for (segment, segment_start) in &all[used..] {
         if spare.is_some() {
             extra.push(segment.number);
             continue;
         }
-        if matches!(begun, Begun::Not(Tail::Torn)) {
-            cut_tail(segment, FIRST_BATCH)?;
-            cut = Some((segment.number, FIRST_BATCH));
+        if matches!(segment_start, SegmentStart::Unwritten(Tail::Torn)) {
+            zero_tail(segment, FIRST_BATCH)?;
+            torn_tail = Some((segment.number, FIRST_BATCH));
         }
-        // Even if it looks clean: the last process may have cut it and died before it could sync that.
+        // Sync even a clean-looking spare: the previous process may have zeroed it and crashed before the sync.
         segment.file.sync()?;
         spare = Some(segment.clone());
     }
-    // The note first: it must never name a segment that is not there.
+    // Update the marker before removing segments, so that it never names a missing one.
     let current = end.as_ref().map_or(0, |(segment, ..)| segment.number);
-    let now = Note { newest: spare.as_ref().map_or(current, |spare| spare.number), current };
-    if note != Some(now) {
+    let now = NewestMarker { newest: spare.as_ref().map_or(current, |spare| spare.number), current };
+    if marker != Some(now) {
         newest::write(disk, now)?;
     }
     segment::remove(disk, &extra)?;
@@ -144,65 +142,67 @@ pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Reco
         spare,
         next_batch: replay.next_batch.unwrap_or(1),
         next_segment,
-        cut,
+        torn_tail,
     })
 }
 
-/// A segment and how it begins.
-type Opened = (Segment, Begun);
+/// An open segment and the state of its first batch.
+type Opened = (Segment, SegmentStart);
 
-/// Opens the segments with these numbers, which ascend. Given apart are the numbers of those that were passed over. A spare one that is
-/// too small is removed before a larger one takes its place; but if the disk is too full even for the note that comes before that, it
-/// stays. It is no missing one: the segment that was used next names another one as the one before.
-fn open_all(disk: &dyn Disk, shard: ShardId, numbers: &[u64]) -> Result<(Vec<Opened>, Vec<u64>), LogError> {
-    let (mut all, mut left_out) = (Vec::new(), Vec::new());
-    // Which one the next one that was used names as the one before it.
+/// Opens the segments in `numbers`, which must ascend, and separately returns the numbers of skipped spares.
+///
+/// An undersized spare is normally removed before a larger one is created, but stays if the disk is too full to update
+/// the marker. It is not a gap, because the next used segment names a different predecessor.
+fn open_all(disk: &dyn Disk, shard: ShardId, numbers: &[u64]) -> Result<(Vec<Opened>, Vec<u64>), WalError> {
+    let (mut all, mut skipped) = (Vec::new(), Vec::new());
+    // The predecessor named by the next used segment.
     let mut previous = None;
     for &number in numbers.iter().rev() {
         let segment = segment::open(disk, shard, number)?;
-        let begun = read_start(&segment)?;
-        match begun.start() {
+        let segment_start = read_start(&segment)?;
+        match segment_start.start() {
             Some(start) => previous = Some(start.previous),
             None if previous.is_some_and(|previous| previous < number) => {
-                left_out.push(number);
+                skipped.push(number);
                 continue;
             }
             None => {}
         }
-        all.push((segment, begun));
+        all.push((segment, segment_start));
     }
     all.reverse();
-    Ok((all, left_out))
+    Ok((all, skipped))
 }
 
-/// The entries from `next` on that can be read of a damaged log, for data that no server votes with any more. What is damaged
-/// below `next` does no harm, since the state has it. Behind that, the entries end with the first damage. Blocks.
+/// Reads the entries from index `next` on from a damaged WAL, for offline recovery. Damage before `next` is skipped,
+/// because the checkpoint covers it; the result ends at the first damage after it. The server must never vote with this
+/// data again. Blocks.
 ///
 /// # Errors
-/// The disk's; a newer format.
-pub fn salvage(disk: &dyn Disk, shard: ShardId, next: u64) -> Result<Vec<LogEntry>, LogError> {
-    let mut entries: Vec<LogEntry> = Vec::new();
+/// Fails on a newer format or an I/O error.
+pub fn salvage(disk: &dyn Disk, shard: ShardId, next: u64) -> Result<Vec<WalEntry>, WalError> {
+    let mut entries: Vec<WalEntry> = Vec::new();
     let mut next_batch = None;
     for name in disk.list(segment::DIRECTORY)? {
-        let Named::Segment(number) = segment::parse(&name) else { continue };
+        let EntryName::Segment(number) = segment::parse(&name) else { continue };
         let segment = match segment::open(disk, shard, number) {
-            // Without its salt nothing in it can be verified.
-            Err(LogError::Damaged { .. }) => continue,
+            // Without the header's salt nothing in the segment can be verified.
+            Err(WalError::Damaged { .. }) => continue,
             opened => opened?,
         };
         let mut offset = FIRST_BATCH;
         loop {
             let (header, bytes) = match read_batch(&segment, offset) {
-                Ok(Next::Batch(header, bytes)) => (header, Bytes::from(bytes)),
-                Ok(Next::End) => break,
-                // The next one may begin at any sector.
-                Ok(Next::Unwritten { .. }) | Err(LogError::Damaged { .. }) => {
+                Ok(BatchRead::Batch(header, bytes)) => (header, Bytes::from(bytes)),
+                Ok(BatchRead::End) => break,
+                // The next batch may start at any sector.
+                Ok(BatchRead::Unwritten { .. }) | Err(WalError::Damaged { .. }) => {
                     offset += SECTOR as u64;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            // A batch that is missing may have had entries, or have cut some off.
+            // Stop at a missing batch, which may have appended or truncated entries.
             if next_batch.is_some_and(|expected| expected != header.number) && !entries.is_empty() {
                 return Ok(entries);
             }
@@ -217,7 +217,7 @@ pub fn salvage(disk: &dyn Disk, shard: ShardId, next: u64) -> Result<Vec<LogEntr
                         let record = bytes.slice_ref(&from[..from.len() - rest.len()]);
                         entries.extend(read_entry(&record, segment.salt, index));
                     }
-                    Some(Record::KeepBelow(end)) => entries.truncate(end.saturating_sub(next) as usize),
+                    Some(Record::Truncate(end)) => entries.truncate(end.saturating_sub(next) as usize),
                     Some(_) => {}
                 }
             }
@@ -226,98 +226,100 @@ pub fn salvage(disk: &dyn Disk, shard: ShardId, next: u64) -> Result<Vec<LogEntr
     Ok(entries)
 }
 
-/// A batch read and verified, or why there is none.
-pub(super) enum Next {
-    /// The batch.
+/// The result of reading a batch.
+pub(super) enum BatchRead {
+    /// A verified batch and its bytes.
     Batch(Header, Vec<u8>),
-    /// The sector there, or another of its batch, was never written. `behind`: where a later batch could be.
+    /// At least one sector of the batch was never written.
     Unwritten {
-        /// See there.
-        behind: u64,
+        /// The first offset at which a later batch could start.
+        resume_at: u64,
     },
-    /// The segment ends there.
+    /// The offset is at the end of the segment.
     End,
 }
 
-/// Reads the batch at `offset` and verifies every sector of it.
-pub(super) fn read_batch(segment: &Segment, offset: u64) -> Result<Next, LogError> {
+/// Reads the batch at `offset` and verifies all its sectors.
+pub(super) fn read_batch(segment: &Segment, offset: u64) -> Result<BatchRead, WalError> {
     if offset >= segment.bytes {
-        return Ok(Next::End);
+        return Ok(BatchRead::End);
     }
     let mut sector = [0; SECTOR];
     segment.file.read_at(offset, &mut sector)?;
-    let header = match batch::find(&sector, segment.salt) {
-        Found::Header(header) => header,
-        Found::Nothing => return Ok(Next::Unwritten { behind: offset + SECTOR as u64 }),
-        Found::Bad => return Err(damage(segment, offset, "a batch's header does not match its checksum")),
+    let header = match batch::classify(&sector, segment.salt) {
+        SectorKind::Header(header) => header,
+        SectorKind::Unwritten => return Ok(BatchRead::Unwritten { resume_at: offset + SECTOR as u64 }),
+        SectorKind::Bad => return Err(damage(segment, offset, "batch header checksum mismatch")),
     };
-    let behind = offset + header.layout.bytes() as u64;
-    if behind > segment.bytes {
-        return Err(damage(segment, offset, "a batch is longer than its segment"));
+    let resume_at = offset + header.layout.bytes() as u64;
+    if resume_at > segment.bytes {
+        return Err(damage(segment, offset, "a batch extends past the end of the segment"));
     }
     let mut bytes = vec![0; header.layout.bytes()];
     segment.file.read_at(offset, &mut bytes)?;
     match header.check(&bytes, segment.salt) {
-        Ok(()) => Ok(Next::Batch(header, bytes)),
-        Err(bad) if bad.unwritten => Ok(Next::Unwritten { behind }),
+        Ok(()) => Ok(BatchRead::Batch(header, bytes)),
+        Err(bad) if bad.unwritten => Ok(BatchRead::Unwritten { resume_at }),
         Err(bad) => {
             let at = offset + (bad.sector * SECTOR) as u64;
-            Err(damage(segment, at, &format!("a sector of batch {} does not match its checksum", header.number)))
+            Err(damage(segment, at, &format!("sector checksum mismatch in batch {}", header.number)))
         }
     }
 }
 
-/// What is behind the last batch of a segment.
+/// The part of a segment after its last batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Tail {
-    /// Zeros, or nothing.
+    /// Empty or all zeros.
     Clean,
-    /// Parts of a batch that was not completely written.
+    /// Contains a partially written batch.
     Torn,
 }
 
-/// How a segment begins.
-enum Begun {
-    /// With this record.
-    With(Start),
-    /// Its first batch was never written, or not completely.
-    Not(Tail),
+/// The state of a segment's first batch.
+enum SegmentStart {
+    /// It was written and begins with this record.
+    Written(Start),
+    /// It was not written, or only partially.
+    Unwritten(Tail),
 }
 
-impl Begun {
+impl SegmentStart {
     fn start(&self) -> Option<&Start> {
         match self {
-            Self::With(start) => Some(start),
-            Self::Not(_) => None,
+            Self::Written(start) => Some(start),
+            Self::Unwritten(_) => None,
         }
     }
 }
 
-/// The first record of a segment's first batch.
-fn read_start(segment: &Segment) -> Result<Begun, LogError> {
+/// Reads the start record of a segment.
+fn read_start(segment: &Segment) -> Result<SegmentStart, WalError> {
     match read_batch(segment, FIRST_BATCH)? {
-        Next::Batch(header, bytes) => match take_record(&mut header.payload(&bytes)) {
-            Some(Record::Start(start)) => Ok(Begun::With(start)),
-            _ => Err(damage(segment, FIRST_BATCH, "its first batch does not begin as a segment does")),
+        BatchRead::Batch(header, bytes) => match take_record(&mut header.payload(&bytes)) {
+            Some(Record::Start(start)) => Ok(SegmentStart::Written(start)),
+            _ => Err(damage(segment, FIRST_BATCH, "the first batch has no start record")),
         },
-        Next::Unwritten { behind } => Ok(Begun::Not(judge_tail(segment, FIRST_BATCH, behind)?)),
-        Next::End => Ok(Begun::Not(Tail::Clean)),
+        BatchRead::Unwritten { resume_at } => {
+            Ok(SegmentStart::Unwritten(classify_tail(segment, FIRST_BATCH, resume_at)?))
+        }
+        BatchRead::End => Ok(SegmentStart::Unwritten(Tail::Clean)),
     }
 }
 
-/// Looks at everything behind the batches, which end at `end`: a batch that was not completely written may be there, and
-/// take until `behind`; no other may. Each sector is read once, for a start has to read whole segments of zeros.
-fn judge_tail(segment: &Segment, end: u64, behind: u64) -> Result<Tail, LogError> {
-    // More than one sector: the first of them is the header of a batch.
-    let mut tail = if behind > end + SECTOR as u64 { Tail::Torn } else { Tail::Clean };
+/// Classifies the bytes after `end`, where the valid batches end. A partial batch may extend to `resume_at`; any later
+/// batch header is damage. Reads each sector only once, since this scans whole segments of zeros.
+fn classify_tail(segment: &Segment, end: u64, resume_at: u64) -> Result<Tail, WalError> {
+    // A span of more than one sector means that a batch header was written.
+    let mut tail = if resume_at > end + SECTOR as u64 { Tail::Torn } else { Tail::Clean };
     let mut found = None;
-    scan(segment, behind, &mut |at, sectors| {
+    scan(segment, resume_at, &mut |at, sectors| {
         if batch::is_zero(sectors) {
             return Ok(true);
         }
         tail = Tail::Torn;
         for (i, sector) in sectors.chunks_exact(SECTOR).enumerate() {
-            if found.is_none() && matches!(batch::find(sector, segment.salt), Found::Header(_)) {
+            if found.is_none() && matches!(batch::classify(sector, segment.salt), SectorKind::Header(_)) {
                 found = Some(at + (i * SECTOR) as u64);
             }
         }
@@ -326,13 +328,13 @@ fn judge_tail(segment: &Segment, end: u64, behind: u64) -> Result<Tail, LogError
     match found {
         None => Ok(tail),
         Some(later) => {
-            Err(damage(segment, end, &format!("a batch is missing here, but there is a later one at {later}")))
+            Err(damage(segment, end, &format!("a batch is missing, but a later one exists at byte {later}")))
         }
     }
 }
 
-/// Makes everything from `from` on as if never written; that is to be synced.
-fn cut_tail(segment: &Segment, from: u64) -> io::Result<()> {
+/// Zeroes the segment from offset `from`. The caller must sync.
+fn zero_tail(segment: &Segment, from: u64) -> io::Result<()> {
     scan(segment, from, &mut |at, sectors| {
         if !batch::is_zero(sectors) {
             segment.file.write_at(at, &vec![0; sectors.len()])?;
@@ -341,7 +343,7 @@ fn cut_tail(segment: &Segment, from: u64) -> io::Result<()> {
     })
 }
 
-/// Shows `each` the segment from `from` on, piece by piece, until it says `false`.
+/// Passes the segment from offset `from` to `each` in pieces, until it returns `false`.
 fn scan(segment: &Segment, from: u64, each: &mut dyn FnMut(u64, &[u8]) -> io::Result<bool>) -> io::Result<()> {
     let mut buffer = vec![0; SCAN_BYTES];
     let mut at = from;
@@ -356,32 +358,32 @@ fn scan(segment: &Segment, from: u64, each: &mut dyn FnMut(u64, &[u8]) -> io::Re
     Ok(())
 }
 
-/// The log's state while its records are read in order.
+/// The state built while replaying records in order.
 #[derive(Default)]
 struct Replay {
     index: Index,
-    /// How much of the newest entries stays in memory.
+    /// Bytes of the newest entries to cache.
     cache_bytes: u64,
     meta: BTreeMap<MetaKey, Bytes>,
     next_batch: Option<u64>,
-    /// Entries from `.0` up to `.1` were in segments that are gone; a purge that follows must say so.
+    /// The index range of entries whose segments are gone. A later purge or truncate record must cover it.
     missing: Option<(u64, u64)>,
-    /// The last batch and where it is.
+    /// The last batch read, which is at offset `last_at`.
     last: Bytes,
     last_at: u64,
 }
 
 impl Replay {
-    /// Replays a segment up to `stated` (or up to its torn or clean tail, if nothing is stated), and says where its
-    /// batches end and what is behind them.
-    fn segment(&mut self, segment: &Segment, stated: Option<u64>) -> Result<(u64, Tail), LogError> {
+    /// Replays a segment up to `expected_end`, or up to its tail for `None`. Returns where the batches end and the
+    /// state of the tail.
+    fn segment(&mut self, segment: &Segment, expected_end: Option<u64>) -> Result<(u64, Tail), WalError> {
         let mut offset = FIRST_BATCH;
         let mut tail = Tail::Clean;
-        while stated.is_none_or(|end| offset < end) {
+        while expected_end.is_none_or(|end| offset < end) {
             match read_batch(segment, offset)? {
-                Next::Batch(header, bytes) => {
+                BatchRead::Batch(header, bytes) => {
                     if self.next_batch.is_some_and(|next| next != header.number) {
-                        let why = format!("batch {} is where another was to be", header.number);
+                        let why = format!("batch {} is out of sequence", header.number);
                         return Err(damage(segment, offset, &why));
                     }
                     let bytes = Bytes::from(bytes);
@@ -391,23 +393,23 @@ impl Replay {
                     offset += header.layout.bytes() as u64;
                     self.last = bytes;
                 }
-                Next::Unwritten { .. } | Next::End if stated.is_some() => {
+                BatchRead::Unwritten { .. } | BatchRead::End if expected_end.is_some() => {
                     return Err(damage(segment, offset, "a batch is missing, but a later segment was written"));
                 }
-                Next::Unwritten { behind } => {
-                    tail = judge_tail(segment, offset, behind)?;
+                BatchRead::Unwritten { resume_at } => {
+                    tail = classify_tail(segment, offset, resume_at)?;
                     break;
                 }
-                Next::End => break,
+                BatchRead::End => break,
             }
         }
-        if stated.is_some_and(|end| offset != end) {
-            return Err(damage(segment, offset, "it does not end where the next segment says"));
+        if expected_end.is_some_and(|end| offset != end) {
+            return Err(damage(segment, offset, "the segment does not end at the offset recorded in the next segment"));
         }
         Ok((offset, tail))
     }
 
-    fn batch(&mut self, segment: &Segment, offset: u64, header: &Header, bytes: &Bytes) -> Result<(), LogError> {
+    fn batch(&mut self, segment: &Segment, offset: u64, header: &Header, bytes: &Bytes) -> Result<(), WalError> {
         let bad = |why: &str| damage(segment, offset, why);
         let payload = header.payload(bytes);
         let mut rest = payload;
@@ -418,7 +420,7 @@ impl Replay {
             records += 1;
             match record {
                 Record::Entry { index } => {
-                    let place = Place {
+                    let location = Location {
                         segment: segment.number,
                         offset: offset + (header.layout.payload_at() + from) as u64,
                         bytes: (payload.len() - rest.len() - from) as u32,
@@ -428,21 +430,22 @@ impl Replay {
                         _ => self.index.accepts(index),
                     };
                     if !expected {
-                        return Err(bad(&format!("entry {index} does not follow the one before")));
+                        return Err(bad(&format!("entry {index} is out of sequence")));
                     }
-                    let record = record::apart(bytes.slice_ref(&payload[from..][..place.bytes as usize]), bytes);
+                    let record =
+                        record::copy_if_small(bytes.slice_ref(&payload[from..][..location.bytes as usize]), bytes);
                     let entry = read_entry(&record, segment.salt, index)
-                        .ok_or_else(|| bad(&format!("entry {index} does not match its checksum")))?;
-                    self.index.push_placed(index, place, entry);
-                    self.index.shrink(self.cache_bytes);
+                        .ok_or_else(|| bad(&format!("checksum mismatch in entry {index}")))?;
+                    self.index.push_durable(index, location, entry);
+                    self.index.evict(self.cache_bytes);
                 }
-                Record::KeepBelow(next) => {
-                    self.index.keep_below(next);
+                Record::Truncate(next) => {
+                    self.index.truncate(next);
                     self.missing =
                         self.missing.map(|(from, end)| (from, end.min(next))).filter(|(from, end)| from < end);
                 }
-                Record::DropBelow(floor) => {
-                    self.index.drop_below(floor);
+                Record::PurgeBelow(floor) => {
+                    self.index.purge_below(floor);
                     self.missing = self.missing.filter(|&(_, end)| end > floor);
                 }
                 Record::Meta(key, value) => {
@@ -450,16 +453,16 @@ impl Replay {
                 }
                 Record::Start(start) => {
                     if self.next_batch.is_none() {
-                        self.index.drop_below(start.floor);
+                        self.index.purge_below(start.floor);
                         self.missing = (start.base < start.next).then_some((start.base, start.next));
                     } else if start.next.max(start.floor) != self.next() || start.floor != self.index.floor() {
-                        return Err(bad("the segment's start does not agree with what was read before it"));
+                        return Err(bad("the start record disagrees with the preceding segments"));
                     }
                 }
             }
         }
         if records != header.records {
-            return Err(bad("it has another number of records than it says"));
+            return Err(bad("the record count does not match the batch header"));
         }
         Ok(())
     }
@@ -471,10 +474,10 @@ impl Replay {
         }
     }
 
-    fn finish(&self) -> Result<(), LogError> {
+    fn finish(&self) -> Result<(), WalError> {
         match self.missing {
             None => Ok(()),
-            Some((from, end)) => Err(LogError::Damaged {
+            Some((from, end)) => Err(WalError::Damaged {
                 segment: 0,
                 offset: 0,
                 why: format!("the segments with entries {from} to {} are missing", end - 1),
@@ -483,6 +486,6 @@ impl Replay {
     }
 }
 
-pub(super) fn damage(segment: &Segment, offset: u64, why: &str) -> LogError {
-    LogError::Damaged { segment: segment.number, offset, why: why.to_owned() }
+pub(super) fn damage(segment: &Segment, offset: u64, why: &str) -> WalError {
+    WalError::Damaged { segment: segment.number, offset, why: why.to_owned() }
 }

@@ -1,116 +1,115 @@
-//! Reading the log again while it is in use, to find what has rotted before it is needed.
+//! Re-verifies the WAL in the background, to find corruption before the data is needed.
 
 use std::io;
 
 use super::batch::SECTOR;
-use super::newest::{self, Note};
-use super::recovery::{Next, damage, read_batch};
-use super::segment::{self, FIRST_BATCH, Named, Segment};
-use super::{Log, LogError};
+use super::newest::{self, NewestMarker};
+use super::recovery::{BatchRead, damage, read_batch};
+use super::segment::{self, EntryName, FIRST_BATCH, Segment};
+use super::{Wal, WalError};
 use restante_proto::ShardId;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 
-/// How far a scrub of the log has come. The default is its beginning.
+/// The position of a WAL scrub. The default is the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPlace {
+pub struct ScrubCursor {
     segment: u64,
     offset: u64,
 }
 
-impl Log {
-    /// Reads about `max_bytes` of what is written from `place` on, from the medium, and verifies every sector. Gives the
-    /// place where to go on, `None` at the end, and how many bytes were read. Nothing is done about what is found:
-    /// what is in memory may be good.
+impl Wal {
+    /// Verifies about `max_bytes` of written data from `cursor`, bypassing the page cache. Returns the next cursor, or
+    /// `None` at the end, and the bytes read. Damage does not poison the WAL, because cached entries may still be good.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] for damage; the disk's.
-    pub async fn scrub(&self, place: LogPlace, max_bytes: u64) -> io::Result<(Option<LogPlace>, u64)> {
-        if place == LogPlace::default() {
+    /// [`io::ErrorKind::InvalidData`] for damage, or any other I/O error.
+    pub async fn scrub(&self, cursor: ScrubCursor, max_bytes: u64) -> io::Result<(Option<ScrubCursor>, u64)> {
+        if cursor == ScrubCursor::default() {
             self.scrub_names().await?;
         }
         let found = {
             let state = self.handle.shared.state.lock();
-            // A segment that nothing was written to yet has no end.
-            let mut rest = state.segments.range(place.segment..);
+            // Skip a segment whose first batch is not written yet.
+            let mut rest = state.segments.range(cursor.segment..);
             rest.find_map(|(number, segment)| state.ends.get(number).map(|end| (segment.clone(), *end)))
         };
         let Some((segment, end)) = found else { return Ok((None, 0)) };
-        // The one that it was at may be gone by now.
-        let from = if segment.number == place.segment { place.offset } else { 0 };
+        // The cursor's segment may have been purged.
+        let from = if segment.number == cursor.segment { cursor.offset } else { 0 };
         let shard = self.handle.shared.settings.shard;
         let number = segment.number;
         let reached =
-            runtime::blocking(move || verify(&segment, shard, from, end, max_bytes)).await.map_err(shortened)?;
+            runtime::blocking(move || verify(&segment, shard, from, end, max_bytes)).await.map_err(eof_as_damage)?;
         let next = match reached {
-            offset if offset < end => LogPlace { segment: number, offset },
-            _ => LogPlace { segment: number + 1, offset: 0 },
+            offset if offset < end => ScrubCursor { segment: number, offset },
+            _ => ScrubCursor { segment: number + 1, offset: 0 },
         };
         Ok((Some(next), reached - from))
     }
 
-    /// Whether the files still have their names.
+    /// Checks that every live segment is still in the directory.
     async fn scrub_names(&self) -> io::Result<()> {
         let used = || self.handle.shared.state.lock().segments.keys().copied().collect::<Vec<u64>>();
         loop {
             let before = used();
             let disk = self.handle.shared.disk.clone();
-            let (note, there) = runtime::blocking(move || look(&*disk)).await?;
+            let (marker, present) = runtime::blocking(move || list_segments(&*disk)).await?;
             if used() != before {
                 continue;
             }
-            if let Some(number) = before.iter().find(|number| !there.contains(number)) {
-                let why = "its file is gone".to_owned();
-                return Err(LogError::Damaged { segment: *number, offset: 0, why }.into());
+            if let Some(number) = before.iter().find(|number| !present.contains(number)) {
+                let why = "the file is missing".to_owned();
+                return Err(WalError::Damaged { segment: *number, offset: 0, why }.into());
             }
-            return Ok(newest::check(note, &there, before.last().copied().unwrap_or(0))?);
+            return Ok(newest::check(marker, &present, before.last().copied().unwrap_or(0))?);
         }
     }
 }
 
-/// The note of the newest segment, and the segments that have names. It is read twice, for a spare segment may just be
-/// replaced.
-fn look(disk: &dyn Disk) -> Result<(Option<Note>, Vec<u64>), LogError> {
+/// Returns the marker and the segment numbers in the directory. Retries if the marker changes meanwhile, as it does
+/// when a spare is replaced.
+fn list_segments(disk: &dyn Disk) -> Result<(Option<NewestMarker>, Vec<u64>), WalError> {
     loop {
-        let note = newest::read(disk)?;
+        let marker = newest::read(disk)?;
         let names = disk.list(segment::DIRECTORY)?;
-        if newest::read(disk)? == note {
+        if newest::read(disk)? == marker {
             let numbers = names.iter().filter_map(|name| match segment::parse(name) {
-                Named::Segment(number) => Some(number),
-                Named::Unfinished(_) | Named::Foreign => None,
+                EntryName::Segment(number) => Some(number),
+                EntryName::Unfinished(_) | EntryName::Foreign => None,
             });
-            return Ok((note, numbers.collect()));
+            return Ok((marker, numbers.collect()));
         }
     }
 }
 
-/// Verifies what is in `segment` from `from` on, and says how far it came: at most to `end`.
-fn verify(segment: &Segment, shard: ShardId, from: u64, end: u64, max_bytes: u64) -> Result<u64, LogError> {
+/// Verifies `segment` from offset `from` and returns the offset reached, at most `end`.
+fn verify(segment: &Segment, shard: ShardId, from: u64, end: u64, max_bytes: u64) -> Result<u64, WalError> {
     let mut offset = from;
-    segment.file.forget(from, max_bytes.min(end.saturating_sub(from)));
+    segment.file.evict_cache(from, max_bytes.min(end.saturating_sub(from)));
     if from < FIRST_BATCH {
         segment::check_header(segment, shard)?;
         offset = FIRST_BATCH;
     }
     while offset < end && offset - from < max_bytes.max(SECTOR as u64 + 1) {
         match read_batch(segment, offset)? {
-            Next::Batch(header, _) => offset += header.layout.bytes() as u64,
-            Next::Unwritten { .. } | Next::End => {
-                return Err(damage(segment, offset, "a batch that was written is not there any more"));
+            BatchRead::Batch(header, _) => offset += header.layout.bytes() as u64,
+            BatchRead::Unwritten { .. } | BatchRead::End => {
+                return Err(damage(segment, offset, "a written batch is missing"));
             }
         }
     }
     if offset > end {
-        return Err(damage(segment, end, "its batches do not end where they did"));
+        return Err(damage(segment, end, "the batches extend past their recorded end"));
     }
     Ok(offset)
 }
 
-/// The error as one of I/O. The files had their lengths when they were opened: one that is shorter now is damaged.
-pub(super) fn shortened(error: LogError) -> io::Error {
+/// Converts `error` to an I/O error. File lengths were checked on open, so an unexpected EOF is damage.
+pub(super) fn eof_as_damage(error: WalError) -> io::Error {
     match error {
-        LogError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            io::Error::new(io::ErrorKind::InvalidData, format!("a file of the log has become shorter: {error}"))
+        WalError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            io::Error::new(io::ErrorKind::InvalidData, format!("a WAL file was truncated: {error}"))
         }
         other => other.into(),
     }

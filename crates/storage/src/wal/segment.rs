@@ -1,52 +1,51 @@
-//! One file of the log: its name, its header, how it is made and removed.
+//! WAL segment files: naming, header, creation and removal.
 //!
-//! A segment has its length and its room on the disk before its first batch, so that appending neither changes the one nor
-//! needs the other, and a sector that was never written is known by its zeros. It is made under a
-//! temporary name: a file that bears a segment's name is complete, whatever died while it was made. Numbers are never
-//! used again.
+//! A segment is fully allocated before its first batch, so appending never changes its length or needs free space, and
+//! unwritten sectors read as zeros. It is created under a temporary name, so a file with a segment name is always
+//! complete. Segment numbers are never reused.
 
 use std::io;
 use std::sync::Arc;
 
 use crc32c::crc32c;
 
-use super::LogError;
+use super::WalError;
 use super::batch::SECTOR;
 use restante_proto::ShardId;
 use restante_runtime::{Disk, File, OpenMode};
 
-/// The log's directory.
+/// The WAL's directory within the data directory.
 pub const DIRECTORY: &str = "log";
-/// Version of the log's format.
+/// The segment format version.
 pub const FORMAT: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"RSTLOG\r\n";
 const HEADER_BYTES: usize = 40;
 
-/// Where batches begin in a segment.
+/// The offset of a segment's first batch.
 pub const FIRST_BATCH: u64 = SECTOR as u64;
 
-/// A segment's file, open.
+/// An open segment file.
 #[derive(Debug, Clone)]
 pub struct Segment {
-    /// Its number, which is also its place in the order.
+    /// The segment's number, which gives its order.
     pub number: u64,
-    /// Seeds its CRCs.
+    /// The random seed of its CRCs.
     pub salt: u64,
-    /// Its length.
+    /// The file's length.
     pub bytes: u64,
-    /// The file.
+    /// The open file.
     pub file: Arc<dyn File>,
 }
 
 impl Segment {
-    /// The same for the one who appends to it, past the system's cache where that can be had. Blocks.
+    /// Returns a handle for appending, which bypasses the page cache where supported. Blocks.
     pub fn for_appending(&self) -> Self {
         Self { file: self.file.appender().unwrap_or_else(|| self.file.clone()), ..*self }
     }
 }
 
-/// The path of segment `number`.
+/// Returns the path of segment `number`.
 pub fn path(number: u64) -> String {
     format!("{DIRECTORY}/{number:020}.seg")
 }
@@ -55,47 +54,54 @@ fn temporary(number: u64) -> String {
     format!("{DIRECTORY}/{number:020}.new")
 }
 
-/// What a name in the log's directory means.
+/// The meaning of a file name in the WAL directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Named {
-    /// A segment.
+pub enum EntryName {
+    /// A segment with this number.
     Segment(u64),
-    /// What is left of one that was being made.
+    /// The temporary file of an interrupted segment creation.
     Unfinished(u64),
-    /// Nothing of ours.
+    /// Any other file.
     Foreign,
 }
 
-/// Reads a name in the log's directory.
-pub fn parse(name: &str) -> Named {
+/// Parses a file name in the WAL directory.
+pub fn parse(name: &str) -> EntryName {
     match name.split_once('.') {
         Some((digits, suffix)) if digits.len() == 20 => match (digits.parse(), suffix) {
-            (Ok(number), "seg") => Named::Segment(number),
-            (Ok(number), "new") => Named::Unfinished(number),
-            _ => Named::Foreign,
+            (Ok(number), "seg") => EntryName::Segment(number),
+            (Ok(number), "new") => EntryName::Unfinished(number),
+            _ => EntryName::Foreign,
         },
-        _ => Named::Foreign,
+        _ => EntryName::Foreign,
     }
 }
 
-/// Makes segment `number`, of `bytes` bytes, ready to be written to. When it fails, what it left behind is removed as
-/// far as that is possible, so that it does not take up the little space there is.
+/// Creates and allocates segment `number` with a length of `bytes`. On failure, tries to remove the temporary file to
+/// free its space.
 ///
 /// # Errors
-/// The disk's.
-pub fn make(disk: &dyn Disk, shard: ShardId, number: u64, salt: u64, bytes: u64) -> io::Result<Segment> {
+/// Fails on an I/O error.
+pub fn create(disk: &dyn Disk, shard: ShardId, number: u64, salt: u64, bytes: u64) -> io::Result<Segment> {
     let from = temporary(number);
-    let made = fill(disk, &from, shard, number, salt, bytes);
-    if made.is_err() {
+    let created = initialize(disk, &from, shard, number, salt, bytes);
+    if created.is_err() {
         let _ = disk.remove(&from);
     }
-    let file = made?;
+    let file = created?;
     disk.rename(&from, &path(number))?;
     disk.sync_directory(DIRECTORY)?;
     Ok(Segment { number, salt, bytes, file })
 }
 
-fn fill(disk: &dyn Disk, path: &str, shard: ShardId, number: u64, salt: u64, bytes: u64) -> io::Result<Arc<dyn File>> {
+fn initialize(
+    disk: &dyn Disk,
+    path: &str,
+    shard: ShardId,
+    number: u64,
+    salt: u64,
+    bytes: u64,
+) -> io::Result<Arc<dyn File>> {
     let file = disk.open(path, OpenMode::CreateNew)?;
     file.allocate(bytes)?;
     file.write_at(0, &header(shard, number, salt, bytes))?;
@@ -116,32 +122,36 @@ fn header(shard: ShardId, number: u64, salt: u64, bytes: u64) -> [u8; HEADER_BYT
     header
 }
 
-/// Opens segment `number` and checks its header and length.
+/// Opens segment `number` and verifies its header and length.
 ///
 /// # Errors
-/// The disk's; damage; a format that this version does not know.
-pub fn open(disk: &dyn Disk, shard: ShardId, number: u64) -> Result<Segment, LogError> {
+/// Fails on damage, a newer format or an I/O error.
+pub fn open(disk: &dyn Disk, shard: ShardId, number: u64) -> Result<Segment, WalError> {
     let file = disk.open(&path(number), OpenMode::Existing)?;
-    // What the disk has counts, not what the system remembers of a write whose sync failed.
-    file.forget(0, file.len()?);
+    // Drop cached pages: after a failed sync they may hold data that never reached the disk.
+    file.evict_cache(0, file.len()?);
     let (salt, bytes) = read_header(&*file, shard, number)?;
     Ok(Segment { number, salt, bytes, file })
 }
 
-/// Reads the header of a segment that is open once more.
+/// Re-verifies the header of an open segment.
 ///
 /// # Errors
-/// The disk's; damage.
-pub fn check_header(segment: &Segment, shard: ShardId) -> Result<(), LogError> {
+/// Fails on damage or an I/O error.
+pub fn check_header(segment: &Segment, shard: ShardId) -> Result<(), WalError> {
     match read_header(&*segment.file, shard, segment.number)? {
         (salt, bytes) if salt == segment.salt && bytes == segment.bytes => Ok(()),
-        _ => Err(LogError::Damaged { segment: segment.number, offset: 0, why: "it is another one".to_owned() }),
+        _ => Err(WalError::Damaged {
+            segment: segment.number,
+            offset: 0,
+            why: "the file was replaced by a different segment".to_owned(),
+        }),
     }
 }
 
-/// Salt and length, as the header has them.
-fn read_header(file: &dyn File, shard: ShardId, number: u64) -> Result<(u64, u64), LogError> {
-    let damaged = |why: String| LogError::Damaged { segment: number, offset: 0, why };
+/// Verifies the header and returns the salt and length.
+fn read_header(file: &dyn File, shard: ShardId, number: u64) -> Result<(u64, u64), WalError> {
+    let damaged = |why: String| WalError::Damaged { segment: number, offset: 0, why };
     let length = file.len()?;
     if length < FIRST_BATCH {
         return Err(damaged(format!("the file has only {length} bytes")));
@@ -150,42 +160,41 @@ fn read_header(file: &dyn File, shard: ShardId, number: u64) -> Result<(u64, u64
     file.read_at(0, &mut sector)?;
     let u64_at = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| sector[at + i]));
     let u32_at = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| sector[at + i]));
-    // Every version keeps the magic number, the version, and a CRC over both that only that version knows how to
-    // check: a version that differs in one bit is damage unless the rest is not ours either.
+    // Trust the format version only if the CRC matches, so that a flipped bit is reported as damage and not as a newer
+    // format.
     if sector[..8] != MAGIC {
-        return Err(damaged("it does not begin as a segment does".to_owned()));
+        return Err(damaged("wrong magic number".to_owned()));
     }
-    let sound = u32_at(HEADER_BYTES) == crc32c(&sector[..HEADER_BYTES]);
-    if sound && u32_at(8) > FORMAT {
-        return Err(LogError::NewerFormat { path: path(number), found: u32_at(8), known: FORMAT });
+    let crc_ok = u32_at(HEADER_BYTES) == crc32c(&sector[..HEADER_BYTES]);
+    if crc_ok && u32_at(8) > FORMAT {
+        return Err(WalError::NewerFormat { path: path(number), on_read_error: u32_at(8), known: FORMAT });
     }
-    if !sound {
-        return Err(damaged("its header does not match its checksum".to_owned()));
+    if !crc_ok {
+        return Err(damaged("segment header checksum mismatch".to_owned()));
     }
-    let (said_shard, said_number, salt, bytes) = (u32_at(12), u64_at(16), u64_at(24), u64_at(32));
-    if said_number != number || said_shard != u32::from(shard) {
-        let is = format!("it says that it is segment {said_number} of shard {said_shard}");
-        return Err(damaged(is));
+    let (header_shard, header_number, salt, bytes) = (u32_at(12), u64_at(16), u64_at(24), u64_at(32));
+    if header_number != number || header_shard != u32::from(shard) {
+        let reason = format!("the header is for segment {header_number} of shard {header_shard}");
+        return Err(damaged(reason));
     }
     if length != bytes {
-        return Err(LogError::Damaged {
+        return Err(WalError::Damaged {
             segment: number,
             offset: length.min(bytes),
-            why: format!("it has {length} bytes and was made with {bytes}"),
+            why: format!("the file has {length} bytes, expected {bytes}"),
         });
     }
     Ok((salt, bytes))
 }
 
-/// Removes segments, oldest first. Each is gone for good before the next one is touched, so that a crash leaves no
-/// hole.
+/// Removes segments in the given order, oldest first. Each removal is synced before the next, so a crash leaves no gap.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on an I/O error.
 pub fn remove(disk: &dyn Disk, numbers: &[u64]) -> io::Result<()> {
     for &number in numbers {
         match disk.remove(&path(number)) {
-            // An earlier attempt came so far.
+            // An earlier attempt already removed it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed?,
         }
@@ -194,10 +203,10 @@ pub fn remove(disk: &dyn Disk, numbers: &[u64]) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes what is left of segments that were being made.
+/// Removes the temporary files of interrupted segment creations.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on an I/O error.
 pub fn remove_unfinished(disk: &dyn Disk, numbers: &[u64]) -> io::Result<()> {
     for &number in numbers {
         disk.remove(&temporary(number))?;

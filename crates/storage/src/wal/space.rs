@@ -1,4 +1,4 @@
-//! Making segments ahead of need, noticing in time that there is no room for another one, and removing old ones.
+//! Background tasks that preallocate segments, monitor free space and remove obsolete segments.
 
 use std::io;
 use std::sync::Arc;
@@ -7,171 +7,186 @@ use std::time::Duration;
 use rand::Rng as _;
 
 use super::batch::SECTOR;
-use super::newest::{self, Note};
+use super::newest::{self, NewestMarker};
 use super::segment::{self, Segment};
 use super::state::{Shared, is_full};
-use super::{LogSettings, writer};
+use super::{WalSettings, writer};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 
-/// How long to wait before looking for space again.
-const AGAIN: Duration = Duration::from_millis(500);
+/// How often to retry while the disk is full.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Makes the segment that `note` calls the newest, and writes the note. Its number is used up in any case.
+/// Creates segment `marker.newest` and writes the marker. The segment number is consumed even on failure.
 ///
 /// # Errors
-/// [`io::ErrorKind::StorageFull`] if less than half of the reserve would be left; the disk's.
-pub fn make(disk: &dyn Disk, settings: &LogSettings, note: Note, salt: u64, bytes: u64) -> io::Result<Segment> {
-    let (number, least) = (note.newest, settings.reserve_bytes / 2);
+/// [`io::ErrorKind::StorageFull`] if less than half the reserve would remain, or any other I/O error.
+pub fn create_segment(
+    disk: &dyn Disk,
+    settings: &WalSettings,
+    marker: NewestMarker,
+    salt: u64,
+    bytes: u64,
+) -> io::Result<Segment> {
+    let (number, min_free) = (marker.newest, settings.reserve_bytes / 2);
     let bytes = bytes.next_multiple_of(SECTOR as u64);
     let free = disk.free_bytes()?;
-    if free < least.saturating_add(bytes) {
-        let text = format!("{} has {free} bytes left; another {bytes} are to leave {least}", disk.describe());
+    if free < min_free.saturating_add(bytes) {
+        let text = format!(
+            "not enough disk space in {}: {free} bytes free, but a segment of {bytes} bytes must leave \
+             {min_free} free. Free some space or lower --disk-reserve",
+            disk.describe()
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
-    let made = segment::make(disk, settings.shard, number, salt, bytes)?;
-    if let Err(error) = newest::write(disk, note) {
-        // It must not take up the little space there may be. If it cannot be removed: the next start does. But the note may have
-        // taken its place before the error: then a log without the segment would be damaged.
+    let created = segment::create(disk, settings.shard, number, salt, bytes)?;
+    if let Err(error) = newest::write(disk, marker) {
+        // Free the segment's space, unless the marker was replaced before the error: removing a segment that it names
+        // would be damage. If removal fails, the next startup handles it.
         if newest::read(disk).is_ok_and(|now| now.is_none_or(|now| now.newest < number)) {
             let _ = segment::remove(disk, &[number]);
         }
         return Err(error);
     }
-    Ok(made)
+    Ok(created)
 }
 
-/// Whether sends are to be refused. The other half of the reserve is for those that were let in before, and for what makes
-/// room: acknowledgements, and all that goes with them.
-fn is_low(disk: &dyn Disk, settings: &LogSettings) -> bool {
+/// Returns whether sends should be rejected. Half of the reserve remains for admitted sends and for the acks that free
+/// space.
+fn is_low(disk: &dyn Disk, settings: &WalSettings) -> bool {
     let one_more = (settings.reserve_bytes / 2).saturating_add(settings.segment_bytes);
     disk.free_bytes().is_ok_and(|free| free < settings.reserve_bytes.max(one_more))
 }
 
-/// Starts a task that looks how much space there is, and makes a spare segment if there is none.
-pub fn begin(shared: &Arc<Shared>) {
-    shared.state.lock().making = true;
-    runtime::spawn(keep_trying(shared.clone()));
+/// Starts the task that checks free space and creates a spare segment.
+pub fn start_allocator(shared: &Arc<Shared>) {
+    shared.state.lock().allocating = true;
+    runtime::spawn(run_allocator(shared.clone()));
 }
 
-/// Has a spare segment made, unless there is one.
+/// Requests a spare segment if there is none.
 pub fn ensure_spare(shared: &Arc<Shared>) {
     {
         let state = shared.state.lock();
         if state.closed || state.poisoned.is_some() || state.has_spare() {
             return;
         }
-        if state.making {
-            // It looks for space now and then. Where there was none for a segment, only space helps.
-            if !state.no_room {
+        if state.allocating {
+            // The allocator polls by itself. Waking it is pointless if its last attempt ran out of space.
+            if !state.no_space {
                 shared.space.notify_one();
             }
             return;
         }
     }
-    begin(shared);
+    start_allocator(shared);
 }
 
-async fn keep_trying(shared: Arc<Shared>) {
+async fn run_allocator(shared: Arc<Shared>) {
     loop {
         let wanted = {
             let mut state = shared.state.lock();
             if state.closed || state.poisoned.is_some() {
                 return;
             }
-            // The current one, until there is a spare. It has a durable batch: if nothing of it is left at a start, something
-            // is missing.
+            // The marker names the last segment with a durable batch, so that recovery notices if its data is lost.
             let current = state.ends.last_key_value().map_or(0, |(&number, _)| number);
             let newest = state.segments.last_key_value().map_or(0, |(&number, _)| number);
-            // Else the log is about to write to the spare that there was, and says when it has.
-            let is_time = current == newest;
-            (is_time && !state.has_spare()).then(|| {
+            // Otherwise the writer has just taken the spare, and requests a new one after its first batch.
+            let current_is_written = current == newest;
+            (current_is_written && !state.has_spare()).then(|| {
                 let number = state.next_segment;
                 state.next_segment += 1;
                 let bytes = state.wanted_bytes.max(shared.settings.segment_bytes);
-                (number, bytes, state.spare.take(), Note { newest, current })
+                (number, bytes, state.spare.take(), NewestMarker { newest, current })
             })
         };
         let salt = runtime::rng().next_u64();
-        let with = shared.clone();
-        let (made, low) = runtime::blocking(move || {
-            let ended = with.ended.read();
+        let task_shared = shared.clone();
+        let (created, low) = runtime::blocking(move || {
+            let ended = task_shared.released.read();
             if *ended {
                 return (Ok(None), false);
             }
-            let make = |(number, bytes, unfit, before): (u64, u64, Option<Segment>, Note)| {
-                // One that is too small goes first, since segments are used in the order of their numbers.
-                if let Some(unfit) = unfit {
-                    newest::write(&*with.disk, before)?;
-                    segment::remove(&*with.disk, &[unfit.number])?;
+            let create = |(number, bytes, undersized, before): (u64, u64, Option<Segment>, NewestMarker)| {
+                // Remove an undersized spare first, because segments are used in numerical order.
+                if let Some(undersized) = undersized {
+                    newest::write(&*task_shared.disk, before)?;
+                    segment::remove(&*task_shared.disk, &[undersized.number])?;
                 }
-                make(&*with.disk, &with.settings, Note { newest: number, ..before }, salt, bytes)
+                create_segment(
+                    &*task_shared.disk,
+                    &task_shared.settings,
+                    NewestMarker { newest: number, ..before },
+                    salt,
+                    bytes,
+                )
             };
-            (wanted.map(make).transpose(), is_low(&*with.disk, &with.settings))
+            (wanted.map(create).transpose(), is_low(&*task_shared.disk, &task_shared.settings))
         })
         .await;
-        let (no_room, poison) = match &made {
+        let (no_space, poison) = match &created {
             Ok(_) => (false, None),
             Err(error) if is_full(error) => (true, None),
             Err(error) => (false, Some(writer::poison(&shared, error))),
         };
         let done = {
             let mut state = shared.state.lock();
-            if (no_room || low) && !state.full {
+            if (no_space || low) && !state.full {
                 runtime::probe("the disk is full");
             }
-            (state.full, state.no_room) = (no_room || low, no_room);
-            if let Ok(Some(segment)) = made {
+            (state.full, state.no_space) = (no_space || low, no_space);
+            if let Ok(Some(segment)) = created {
                 state.spare = Some(segment);
             }
             let done = !state.full && (state.has_spare() || poison.is_some());
-            state.making = !done;
+            state.allocating = !done;
             done
         };
         if let Some(waiting) = poison {
-            waiting.tell();
+            waiting.notify();
         }
         shared.work.notify_one();
         if done {
             return;
         }
-        let _ = runtime::timeout(AGAIN, shared.space.notified()).await;
+        let _ = runtime::timeout(RETRY_INTERVAL, shared.space.notified()).await;
     }
 }
 
-/// Starts a task that removes what is superfluous, unless one is at it. The log goes on meanwhile: to remove a large file
-/// takes some file systems tens of milliseconds.
-pub fn ensure_cleared(shared: &Arc<Shared>) {
-    if !std::mem::replace(&mut shared.state.lock().clearing, true) {
-        runtime::spawn(clear(shared.clone()));
+/// Starts the task that removes obsolete segments, unless it is running. Removal runs apart from the writer because
+/// deleting a large file can take tens of milliseconds.
+pub fn start_cleaner(shared: &Arc<Shared>) {
+    if !std::mem::replace(&mut shared.state.lock().cleaning, true) {
+        runtime::spawn(run_cleaner(shared.clone()));
     }
 }
 
-/// Only one task at a time, and oldest first: no crash may leave a hole.
-async fn clear(shared: Arc<Shared>) {
+/// Removes obsolete segments. A single task removes them oldest first, so that a crash leaves no gap.
+async fn run_cleaner(shared: Arc<Shared>) {
     loop {
-        let superfluous = {
+        let obsolete = {
             let mut state = shared.state.lock();
-            let over = state.closed || state.poisoned.is_some() || state.superfluous.is_empty();
-            if over {
-                state.clearing = false;
+            let finished = state.closed || state.poisoned.is_some() || state.obsolete.is_empty();
+            if finished {
+                state.cleaning = false;
                 return;
             }
-            std::mem::take(&mut state.superfluous)
+            std::mem::take(&mut state.obsolete)
         };
-        let (with, numbers) = (shared.clone(), superfluous.clone());
+        let (task_shared, numbers) = (shared.clone(), obsolete.clone());
         let removing = runtime::blocking(move || {
-            let ended = with.ended.read();
-            if *ended { Ok(()) } else { segment::remove(&*with.disk, &numbers) }
+            let ended = task_shared.released.read();
+            if *ended { Ok(()) } else { segment::remove(&*task_shared.disk, &numbers) }
         });
         match removing.await {
             Ok(()) => {}
             Err(error) if is_full(&error) => {
-                // Before those that have come since: no crash may leave a hole.
-                shared.state.lock().superfluous.splice(0..0, superfluous);
-                runtime::sleep(AGAIN).await;
+                // Requeue at the front to keep the oldest-first order.
+                shared.state.lock().obsolete.splice(0..0, obsolete);
+                runtime::sleep(RETRY_INTERVAL).await;
             }
-            Err(error) => writer::poison(&shared, &error).tell(),
+            Err(error) => writer::poison(&shared, &error).notify(),
         }
         shared.space.notify_one();
     }

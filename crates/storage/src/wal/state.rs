@@ -1,4 +1,4 @@
-//! What the log's handles, its writer and its maker of segments share.
+//! State shared by the WAL's handles, its writer and its background tasks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -11,41 +11,41 @@ use tokio::sync::Notify;
 
 use super::index::Index;
 use super::segment::Segment;
-use super::{Done, LogEntry, LogSettings, MetaKey, batch, record};
+use super::{Completion, MetaKey, WalEntry, WalSettings, batch, record};
 use restante_runtime::Disk;
 
-/// Something to be made durable.
+/// A queued write.
 pub enum Item {
-    /// Entries, each with its ticket in the index.
-    Entries { entries: Vec<(LogEntry, u64)>, bytes: usize, done: Done },
-    /// The log ends below `next`.
-    KeepBelow { next: u64, done: Done },
-    /// The log begins at `floor` or behind it.
-    DropBelow { floor: u64, done: Done },
-    /// A meta value.
-    Meta { key: MetaKey, value: Bytes, done: Option<Done> },
+    /// Appends entries, each paired with its index ticket.
+    Entries { entries: Vec<(WalEntry, u64)>, bytes: usize, done: Completion },
+    /// Removes the entries from `next` on.
+    Truncate { next: u64, done: Completion },
+    /// Removes the entries below `floor`.
+    PurgeBelow { floor: u64, done: Completion },
+    /// Sets a meta value.
+    Meta { key: MetaKey, value: Bytes, done: Option<Completion> },
 }
 
 impl Item {
-    /// Bytes of its records.
+    /// Returns the encoded size of the item's records.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Entries { bytes, .. } => *bytes,
-            Self::KeepBelow { .. } | Self::DropBelow { .. } => record::BOUND_BYTES,
+            Self::Truncate { .. } | Self::PurgeBelow { .. } => record::BOUND_BYTES,
             Self::Meta { value, .. } => record::meta_bytes(value),
         }
     }
 
-    /// Who waits for it.
-    pub fn into_done(self) -> Option<Done> {
+    /// Returns the item's completion callback.
+    pub fn into_done(self) -> Option<Completion> {
         match self {
-            Self::Entries { done, .. } | Self::KeepBelow { done, .. } | Self::DropBelow { done, .. } => Some(done),
+            Self::Entries { done, .. } | Self::Truncate { done, .. } | Self::PurgeBelow { done, .. } => Some(done),
             Self::Meta { done, .. } => done,
         }
     }
 }
 
-/// An error that is told again and again.
+/// A cloneable copy of an I/O error.
 #[derive(Debug, Clone)]
 pub struct Failure {
     kind: io::ErrorKind,
@@ -53,75 +53,75 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Of `error`.
-    pub fn of(error: &io::Error) -> Self {
+    /// Copies the kind and message of `error`.
+    pub fn new(error: &io::Error) -> Self {
         Self { kind: error.kind(), text: error.to_string() }
     }
 
-    /// As an error.
+    /// Converts back to an I/O error.
     pub fn error(&self) -> io::Error {
         io::Error::new(self.kind, self.text.clone())
     }
 }
 
-/// The state behind the lock.
+/// The WAL's mutable state.
 pub struct State {
     pub index: Index,
     /// Durable meta values.
     pub meta: BTreeMap<MetaKey, Bytes>,
-    /// Meta values as a reader sees them: the durable ones, and later ones that may be lost.
+    /// Meta values as readers see them, including lazy ones that are not yet durable.
     pub latest: BTreeMap<MetaKey, Bytes>,
-    /// Meta values that ride along with the next batch.
+    /// Meta values to write with the next batch.
     pub lazy: BTreeMap<MetaKey, Bytes>,
     pub queue: VecDeque<Item>,
-    /// Segments with batches.
+    /// The segments that contain batches.
     pub segments: BTreeMap<u64, Segment>,
-    /// Where the batches of each of them end.
+    /// The offset at which each segment's batches end.
     pub ends: BTreeMap<u64, u64>,
-    /// A segment made ahead.
+    /// A preallocated segment.
     pub spare: Option<Segment>,
-    /// A task is making one, or looks whether there is space again.
-    pub making: bool,
-    /// Segments that are not needed any more and are still to be removed, oldest first.
-    pub superfluous: Vec<u64>,
-    /// A task is removing some.
-    pub clearing: bool,
-    /// The least size of the next one that is made, if something large is waiting.
+    /// The allocator task is running.
+    pub allocating: bool,
+    /// Segments that await removal, oldest first.
+    pub obsolete: Vec<u64>,
+    /// The cleaner task is running.
+    pub cleaning: bool,
+    /// The minimum size of the next segment, raised when a large write is waiting.
     pub wanted_bytes: u64,
     pub next_segment: u64,
-    /// Less than the reserve is left, or nothing for another segment behind those that there are.
+    /// Free space is below the reserve or too low for another segment.
     pub full: bool,
-    /// There was no room for a segment that is needed.
-    pub no_room: bool,
+    /// The last attempt to create a segment ran out of space.
+    pub no_space: bool,
     pub closed: bool,
     pub poisoned: Option<Failure>,
-    /// Bytes that are left in the current segment.
-    pub room: u64,
-    /// Bytes of the batches written since the start.
+    /// Unused bytes in the current segment.
+    pub segment_free_bytes: u64,
+    /// Bytes written since opening.
     pub written: u64,
-    /// How many they are.
+    /// Batches written since opening.
     pub batches: u64,
-    /// Seconds that writing and syncing a batch took.
+    /// Seconds per batch write and sync.
     pub syncs: Histogram,
-    /// A batch is on its way to disk.
+    /// A batch is being written.
     pub writing: bool,
-    /// Bytes of what is in it, which `room` does not know of yet.
+    /// The size of that batch's items, not yet subtracted from `segment_free_bytes`.
     pub writing_bytes: u64,
 }
 
 impl State {
-    /// Whether there is a segment to go on in that is as large as it has to be.
+    /// Returns whether a large enough spare segment exists.
     pub fn has_spare(&self) -> bool {
         self.spare.as_ref().is_some_and(|spare| spare.bytes >= self.wanted_bytes)
     }
 
-    /// These segments are about to be removed.
+    /// Drops segments that are about to be removed.
     pub fn forget_segments(&mut self, numbers: &[u64]) {
         self.segments.retain(|number, _| !numbers.contains(number));
         self.ends.retain(|number, _| !numbers.contains(number));
     }
 
-    /// Whether anything may still be done.
+    /// Fails if the WAL is poisoned.
     pub fn check(&self) -> io::Result<()> {
         match &self.poisoned {
             Some(failure) => Err(failure.error()),
@@ -130,22 +130,22 @@ impl State {
     }
 }
 
-/// What is shared.
+/// The state, configuration and wakeups of one WAL.
 pub struct Shared {
     pub disk: Arc<dyn Disk>,
-    pub settings: LogSettings,
+    pub settings: WalSettings,
     pub state: Mutex<State>,
-    /// Wakes the writer: there is something in the queue, or a segment has been made or could not be.
+    /// Wakes the writer after an item is queued or a segment allocation finishes.
     pub work: Notify,
-    /// Wakes the maker of segments: there may be space again.
+    /// Wakes the allocator when space may have been freed.
     pub space: Notify,
-    /// Read while names in the log's directory are changed, and true once they are another log's: see [`super::Log::end`].
-    pub ended: RwLock<bool>,
+    /// Read-locked while files are created or removed. Set by [`super::Wal::release`].
+    pub released: RwLock<bool>,
 }
 
 impl Shared {
     /// Adds entries to the index and the queue.
-    pub fn append(&self, entries: Vec<LogEntry>, done: Done) -> Result<(), (Done, io::Error)> {
+    pub fn append(&self, entries: Vec<WalEntry>, done: Completion) -> Result<(), (Completion, io::Error)> {
         let mut state = self.state.lock();
         if let Err(error) = state.check() {
             drop(state);
@@ -155,7 +155,7 @@ impl Shared {
         let contiguous = entries.windows(2).all(|two| two[0].index + 1 == two[1].index);
         let follows = entries.first().is_none_or(|first| state.index.accepts(first.index));
         if !contiguous || !follows || bytes > batch::PAYLOAD_BYTES_MAX / 2 {
-            let why = format!("these entries cannot follow entry {} or are too large", state.index.next());
+            let why = format!("the entries are too large or not contiguous (next index: {})", state.index.next());
             drop(state);
             return Err((done, io::Error::new(io::ErrorKind::InvalidInput, why)));
         }
@@ -166,12 +166,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Queues anything else.
+    /// Queues an item other than an append.
     pub fn queue(&self, item: Item) -> io::Result<()> {
         let mut state = self.state.lock();
         state.check()?;
-        if let Item::KeepBelow { next, .. } = &item {
-            state.index.keep_below(*next);
+        if let Item::Truncate { next, .. } = &item {
+            state.index.truncate(*next);
         }
         state.queue.push_back(item);
         drop(state);
@@ -179,7 +179,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Sets a value that rides along with the next batch.
+    /// Sets a meta value to be written with the next batch.
     pub fn put_lazy(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         let mut state = self.state.lock();
         state.check()?;
@@ -188,22 +188,22 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends the tasks.
+    /// Stops the background tasks.
     pub fn close(&self) {
         self.state.lock().closed = true;
         self.work.notify_one();
         self.space.notify_one();
     }
 
-    /// Makes every later call fail with `error`, and gives back who is waiting in the queue.
+    /// Makes every later call fail with `error`, and returns the queued items.
     pub fn poison(&self, error: &io::Error) -> VecDeque<Item> {
         let mut state = self.state.lock();
-        state.poisoned.get_or_insert_with(|| Failure::of(error));
+        state.poisoned.get_or_insert_with(|| Failure::new(error));
         std::mem::take(&mut state.queue)
     }
 }
 
-/// Whether an error means that there is no room for now, rather than that the disk fails.
+/// Returns whether `error` means that the disk is full rather than failing.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,4 +1,4 @@
-//! A whole tree once more, with what is not durable of it.
+//! Deep copies of a directory tree, including its unsynced state.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -9,20 +9,20 @@ use rustc_hash::FxHashMap;
 
 use super::{Change, Directory, DirectoryNode, FileNode, Node};
 
-/// The tree below `root`, whose files count in `used`. What has several names, or is open and has none any more, is one
-/// thing there, too.
+/// Copies the tree under `root` and counts its files in `used`. A node that is referenced several times is copied once
+/// and stays shared.
 pub(in crate::disk) fn copy(root: &DirectoryNode, used: Arc<AtomicU64>) -> DirectoryNode {
-    Copies { used, files: FxHashMap::default(), directories: FxHashMap::default() }.directory(root)
+    TreeCopier { used, files: FxHashMap::default(), directories: FxHashMap::default() }.directory(root)
 }
 
-/// What was copied, by where the original is in memory.
-struct Copies {
+/// Maps the address of each original node to its copy.
+struct TreeCopier {
     used: Arc<AtomicU64>,
     files: FxHashMap<*const FileNode, Arc<FileNode>>,
     directories: FxHashMap<*const Mutex<Directory>, DirectoryNode>,
 }
 
-impl Copies {
+impl TreeCopier {
     fn directory(&mut self, original: &DirectoryNode) -> DirectoryNode {
         if let Some(copy) = self.directories.get(&Arc::as_ptr(original)) {
             return copy.clone();
@@ -31,11 +31,11 @@ impl Copies {
         self.directories.insert(Arc::as_ptr(original), copy.clone());
         let (now, durable, pending) = {
             let original = original.lock();
-            (original.now.clone(), original.durable.clone(), original.pending.clone())
+            (original.current.clone(), original.durable.clone(), original.pending.clone())
         };
         let (now, durable) = (self.names(now), self.names(durable));
         let pending = pending.into_iter().map(|change| self.change(change)).collect();
-        *copy.lock() = Directory { now, durable, pending };
+        *copy.lock() = Directory { current: now, durable, pending };
         copy
     }
 
@@ -45,11 +45,11 @@ impl Copies {
 
     fn change(&mut self, change: Change) -> Change {
         let names = change.names.into_iter().map(|(name, node)| (name, node.map(|node| self.node(&node)))).collect();
-        let after = change.after.map(|(directory, name, node)| {
+        let after = change.depends_on.map(|(directory, name, node)| {
             let directory = directory.upgrade().map_or_else(Weak::new, |it| Arc::downgrade(&self.directory(&it)));
             (directory, name, self.node(&node))
         });
-        Change { names, after }
+        Change { names, depends_on: after }
     }
 
     fn node(&mut self, original: &Node) -> Node {

@@ -1,76 +1,75 @@
-//! What clients say that they have. The cluster forgets it for that, or takes it for seen: whoever says so of what he was never given loses
-//! it, and hardly ever notices.
+//! Checks what clients claim to have received. The cluster discards data on such a claim, so a false one causes a loss
+//! that the client rarely notices.
 //!
-//! Whatever is lost or comes twice on the way, it came to a client out of an entry that was applied before the one in which he says that he
-//! has it.
+//! Anything that a client has received must come from an entry applied before the entry that carries its claim.
 
 use restante_proto::RegistrationId;
 use restante_proto::command::Command;
 
 use super::model::Model;
-use crate::oracle::{Promise, Violation};
+use crate::oracle::{Guarantee, Violation};
 
-/// The names of those who say whatever they like begin so.
-const WILD: &str = "wild";
+/// Prefix of the fuzzer's client names, whose claims are arbitrary.
+const FUZZER_PREFIX: &str = "wild";
 
-/// Judges what is about to be carried out.
+/// Checks a command before it is applied to the model.
 ///
 /// # Errors
-/// Somebody says that he has what was never there.
-pub(super) fn judge(model: &Model, command: &Command<'_>) -> Result<(), Violation> {
+/// Fails if a client confirms more publish acks or delivery receipts than were issued.
+pub(super) fn verify(model: &Model, command: &Command<'_>) -> Result<(), Violation> {
     let claim = match command {
-        Command::Send { stream, confirmed, .. }
-        | Command::Post { stream, confirmed, .. }
-        | Command::Confirm { stream, confirmed } => {
-            let known = model.streams.iter().find(|known| known.id == *stream);
-            known.map(|known| (known.owner, Promise::Honest, "receipts", confirmed.0, known.sends.len()))
+        Command::Send { producer, confirmed, .. }
+        | Command::SendWithOptions { producer, confirmed, .. }
+        | Command::Confirm { producer, confirmed } => {
+            let known = model.streams.iter().find(|known| known.id == *producer);
+            known.map(|known| (known.owner, Guarantee::Honest, "acks", confirmed.0, known.sends.len()))
         }
-        Command::CollectReceipts { stream, up_to } => {
-            let known = model.streams.iter().find(|known| known.id == *stream);
-            known.map(|known| (known.owner, Promise::Durable, "delivered receipts", *up_to, known.receipts.len()))
+        Command::CollectReceipts { producer, up_to } => {
+            let known = model.streams.iter().find(|known| known.id == *producer);
+            known.map(|known| (known.owner, Guarantee::Durable, "delivery receipts", *up_to, known.receipts.len()))
         }
         _ => None,
     };
-    let Some((owner, promise, what, last, there)) = claim else { return Ok(()) };
-    if last <= there as u64 {
+    let Some((owner, guarantee, what, last, issued)) = claim else { return Ok(()) };
+    if last <= issued as u64 {
         return Ok(());
     }
-    let name = model.clients.iter().find(|client| client.id == owner).map_or("somebody", |client| client.name.as_str());
-    if name.starts_with(WILD) {
+    let name = model.clients.iter().find(|client| client.id == owner).map_or("unknown", |client| client.name.as_str());
+    if name.starts_with(FUZZER_PREFIX) {
         return Ok(());
     }
-    let text = format!("{name} says that it has {what} up to {last}, and there were never more than {there}");
-    Err(Violation { promise, text })
+    let text = format!("{name} confirms {what} up to {last}, but only {issued} were issued");
+    Err(Violation { guarantee, text })
 }
 
-/// What a reader says that his program has taken out of an inbox. His journal tells whether it has.
+/// A consumer's claim that the application has taken messages from an inbox. It is verified against the journal.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct Claim {
     pub registration: RegistrationId,
-    /// Up to which position.
+    /// The highest offset claimed.
     pub last: u64,
-    /// What is broken if it has not.
-    pub promise: Promise,
+    /// The guarantee that a false claim violates.
+    pub guarantee: Guarantee,
 }
 
-impl Taken {
-    /// What he says by that command.
-    pub fn said_by(command: &Command<'_>) -> Option<Self> {
+impl Claim {
+    /// Returns the claim that `command` makes, if any.
+    pub fn from_command(command: &Command<'_>) -> Option<Self> {
         match command {
-            Command::Acknowledge { registration, up_to, ranges, .. } => {
+            Command::Ack { registration, up_to, ranges, .. } => {
                 let last = ranges.last().map_or(up_to.0, |(_, to)| to.0);
-                Some(Self { registration: *registration, last, promise: Promise::Durable })
+                Some(Self { registration: *registration, last, guarantee: Guarantee::Durable })
             }
-            // What he has not seen would come to the next one as a repeat.
+            // Overstating `delivered` would flag unseen messages as redelivered for the next consumer.
             Command::Detach { registration, delivered: Some(delivered), .. } => {
-                Some(Self { registration: *registration, last: delivered.0, promise: Promise::Once })
+                Some(Self { registration: *registration, last: delivered.0, guarantee: Guarantee::Deduplicated })
             }
             _ => None,
         }
     }
 
-    /// Whether it was acknowledged before: others may have done that.
-    pub fn is_acknowledged(&self, model: &Model) -> bool {
+    /// Whether the claimed offsets were already acked, possibly by another consumer.
+    pub fn is_acked(&self, model: &Model) -> bool {
         let client = model.clients.iter().find(|client| client.id == self.registration);
         client.is_none_or(|client| client.floor() >= self.last)
     }

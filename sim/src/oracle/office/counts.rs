@@ -1,32 +1,31 @@
-//! How much a server says that there is, against how much there is by the log. What is not let go grows for as long as the server runs, and
-//! what is forgotten is missed only when its time has come: clients notice neither.
+//! Compares a server's state counters and next timer with the model. Clients notice neither a slow leak nor a timer
+//! that is missing but not yet due.
 
 use super::field;
 use super::model::Model;
-use crate::oracle::{Promise, Violation};
+use crate::oracle::{Guarantee, Violation};
 
-/// Judges what was told with an entry: `name=count` words, and `due=TIME` for when something is to be done by the clock. A word that is not
-/// there is not judged.
+/// Checks the counters and the next timer that a server reported with an entry.
 ///
 /// # Errors
-/// What is more or less than it should be; or what the server would come to only when it is late.
-pub(super) fn judge(host: &str, told: &str, model: &Model) -> Result<(), Violation> {
-    let number = |name: &str| field(told, name)?.parse::<u64>().ok();
-    for (name, is) in counts(model) {
-        let Some(counted) = number(name).filter(|counted| *counted != is) else { continue };
-        let promise = if counted > is { Promise::Bounded } else { Promise::Honest };
-        let text = format!("{host} counts {counted} of {name}, and there are {is}");
-        return Err(Violation { promise, text });
+/// Fails if a counter differs from the model, or the timer is later than the model's.
+pub(super) fn verify(host: &str, reported: &str, model: &Model) -> Result<(), Violation> {
+    let number = |name: &str| field(reported, name)?.parse::<u64>().ok();
+    for (name, expected) in counts(model) {
+        let Some(counted) = number(name).filter(|counted| *counted != expected) else { continue };
+        let guarantee = if counted > expected { Guarantee::Bounded } else { Guarantee::Honest };
+        let text = format!("{host} reports {name}={counted}, but the model has {expected}");
+        return Err(Violation { guarantee, text });
     }
     let due = model.due().unwrap_or(u64::MAX);
-    if let Some(reminded) = number("due").filter(|reminded| *reminded > due) {
-        let text = format!("something is to be done at {due}, and {host} will think of it at {reminded}");
-        return Err(Violation { promise: Promise::Available, text });
+    if let Some(scheduled) = number("due").filter(|scheduled| *scheduled > due) {
+        let text = format!("a timer is due at {due}, but {host} has scheduled its next tick for {scheduled}");
+        return Err(Violation { guarantee: Guarantee::Available, text });
     }
     Ok(())
 }
 
-/// See [`restante_state::Totals`].
+/// The model's values for the state machine's `Totals`.
 fn counts(model: &Model) -> [(&'static str, u64); 10] {
     let (messages, expiring, keeping) = model.messages();
     [
@@ -46,45 +45,51 @@ fn counts(model: &Model) -> [(&'static str, u64); 10] {
 #[cfg(test)]
 mod tests {
     use restante_proto::command::Command;
-    use restante_proto::sharing::{Target, Terms};
-    use restante_proto::{Id, Number, Origin};
+    use restante_proto::sharing::{SendOptions, Target};
+    use restante_proto::{Id, Origin, Sequence};
 
     use super::super::model::Told;
     use super::*;
 
-    /// Two clients, of whom one has sent the other a message that expires.
+    /// A model with two clients and one pending message that has a TTL.
     fn model() -> Model {
-        let (mut model, mut told) = (Model::default(), Told::new());
-        let (stream, number, confirmed) = (Id::at(3, 0), Number(1), Number(0));
-        let terms = Terms { receipt: false, expires_ms: 50, delay_ms: 0 };
+        let (mut model, mut reported) = (Model::default(), Told::new());
+        let (producer, number, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
+        let terms = SendOptions { receipt: false, ttl_ms: 50, delay_ms: 0 };
         let commands = [
-            Command::Register { nonce: 1, name: "alice", home: "a" },
-            Command::Register { nonce: 2, name: "bob", home: "a" },
-            Command::OpenStream { nonce: 3, name: "alice" },
-            Command::Post { stream, number, confirmed, to: Target::Client("bob"), terms },
+            Command::Register { request_id: 1, name: "alice", server: "a" },
+            Command::Register { request_id: 2, name: "bob", server: "a" },
+            Command::OpenProducer { request_id: 3, name: "alice" },
+            Command::SendWithOptions {
+                producer,
+                sequence: number,
+                confirmed,
+                to: Target::Client("bob"),
+                options: terms,
+            },
         ];
         for (index, command) in (1..).zip(commands) {
-            model.command(Origin { incarnation: 1, boot: 1 }, Id::at(index, 0), &command, b"hello", &mut told);
+            model.command(Origin { replica_id: 1, boot: 1 }, Id::at(index, 0), &command, b"hello", &mut reported);
         }
         model
     }
 
     #[test]
-    fn what_servers_count_is_there_and_is_thought_of_in_time() {
+    fn counters_and_next_timer_must_match_the_model() {
         let (model, right) = (model(), "index=4 clients=2 streams=1 waiting=1 bytes=5 messages=1 expiring=1 due=50");
-        let judge = |told: &str| super::judge("a", told, &model).map_err(|violation| violation.promise);
-        assert_eq!(judge(right), Ok(()));
-        assert_eq!(judge("index=4"), Ok(()));
-        assert_eq!(judge(&right.replace("due=50", "due=40")), Ok(()), "it may look too early");
-        for (from, to, promise) in [
-            ("expiring=1", "expiring=2", Promise::Bounded),
-            ("streams=1", "streams=2", Promise::Bounded),
-            ("messages=1", "messages=0", Promise::Honest),
-            ("bytes=5", "bytes=4", Promise::Honest),
-            ("due=50", "due=51", Promise::Available),
-            ("due=50", "due=18446744073709551615", Promise::Available),
+        let verify = |reported: &str| super::verify("a", reported, &model).map_err(|violation| violation.guarantee);
+        assert_eq!(verify(right), Ok(()));
+        assert_eq!(verify("index=4"), Ok(()));
+        assert_eq!(verify(&right.replace("due=50", "due=40")), Ok(()), "an early tick is allowed");
+        for (from, to, guarantee) in [
+            ("expiring=1", "expiring=2", Guarantee::Bounded),
+            ("streams=1", "streams=2", Guarantee::Bounded),
+            ("messages=1", "messages=0", Guarantee::Honest),
+            ("bytes=5", "bytes=4", Guarantee::Honest),
+            ("due=50", "due=51", Guarantee::Available),
+            ("due=50", "due=18446744073709551615", Guarantee::Available),
         ] {
-            assert_eq!(judge(&right.replace(from, to)), Err(promise), "{to}");
+            assert_eq!(verify(&right.replace(from, to)), Err(guarantee), "{to}");
         }
     }
 }

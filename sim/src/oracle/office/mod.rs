@@ -1,23 +1,22 @@
-//! What the log says, carried out once more by the naive model that the post office's own tests are held against
-//! (`tests/post_office_model`): for each entry, servers must have told whoever waits the same as it tells.
+//! Replays the log on the state machine's reference model. For each entry, the servers must produce the same effects as
+//! the model.
 //!
-//! Clients see little of what a server does: an acknowledgement that should have counted for nothing changes nothing that
-//! they would notice most of the time. Here every effect of every entry counts, the moment that the first server applies
-//! it. What goes wrong is told as the promise to clients that the effect is for. Beside that, servers have to count as much as there is
-//! ([`counts`]), and to close what they open for others ([`lent`]).
+//! Clients see few effects: wrongly accepting an ack, for example, usually goes unnoticed. This checker compares every
+//! effect as soon as the first server applies the entry, and attributes a mismatch to the guarantee that the effect
+//! serves. It also checks the servers' counters ([`counts`]) and pooled producers.
 
 mod claims;
 mod counts;
 mod lent;
 #[path = "../../../../tests/post_office_model/model.rs"]
-#[allow(missing_docs, dead_code, unreachable_pub, reason = "a test's")]
+#[allow(missing_docs, dead_code, unreachable_pub, reason = "shared test code")]
 mod model;
 mod present;
 #[path = "../../../../tests/post_office_model/requests.rs"]
-#[allow(missing_docs, unreachable_pub, reason = "a test's")]
+#[allow(missing_docs, unreachable_pub, reason = "shared test code")]
 mod requests;
 #[path = "../../../../tests/post_office_model/sharing.rs"]
-#[allow(missing_docs, unreachable_pub, reason = "a test's")]
+#[allow(missing_docs, unreachable_pub, reason = "shared test code")]
 mod sharing;
 
 use std::collections::BTreeMap;
@@ -29,70 +28,65 @@ use bytes::Bytes;
 use restante_proto::batch::{Batch, decode_entry};
 use restante_proto::command::Command;
 use restante_proto::{Id, Quotas, RegistrationId, frame};
-use restante_state::{BatchVerdict, Effect, check_command};
+use restante_state::{BatchOutcome, Effect, check_command};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Promise, Violation};
-use crate::history::{Entry, What};
-use crate::scenario::Stored;
-use claims::Taken;
-use lent::Lent;
+use super::{Guarantee, Violation};
+use crate::history::{Entry, Observation};
+use crate::scenario::StoredMessage;
+use claims::Claim;
+use lent::PooledProducers;
 use model::{Model, Told};
-use present::Present;
+use present::PresenceView;
 
-/// What servers count is looked at behind every so many entries: it costs about as much as an entry does, and what is wrong stays wrong.
-const LOOKS_EVERY: u64 = 8;
+/// Counters are compared only every this many entries. A comparison costs about as much as an entry, and a wrong
+/// counter stays wrong.
+const COUNTER_CHECK_INTERVAL: u64 = 8;
 
-/// The model, and how far it has come. Feed it with what servers tell of the entries that they apply.
+/// Checks applied entries against the reference model.
 #[derive(Debug, Default)]
-pub(crate) struct Office {
-    /// The model, if the cluster began with nothing: one that began with a backup's state is not followed.
+pub(crate) struct ModelChecker {
+    /// `None` before bootstrap, and for a cluster restored from a backup, which is not checked.
     model: Option<Model>,
-    /// Who is there, as the servers tell it.
-    present: Present,
-    /// What they have open for others.
-    lent: Lent,
-    /// The last entry that was carried out.
+    /// The client list as implied by the servers' presence effects.
+    presence: PresenceView,
+    /// The servers' pooled producers.
+    pooled: PooledProducers,
+    /// Index of the last entry applied to the model.
     last: u64,
-    /// Which registration's inbox each attachment reads.
+    /// The registration of each attachment.
     attached: BTreeMap<u64, Id>,
-    /// What each attachment has acknowledged and has not been told to be durable.
-    acknowledged: BTreeMap<u64, Vec<RangeInclusive<u64>>>,
-    /// The last position that anybody took out of each inbox, of those that journals tell of.
+    /// Each attachment's acks that are not yet confirmed as durable.
+    acked: BTreeMap<u64, Vec<RangeInclusive<u64>>>,
+    /// The highest offset received from each journaled inbox.
     taken: BTreeMap<RegistrationId, u64>,
-    /// What readers have said that they took, and nobody is known to have taken. They may have written it down a moment ago.
-    doubtful: Vec<Taken>,
+    /// Claims that no journal record supports yet. The record may have been written in the same step.
+    unverified_claims: Vec<Claim>,
 }
 
-/// What a server told of an entry that it applied: its index, its bytes, and a line for each effect.
-///
-/// ```text
-/// index=7 entry=BASE64 clients=2 streams=1
-/// Batch { … }
-/// Sent { … }
-/// ```
+/// An applied entry as reported by a server: its index, its bytes and its effects.
 struct Applied<'a> {
     index: u64,
     entry: Bytes,
-    /// The first line, which also has what the server counts.
+    /// The server's state counters.
     counts: &'a str,
     effects: Vec<&'a str>,
 }
 
-impl Office {
-    /// Reads what a host told.
+impl ModelChecker {
+    /// Checks one event from a host.
     ///
     /// # Errors
-    /// The promise that is broken by what was told to somebody; or what cannot be read, as a promise that is not kept either.
+    /// Returns the guarantee that a wrong effect violates.
     pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), Violation> {
         let read = match kind {
-            "founded" => self.founded(detail),
+            "founded" => self.bootstrapped(detail),
             "node" | "own-streams" => {
-                self.lent.read(host, kind, detail);
+                self.pooled.read(host, kind, detail);
                 Some(())
             }
             "entry" if self.model.is_some() => match Applied::read(detail) {
-                // Another server was first: that both say the same is seen by their digests.
+                // Another server applied this entry first. The Raft checker compares their digests.
                 Some(applied) if applied.index <= self.last => Some(()),
                 Some(applied) => return self.follow(host, &applied),
                 None => None,
@@ -100,51 +94,51 @@ impl Office {
             _ => Some(()),
         };
         read.ok_or_else(|| Violation {
-            promise: Promise::Honest,
-            text: format!("{host} tells what cannot be read of an applied entry: {detail}"),
+            guarantee: Guarantee::Honest,
+            text: format!("{host} reported a malformed entry event: {detail}"),
         })
     }
 
-    /// Reads what a client wrote down. What it was told has to be so by then.
+    /// Checks one journal record: a confirmed ack must already be applied.
     ///
     /// # Errors
-    /// The promise that is broken by telling it.
-    pub(crate) fn hear(&mut self, entry: &Entry) -> Result<(), Violation> {
-        match &entry.what {
-            What::Attached { session, registration, .. } => {
+    /// Fails if an ack was confirmed too early.
+    pub(crate) fn read_journal(&mut self, entry: &Entry) -> Result<(), Violation> {
+        match &entry.observation {
+            Observation::Attached { session, registration, .. } => {
                 self.attached.insert(*session, Id(*registration));
                 self.taken.entry(Id(*registration)).or_default();
             }
-            What::Delivered { session, position, .. } => {
+            Observation::Delivered { session, offset, .. } => {
                 let taken = self.attached.get(session).and_then(|registration| self.taken.get_mut(registration));
-                taken.into_iter().for_each(|taken| *taken = (*taken).max(*position));
+                taken.into_iter().for_each(|taken| *taken = (*taken).max(*offset));
             }
-            What::Acknowledged { session, from, to, .. } => {
-                self.acknowledged.entry(*session).or_default().push(*from..=*to);
+            Observation::Acked { session, from, to, .. } => {
+                self.acked.entry(*session).or_default().push(*from..=*to);
             }
-            What::Confirmed { session, inbox, to } => {
+            Observation::Confirmed { session, inbox, to } => {
                 let registration = self.attached.get(session);
                 let client =
                     self.model.as_mut().zip(registration).and_then(|(model, id)| model.client(*id)).map(|it| &*it);
-                // Its registration may have ended since.
+                // The registration may have ended since.
                 if let Some(floor) = client.map(|client| client.floor()).filter(|floor| floor < to) {
                     let text = format!(
-                        "{} was told that its acknowledgements of {inbox}'s inbox up to {to} are durable, and those that \
-                         were applied end at {floor}",
+                        "{} was told that its acks in {inbox} are durable up to {to}, but the applied \
+                             ack floor is {floor}",
                         entry.process
                     );
-                    return Err(Violation { promise: Promise::Once, text });
+                    return Err(Violation { guarantee: Guarantee::Deduplicated, text });
                 }
-                let told = self.acknowledged.remove(session).unwrap_or_default();
+                let effects = self.acked.remove(session).unwrap_or_default();
                 let waiting = client.map(|client| client.waiting()).unwrap_or_default();
-                let lost = waiting.iter().find(|(at, _)| told.iter().any(|range| range.contains(at)));
+                let lost = waiting.iter().find(|(at, _)| effects.iter().any(|range| range.contains(at)));
                 if let Some((lost, _)) = lost {
                     let text = format!(
-                        "{} was told that its acknowledgement of position {lost} in {inbox}'s inbox is durable, and it was \
-                         not applied",
+                        "{} was told that its ack of offset {lost} in {inbox} is durable, but the ack \
+                             was not applied",
                         entry.process
                     );
-                    return Err(Violation { promise: Promise::Once, text });
+                    return Err(Violation { guarantee: Guarantee::Deduplicated, text });
                 }
             }
             _ => {}
@@ -152,59 +146,65 @@ impl Office {
         Ok(())
     }
 
-    /// Whether these servers have closed all that they had open for others and know nothing of any more.
+    /// Checks that these servers closed every producer that they dropped from their pools.
     ///
     /// # Errors
-    /// What is open for nobody.
-    pub(crate) fn lends_nothing<'a>(&self, mut servers: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    /// Describes the first leaked producer.
+    pub(crate) fn check_no_leaked_producers<'a>(
+        &self,
+        mut servers: impl Iterator<Item = &'a str>,
+    ) -> Result<(), String> {
         let Some(model) = &self.model else { return Ok(()) };
-        match servers.find_map(|server| Some((server, self.lent.forgotten(server, model)?))) {
-            Some((server, stream)) => {
-                Err(format!("{server} had stream {stream} open for somebody who has none, forgot it, and it is open"))
+        match servers.find_map(|server| Some((server, self.pooled.leaked(server, model)?))) {
+            Some((server, producer)) => {
+                Err(format!("{server} dropped producer {producer} from its pool without closing it"))
             }
             None => Ok(()),
         }
     }
 
-    /// Judges what readers have said that they took. To be asked once everything is heard that was written down until now.
+    /// Checks the consumers' pending claims. Call this after reading all journal records written so far.
     ///
     /// # Errors
-    /// Nobody has taken it.
-    pub(crate) fn judge_readers(&mut self) -> Result<(), Violation> {
-        for Taken { registration, last, promise } in std::mem::take(&mut self.doubtful) {
+    /// Fails if a consumer claimed an offset that no consumer received.
+    pub(crate) fn check_consumer_claims(&mut self) -> Result<(), Violation> {
+        for Claim { registration, last, guarantee } in std::mem::take(&mut self.unverified_claims) {
             if let Some(taken) = self.taken.get(&registration).filter(|taken| **taken < last) {
                 let text = format!(
-                    "a reader of registration {registration}'s inbox says that it took everything up to {last}, and \
-                     nobody has got further than {taken} there"
+                    "a consumer of registration {registration} claims to have received offsets up to \
+                         {last}, but the highest received is {taken}"
                 );
-                return Err(Violation { promise, text });
+                return Err(Violation { guarantee, text });
             }
         }
         Ok(())
     }
 
-    /// Whether these are the contents of messages that came to those places.
+    /// Checks stored message contents against the model.
     ///
     /// # Errors
-    /// The first that is not.
-    pub(crate) fn holds(&self, contents: &[Stored]) -> Result<(), String> {
+    /// Describes the first message that differs.
+    pub(crate) fn check_contents(&self, contents: &[StoredMessage]) -> Result<(), String> {
         let Some(model) = &self.model else { return Ok(()) };
-        for Stored { registration, position, digest } in contents {
-            // Its registration may have ended since.
+        for StoredMessage { registration, offset, digest } in contents {
+            // The registration may have ended since.
             let Some(client) = model.clients.iter().find(|client| client.id.0 == *registration) else { continue };
-            let mail = position.checked_sub(1).and_then(|at| client.mail.get(at as usize));
+            let mail = offset.checked_sub(1).and_then(|at| client.mail.get(at as usize));
             if mail.is_none_or(|mail| xxh3_64(&mail.content) != *digest) {
-                return Err(format!("message {position} in {}'s inbox is another one than was sent", client.name));
+                return Err(format!(
+                    "the stored message at offset {offset} of {} differs from the one that was sent",
+                    client.name
+                ));
             }
         }
         Ok(())
     }
 
-    /// `applied=0 quotas=BASE64`, and a line `incarnation name address` for each member.
-    fn founded(&mut self, detail: &str) -> Option<()> {
+    /// Initializes the model with the quotas and servers of a new cluster.
+    fn bootstrapped(&mut self, detail: &str) -> Option<()> {
         let mut lines = detail.lines();
         let first = lines.next()?;
-        // Another cluster may be founded in place of one that has done nothing.
+        // A cluster that has applied nothing may be replaced by a second bootstrap.
         if self.last > 0 || field(first, "applied")? != "0" {
             return Some(());
         }
@@ -214,49 +214,50 @@ impl Office {
         }
         for line in lines {
             let mut words = line.split(' ');
-            let (incarnation, name, address) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
-            model.servers.push((name.to_owned(), address.to_owned(), Some(incarnation)));
+            let (replica_id, name, address) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
+            model.servers.push((name.to_owned(), address.to_owned(), Some(replica_id)));
         }
-        (self.model, self.present) = (Some(model), Present::default());
+        (self.model, self.presence) = (Some(model), PresenceView::default());
         Some(())
     }
 
     fn follow(&mut self, host: &str, applied: &Applied<'_>) -> Result<(), Violation> {
         self.last = applied.index;
         let Some(model) = &mut self.model else { return Ok(()) };
-        let (mut claims, taken, doubtful) = (Ok(()), &self.taken, &mut self.doubtful);
+        let (mut claims, taken, unverified_claims) = (Ok(()), &self.taken, &mut self.unverified_claims);
         let mut before = |model: &Model, command: &Command<'_>| {
             if claims.is_ok() {
-                claims = claims::judge(model, command);
+                claims = claims::verify(model, command);
             }
-            let is_new = |said: &Taken| taken.get(&said.registration).is_some_and(|taken| *taken < said.last);
-            doubtful.extend(Taken::said_by(command).filter(|said| is_new(said) && !said.is_acknowledged(model)));
+            let is_new = |claim: &Claim| taken.get(&claim.registration).is_some_and(|taken| *taken < claim.last);
+            unverified_claims
+                .extend(Claim::from_command(command).filter(|claim| is_new(claim) && !claim.is_acked(model)));
         };
-        let Some(told) = carry_out(model, applied.index, &applied.entry, &mut before) else {
-            let text = format!("{host} applied entry {}, which cannot be read", applied.index);
-            return Err(Violation { promise: Promise::Honest, text });
+        let Some(effects) = apply_to_model(model, applied.index, &applied.entry, &mut before) else {
+            let text = format!("{host} applied entry {}, which cannot be decoded", applied.index);
+            return Err(Violation { guarantee: Guarantee::Honest, text });
         };
         claims?;
-        self.present.follow(applied.effects.iter().copied());
-        if let Some(why) = self.present.differs(model) {
-            let text = format!("who follows presence at {host} believes after entry {} that {why}", applied.index);
-            return Err(Violation { promise: Promise::Honest, text });
+        self.presence.follow(applied.effects.iter().copied());
+        if let Some(why) = self.presence.difference(model) {
+            let text = format!("after entry {}, the presence events of {host} imply that {why}", applied.index);
+            return Err(Violation { guarantee: Guarantee::Honest, text });
         }
-        let expected: Vec<String> = told.iter().map(|effect| format!("{effect:?}")).collect();
+        let expected: Vec<String> = effects.iter().map(|effect| format!("{effect:?}")).collect();
         let expected = comparable(expected.iter().map(String::as_str));
         let seen = comparable(applied.effects.iter().copied());
         let Some(at) = (0..expected.len().max(seen.len())).find(|at| expected.get(*at) != seen.get(*at)) else {
-            let looks = applied.index.is_multiple_of(LOOKS_EVERY);
-            return if looks { counts::judge(host, applied.counts, model) } else { Ok(()) };
+            let checks_counters = applied.index.is_multiple_of(COUNTER_CHECK_INTERVAL);
+            return if checks_counters { counts::verify(host, applied.counts, model) } else { Ok(()) };
         };
         let (expected, seen) = (expected.get(at).map(String::as_str), seen.get(at).map(String::as_str));
         Err(Violation {
-            promise: promise_of(expected, seen),
+            guarantee: guarantee_of(expected, seen),
             text: format!(
-                "entry {} brought about, at {host}, {}, and should have brought about {}",
+                "entry {} on {host} produced the effect {}, but the model produced {}",
                 applied.index,
-                seen.unwrap_or("nothing more"),
-                expected.unwrap_or("nothing more")
+                seen.unwrap_or("(none)"),
+                expected.unwrap_or("(none)")
             ),
         })
     }
@@ -272,13 +273,14 @@ impl<'a> Applied<'a> {
     }
 }
 
-/// The value of a field in `name=value` words.
+/// Returns the value of a `name=value` field.
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     line.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// What the model tells of an entry. `before` is shown each command before it is carried out. `None`: that is no entry.
-fn carry_out(
+/// Applies an entry to the model and returns its effects, or `None` if it cannot be decoded. Calls `before` ahead of
+/// each command.
+fn apply_to_model(
     model: &mut Model,
     index: u64,
     entry: &Bytes,
@@ -286,27 +288,27 @@ fn carry_out(
 ) -> Option<Told> {
     let (header, batches) = decode_entry(entry).ok()?;
     model.time = model.time.max(header.time.0);
-    let mut told = Told::new();
-    model.deliver_due(&mut told);
-    model.expire(&mut told);
+    let mut effects = Told::new();
+    model.deliver_due(&mut effects);
+    model.expire(&mut effects);
     let mut place = 0;
     for Batch { header, frames } in batches {
         let origin = header.origin;
         let verdict = model.batch(origin, header.sequence);
-        told.push(Effect::Batch { origin, sequence: header.sequence, verdict });
+        effects.push(Effect::Batch { origin, sequence: header.sequence, outcome: verdict });
         let mut frames = frames;
         let mut at = place;
-        while verdict == BatchVerdict::Applied && !frames.is_empty() {
+        while verdict == BatchOutcome::Applied && !frames.is_empty() {
             let next = frame::split_bytes(&mut frames).ok().flatten();
             let command = next.as_ref().and_then(|next| check_command(next.kind, &next.payload).ok());
             match (command, u16::try_from(at)) {
                 (Some((command, content)), Ok(ordinal)) if at - place < header.commands => {
                     before(model, &command);
-                    model.command(origin, Id::at(index, ordinal), &command, content, &mut told);
+                    model.command(origin, Id::at(index, ordinal), &command, content, &mut effects);
                 }
                 _ => {
                     model.malformed += 1;
-                    told.push(Effect::Skipped { origin, reason: "" });
+                    effects.push(Effect::Skipped { origin, reason: "" });
                 }
             }
             if next.is_none() {
@@ -316,13 +318,13 @@ fn carry_out(
         }
         place += header.commands;
     }
-    Some(told)
+    Some(effects)
 }
 
-/// Effects as both tell them: who comes and goes is judged by what it adds up to ([`Present`]), why a command is malformed is not compared, and streams
-/// that one tick closes come in any order.
+/// Normalizes effects for comparison. Presence is checked separately ([`PresenceView`]), the reason for a skipped
+/// command is ignored, and producers closed by one tick may come in any order.
 fn comparable<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let is_closed = |effect: &String| effect.starts_with("StreamClosed");
+    let is_closed = |effect: &String| effect.starts_with("ProducerClosed");
     let effects = effects.filter(|effect| !effect.starts_with("Presence"));
     let mut effects: Vec<String> = effects
         .map(|effect| match effect.split_once(", reason: ") {
@@ -334,32 +336,32 @@ fn comparable<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
     effects
 }
 
-/// The promise that an effect is for: of the one that is missing, or of what came instead or besides. A batch is judged before
-/// all that it brings about, so that one of another kind beside it is one too many, or missing.
-fn promise_of(expected: Option<&str>, seen: Option<&str>) -> Promise {
+/// Chooses the guarantee to blame for a mismatch. A `Batch` effect precedes the effects of its commands, so a `Batch`
+/// opposite another kind means that the other effect is extra or missing.
+fn guarantee_of(expected: Option<&str>, seen: Option<&str>) -> Guarantee {
     let kind = |effect: &str| effect.split([' ', '(']).next().unwrap_or_default().to_owned();
     let (expected, seen) = (expected.map(kind), seen.map(kind));
     match (expected.as_deref(), seen.as_deref()) {
-        (Some("Batch"), Some("Batch")) => Promise::Once,
-        (None | Some("Batch"), Some(besides)) => promise_of_one(besides, false),
-        (Some(missing), None | Some("Batch")) => promise_of_one(missing, true),
-        (Some("Arrived"), Some(other)) if other != "Arrived" => Promise::Durable,
-        (Some(_), Some("Arrived")) => Promise::Once,
-        (Some(expected), Some(seen)) => match promise_of_one(expected, true) {
-            Promise::Honest => promise_of_one(seen, false),
-            promise => promise,
+        (Some("Batch"), Some("Batch")) => Guarantee::Deduplicated,
+        (None | Some("Batch"), Some(extra)) => guarantee_of_one(extra, false),
+        (Some(missing), None | Some("Batch")) => guarantee_of_one(missing, true),
+        (Some("Appended"), Some(other)) if other != "Appended" => Guarantee::Durable,
+        (Some(_), Some("Appended")) => Guarantee::Deduplicated,
+        (Some(expected), Some(seen)) => match guarantee_of_one(expected, true) {
+            Guarantee::Honest => guarantee_of_one(seen, false),
+            guarantee => guarantee,
         },
-        (None, None) => Promise::Honest,
+        (None, None) => Guarantee::Honest,
     }
 }
 
-fn promise_of_one(kind: &str, missing: bool) -> Promise {
+fn guarantee_of_one(kind: &str, missing: bool) -> Guarantee {
     match (kind, missing) {
-        ("Batch", _) | ("Arrived", false) => Promise::Once,
-        ("Arrived", true) => Promise::Durable,
-        ("Acknowledged" | "Fenced" | "Left", _) => Promise::OneReader,
-        ("StreamClosed", _) => Promise::Available,
-        _ => Promise::Honest,
+        ("Batch", _) | ("Appended", false) => Guarantee::Deduplicated,
+        ("Appended", true) => Guarantee::Durable,
+        ("Acked" | "Fenced" | "ConsumerLost", _) => Guarantee::Exclusive,
+        ("ProducerClosed", _) => Guarantee::Available,
+        _ => Guarantee::Honest,
     }
 }
 
@@ -367,63 +369,63 @@ fn promise_of_one(kind: &str, missing: bool) -> Promise {
 mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{BatchHeader, encode_entry};
-    use restante_proto::{Epoch, Number, Origin, Position, Time};
-    use restante_state::PostOffice;
+    use restante_proto::{Epoch, Offset, Origin, Sequence, Time};
+    use restante_state::StateMachine;
 
     use super::super::examples;
     use super::*;
     use crate::history::Process;
 
-    const ORIGIN: Origin = Origin { incarnation: 1, boot: 1 };
+    const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 
-    /// What a server tells of these commands, one entry each.
-    fn told(commands: &[(Command<'_>, &[u8])]) -> Vec<String> {
-        let mut office = PostOffice::default();
+    /// Applies each command as one entry and returns the events that a server would report.
+    fn entry_events(commands: &[(Command<'_>, &[u8])]) -> Vec<String> {
+        let mut checker = StateMachine::default();
         let one = |(n, (command, content)): (u64, &(Command<'_>, &[u8]))| {
             let mut frames = BytesMut::new();
             command.put(&mut frames, content);
             let header = BatchHeader { origin: ORIGIN, sequence: n, bytes: frames.len() as u32, commands: 1 };
             let entry = encode_entry(Time(n), &[Batch { header, frames: frames.freeze() }]);
             let mut text = format!("index={n} entry={}", STANDARD.encode(&entry));
-            office.apply_entry(n, &entry, &mut |effect| text.push_str(&format!("\n{effect:?}"))).expect("an entry");
+            checker.apply_entry(n, &entry, &mut |effect| text.push_str(&format!("\n{effect:?}"))).expect("an entry");
             text
         };
         (1..).zip(commands).map(one).collect()
     }
 
-    /// Two clients, of whom one sends the other a message, who takes it.
+    /// Two clients register, and one sends a message that the other acks.
     fn history() -> Vec<String> {
-        let register = |nonce, name| (Command::Register { nonce, name, home: "a" }, &b""[..]);
-        let stream = Id::at(3, 0);
-        told(&[
+        let register = |request_id, name| (Command::Register { request_id, name, server: "a" }, &b""[..]);
+        let producer = Id::at(3, 0);
+        entry_events(&[
             register(1, "alice"),
             register(2, "bob"),
-            (Command::OpenStream { nonce: 3, name: "alice" }, b""),
+            (Command::OpenProducer { request_id: 3, name: "alice" }, b""),
             (
                 Command::Attach {
-                    nonce: 4,
+                    request_id: 4,
                     name: "bob",
-                    home: "a",
+                    server: "a",
                     expected: restante_proto::Epoch(0),
                     resumes: None,
-                    window: 9,
+                    prefetch: 9,
                 },
                 b"",
             ),
             (
                 Command::Send {
-                    stream,
-                    number: restante_proto::Number(1),
-                    confirmed: restante_proto::Number(0),
+                    producer,
+                    sequence: restante_proto::Sequence(1),
+                    confirmed: restante_proto::Sequence(0),
                     to: "bob",
                 },
                 b"hello",
             ),
             (
-                Command::Acknowledge {
+                Command::Ack {
                     registration: Id::at(2, 0),
                     epoch: restante_proto::Epoch(1),
-                    up_to: restante_proto::Position(1),
+                    up_to: restante_proto::Offset(1),
                     ranges: Vec::new(),
                 },
                 b"",
@@ -431,147 +433,152 @@ mod tests {
         ])
     }
 
-    fn judge(entries: &[String]) -> Result<(), Violation> {
-        let mut office = Office::default();
-        office.read("a", "founded", "applied=0\n1 a a:1")?;
-        entries.iter().try_for_each(|entry| office.read("a", "entry", entry))
+    fn verify(entries: &[String]) -> Result<(), Violation> {
+        let mut checker = ModelChecker::default();
+        checker.read("a", "founded", "applied=0\n1 a a:1")?;
+        entries.iter().try_for_each(|entry| checker.read("a", "entry", entry))
     }
 
     #[test]
-    fn what_servers_tell_of_a_history_is_accepted_once_or_thrice() {
+    fn correct_entries_are_accepted_from_every_server() {
         let history = history();
-        assert_eq!(judge(&history), Ok(()));
+        assert_eq!(verify(&history), Ok(()));
         let thrice: Vec<String> = history.iter().flat_map(|entry| [entry, entry, entry]).cloned().collect();
-        assert_eq!(judge(&thrice), Ok(()));
+        assert_eq!(verify(&thrice), Ok(()));
     }
 
     #[test]
-    fn an_effect_that_is_another_one_or_missing_or_one_too_many_breaks_its_promise() {
+    fn wrong_missing_or_extra_effect_is_a_violation() {
         let history = history();
-        for (at, from, to, promise) in [
-            (4, "\nArrived", "\nPresence", Promise::Durable),
-            (4, "Accepted(Position(1))", "Accepted(Position(2))", Promise::Honest),
-            (4, "verdict: Applied", "verdict: Repeat", Promise::Once),
-            (5, "up_to: Position(1)", "up_to: Position(0)", Promise::OneReader),
-            (3, "epoch: Epoch(1)", "epoch: Epoch(2)", Promise::Honest),
+        for (at, from, to, guarantee) in [
+            (4, "\nAppended", "\nPresence", Guarantee::Durable),
+            (4, "Accepted(Offset(1))", "Accepted(Offset(2))", Guarantee::Honest),
+            (4, "outcome: Applied", "outcome: Duplicate", Guarantee::Deduplicated),
+            (5, "up_to: Offset(1)", "up_to: Offset(0)", Guarantee::Exclusive),
+            (3, "epoch: Epoch(1)", "epoch: Epoch(2)", Guarantee::Honest),
         ] {
             let mut history = history.clone();
             let changed = history[at].replace(from, to);
-            assert_ne!(history[at], changed, "{from} is there");
+            assert_ne!(history[at], changed, "{from} should occur in the event");
             history[at] = changed;
-            assert_eq!(judge(&history).map_err(|violation| violation.promise), Err(promise), "{from}");
+            assert_eq!(verify(&history).map_err(|violation| violation.guarantee), Err(guarantee), "{from}");
         }
-        for (besides, promise) in [("Arrived", Promise::Once), ("Acknowledged", Promise::OneReader)] {
+        for (extra, guarantee) in [("Appended", Guarantee::Deduplicated), ("Acked", Guarantee::Exclusive)] {
             let mut more = history.clone();
-            more[4].push_str(&format!("\n{besides} {{ registration: Id(9), position: Position(1) }}"));
-            assert_eq!(judge(&more).map_err(|violation| violation.promise), Err(promise));
+            more[4].push_str(&format!("\n{extra} {{ registration: Id(9), offset: Offset(1) }}"));
+            assert_eq!(verify(&more).map_err(|violation| violation.guarantee), Err(guarantee));
         }
     }
 
     #[test]
-    fn whoever_is_told_of_every_change_knows_who_is_there() {
+    fn presence_events_add_up_to_the_client_list() {
         let history = history();
         for (at, from, to) in [
             (3, "change: Online", "change: Deregistered"),
             (3, "online: true", "online: false"),
             (1, "\nPresence(", "\nNothing("),
-            (0, "home: \"a\"", "home: \"b\""),
+            (0, "server: \"a\"", "server: \"b\""),
         ] {
             let mut history = history.clone();
             let changed = history[at].replace(from, to);
-            assert_ne!(history[at], changed, "{from} is there");
+            assert_ne!(history[at], changed, "{from} should occur in the event");
             history[at] = changed;
-            assert!(judge(&history).is_err_and(|violation| violation.text.contains("believes")), "{from}");
+            assert!(verify(&history).is_err_and(|violation| violation.text.contains("imply")), "{from}");
         }
     }
 
     #[test]
-    fn an_acknowledgement_is_confirmed_once_it_is_applied() {
+    fn an_ack_is_confirmed_once_it_is_applied() {
         let history = history();
-        let process = Process { client: "bob".to_owned(), life: 1 };
-        let wrote = |what| Entry { at: std::time::Duration::ZERO, process: process.clone(), what };
-        let attached = What::Attached { session: 1, inbox: "bob".to_owned(), registration: Id::at(2, 0).0 };
-        let confirmed = |to| wrote(What::Confirmed { session: 1, inbox: "bob".to_owned(), to });
-        let judge = |entries: usize, to| {
-            let mut office = Office::default();
-            office.read("a", "founded", "applied=0\n1 a a:1")?;
-            office.hear(&wrote(attached.clone()))?;
-            history[..entries].iter().try_for_each(|entry| office.read("a", "entry", entry))?;
-            office.hear(&confirmed(to))
+        let process = Process { client: "bob".to_owned(), generation: 1 };
+        let wrote = |what| Entry { at: std::time::Duration::ZERO, process: process.clone(), observation: what };
+        let attached = Observation::Attached { session: 1, inbox: "bob".to_owned(), registration: Id::at(2, 0).0 };
+        let confirmed = |to| wrote(Observation::Confirmed { session: 1, inbox: "bob".to_owned(), to });
+        let verify = |entries: usize, to| {
+            let mut checker = ModelChecker::default();
+            checker.read("a", "founded", "applied=0\n1 a a:1")?;
+            checker.read_journal(&wrote(attached.clone()))?;
+            history[..entries].iter().try_for_each(|entry| checker.read("a", "entry", entry))?;
+            checker.read_journal(&confirmed(to))
         };
-        assert_eq!(judge(6, 1), Ok(()));
-        assert_eq!(judge(5, 1).map_err(|violation| violation.promise), Err(Promise::Once));
-        assert_eq!(judge(6, 2).map_err(|violation| violation.promise), Err(Promise::Once));
-        // By itself, too.
-        let single = What::Acknowledged { session: 1, inbox: "bob".to_owned(), from: 1, to: 1 };
-        let judge = |entries: usize| {
-            let mut office = Office::default();
-            office.read("a", "founded", "applied=0\n1 a a:1")?;
-            [attached.clone(), single.clone()].into_iter().try_for_each(|what| office.hear(&wrote(what)))?;
-            history[..entries].iter().try_for_each(|entry| office.read("a", "entry", entry))?;
-            office.hear(&confirmed(0))
+        assert_eq!(verify(6, 1), Ok(()));
+        assert_eq!(verify(5, 1).map_err(|violation| violation.guarantee), Err(Guarantee::Deduplicated));
+        assert_eq!(verify(6, 2).map_err(|violation| violation.guarantee), Err(Guarantee::Deduplicated));
+        // The same holds for an individual ack.
+        let single = Observation::Acked { session: 1, inbox: "bob".to_owned(), from: 1, to: 1 };
+        let verify = |entries: usize| {
+            let mut checker = ModelChecker::default();
+            checker.read("a", "founded", "applied=0\n1 a a:1")?;
+            [attached.clone(), single.clone()].into_iter().try_for_each(|what| checker.read_journal(&wrote(what)))?;
+            history[..entries].iter().try_for_each(|entry| checker.read("a", "entry", entry))?;
+            checker.read_journal(&confirmed(0))
         };
-        assert_eq!(judge(6), Ok(()));
-        assert_eq!(judge(5).map_err(|violation| violation.promise), Err(Promise::Once));
+        assert_eq!(verify(6), Ok(()));
+        assert_eq!(verify(5).map_err(|violation| violation.guarantee), Err(Guarantee::Deduplicated));
     }
 
-    /// What comes of it if one client has sent another one a message, and then somebody says that.
-    fn after_a_message(sender: &'static str, says: Command<'static>) -> Result<Office, Violation> {
-        let register = |nonce, name| (Command::Register { nonce, name, home: "a" }, &b""[..]);
-        let (stream, number, confirmed) = (Id::at(3, 0), Number(1), Number(0));
-        let entries = told(&[
+    /// Checks a history in which `sender` sends one message and `command` follows.
+    fn after_a_message(sender: &'static str, command: Command<'static>) -> Result<ModelChecker, Violation> {
+        let register = |request_id, name| (Command::Register { request_id, name, server: "a" }, &b""[..]);
+        let (producer, sequence, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
+        let entries = entry_events(&[
             register(1, sender),
             register(2, "bob"),
-            (Command::OpenStream { nonce: 3, name: sender }, b""),
-            (Command::Send { stream, number, confirmed, to: "bob" }, b"hello"),
-            (says, b""),
+            (Command::OpenProducer { request_id: 3, name: sender }, b""),
+            (Command::Send { producer, sequence, confirmed, to: "bob" }, b"hello"),
+            (command, b""),
         ]);
-        let mut office = Office::default();
-        office.read("a", "founded", "applied=0\n1 a a:1")?;
-        office.hear(&wrote(examples::attached_to(1, Id::at(2, 0).0)))?;
-        entries.iter().try_for_each(|entry| office.read("a", "entry", entry))?;
-        Ok(office)
+        let mut checker = ModelChecker::default();
+        checker.read("a", "founded", "applied=0\n1 a a:1")?;
+        checker.read_journal(&journal_entry(examples::attached_to(1, Id::at(2, 0).0)))?;
+        entries.iter().try_for_each(|entry| checker.read("a", "entry", entry))?;
+        Ok(checker)
     }
 
-    fn wrote(what: What) -> Entry {
-        Entry { at: std::time::Duration::ZERO, process: Process { client: "bob".to_owned(), life: 1 }, what }
-    }
-
-    #[test]
-    fn nobody_has_more_than_there_was() {
-        let stream = Id::at(3, 0);
-        let confirms = |up_to| Command::Confirm { stream, confirmed: Number(up_to) };
-        let collects = |up_to| Command::CollectReceipts { stream, up_to };
-        let judge = |sender, says| after_a_message(sender, says).map(drop).map_err(|violation| violation.promise);
-        assert_eq!(judge("alice", confirms(1)), Ok(()));
-        assert_eq!(judge("alice", confirms(2)), Err(Promise::Honest));
-        assert_eq!(judge("alice", collects(0)), Ok(()));
-        assert_eq!(judge("alice", collects(1)), Err(Promise::Durable));
-        assert_eq!(judge("wild1", collects(1)), Ok(()), "that one says what it likes");
-    }
-
-    #[test]
-    fn a_reader_has_taken_what_it_says() {
-        let (registration, epoch) = (Id::at(2, 0), Epoch(1));
-        let acknowledges = || Command::Acknowledge { registration, epoch, up_to: Position(1), ranges: Vec::new() };
-        let leaves = || Command::Detach { nonce: 9, registration, epoch, delivered: Some(Position(1)) };
-        for (says, promise) in [(acknowledges(), Promise::Durable), (leaves(), Promise::Once)] {
-            let judge = |writes: Option<What>| {
-                let mut office = after_a_message("alice", says.clone())?;
-                writes.into_iter().try_for_each(|what| office.hear(&wrote(what)))?;
-                office.judge_readers()
-            };
-            assert_eq!(judge(None).map_err(|violation| violation.promise), Err(promise));
-            // It wrote it down in the same moment.
-            assert_eq!(judge(Some(examples::delivered(1, 1, 1))), Ok(()));
+    fn journal_entry(what: Observation) -> Entry {
+        Entry {
+            at: std::time::Duration::ZERO,
+            process: Process { client: "bob".to_owned(), generation: 1 },
+            observation: what,
         }
     }
 
     #[test]
-    fn a_cluster_that_began_with_a_state_is_not_followed() {
-        let mut office = Office::default();
-        assert_eq!(office.read("a", "founded", "applied=70\n1 a a:1"), Ok(()));
-        assert_eq!(office.read("a", "entry", "index=71 entry="), Ok(()));
-        assert!(office.model.is_none());
+    fn client_cannot_confirm_more_than_was_issued() {
+        let producer = Id::at(3, 0);
+        let confirms = |up_to| Command::Confirm { producer, confirmed: Sequence(up_to) };
+        let collects = |up_to| Command::CollectReceipts { producer, up_to };
+        let verify =
+            |sender, command| after_a_message(sender, command).map(drop).map_err(|violation| violation.guarantee);
+        assert_eq!(verify("alice", confirms(1)), Ok(()));
+        assert_eq!(verify("alice", confirms(2)), Err(Guarantee::Honest));
+        assert_eq!(verify("alice", collects(0)), Ok(()));
+        assert_eq!(verify("alice", collects(1)), Err(Guarantee::Durable));
+        assert_eq!(verify("wild1", collects(1)), Ok(()), "the fuzzer's claims are not checked");
+    }
+
+    #[test]
+    fn consumer_claims_must_match_its_journal() {
+        let (registration, epoch) = (Id::at(2, 0), Epoch(1));
+        let acks = || Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new() };
+        let leaves = || Command::Detach { request_id: 9, registration, epoch, delivered: Some(Offset(1)) };
+        for (command, guarantee) in [(acks(), Guarantee::Durable), (leaves(), Guarantee::Deduplicated)] {
+            let verify = |writes: Option<Observation>| {
+                let mut checker = after_a_message("alice", command.clone())?;
+                writes.into_iter().try_for_each(|what| checker.read_journal(&journal_entry(what)))?;
+                checker.check_consumer_claims()
+            };
+            assert_eq!(verify(None).map_err(|violation| violation.guarantee), Err(guarantee));
+            // The journal record arrives in the same step as the claim.
+            assert_eq!(verify(Some(examples::delivered(1, 1, 1))), Ok(()));
+        }
+    }
+
+    #[test]
+    fn restored_cluster_is_not_checked() {
+        let mut checker = ModelChecker::default();
+        assert_eq!(checker.read("a", "founded", "applied=70\n1 a a:1"), Ok(()));
+        assert_eq!(checker.read("a", "entry", "index=71 entry="), Ok(()));
+        assert!(checker.model.is_none());
     }
 }

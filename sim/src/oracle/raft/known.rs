@@ -1,53 +1,53 @@
-//! What a server that starts with a copy of a disk has to find.
+//! Checks what a server recovers from a copy of its disk.
 
-use super::{Disk, Raft};
-use crate::scenario::{Restart, State};
+use super::{Disk, RaftChecker};
+use crate::scenario::{Recovery, StateDigest};
 
-/// What is known of a server's disk at some moment. Whoever starts with a copy of it has to keep that, each time.
+/// The durable state of a disk at one moment. Every restart from a copy of that disk must preserve it.
 #[derive(Debug)]
-pub(crate) struct Known {
-    pub(super) incarnation: u64,
+pub(crate) struct ExpectedDisk {
+    pub(super) replica_id: u64,
     pub(super) disk: Disk,
 }
 
-impl Known {
-    /// Judges what is found by the next start.
+impl ExpectedDisk {
+    /// Checks the result of the next restart.
     ///
     /// # Errors
-    /// The invariant that it breaks.
-    pub(crate) fn started(&mut self, raft: &Raft, found: &Restart) -> Result<(), String> {
-        // The copy was made at some moment of a step, and this was known before it: the log may have been cut off
-        // between the two.
-        if let Some(now) = raft.disks.get(&self.incarnation) {
-            let since = now.cuts.iter().skip(self.disk.cuts.len());
+    /// Describes the violated invariant.
+    pub(crate) fn check_restart(&mut self, raft: &RaftChecker, found: &Recovery) -> Result<(), String> {
+        // This state was captured before the step in which the disk was copied, so the log may have been truncated in
+        // between.
+        if let Some(now) = raft.disks.get(&self.replica_id) {
+            let since = now.truncations.iter().skip(self.disk.truncations.len());
             self.disk.truncating = since.copied().chain(self.disk.truncating).min();
-            self.disk.cuts.clone_from(&now.cuts);
+            self.disk.truncations.clone_from(&now.truncations);
         }
         let host = &self.disk.host;
-        let (incarnation, log, states) = match found {
-            Restart::Stranger => return Err(format!("{host} had joined, and its disk belongs to no cluster")),
-            Restart::SetAside(why) => return Err(format!("{host} sets aside what nothing has damaged: {why}")),
-            Restart::Member { incarnation, log, states, .. } => (incarnation, log, states),
+        let (replica_id, log, states) = match found {
+            Recovery::Unjoined => return Err(format!("{host} had joined, but its disk belongs to no cluster")),
+            Recovery::Quarantined(why) => return Err(format!("{host} quarantines undamaged data: {why}")),
+            Recovery::Member { replica_id, log, states, .. } => (replica_id, log, states),
         };
-        if *incarnation != self.incarnation {
-            return Err(format!("{host} was incarnation {}, and is {incarnation} now", self.incarnation));
+        if *replica_id != self.replica_id {
+            return Err(format!("the replica id of {host} was {}, but is {replica_id} now", self.replica_id));
         }
-        for State { index, term, digest } in states {
+        for StateDigest { index, term, digest } in states {
             let digest = format!("{digest:016x}");
             match raft.committed.get(index) {
                 Some(known) if known.term == *term && known.digest == digest => {}
                 Some(known) => {
                     return Err(format!(
-                        "entry {index} is of term {} and leaves {}, and after a restart it is of term {term} and leaves \
-                         {digest} for {host}",
+                        "entry {index} has term {} and digest {}, but after a restart term {term} and \
+                             digest {digest} on {host}",
                         known.term, known.digest
                     ));
                 }
-                // What a cluster was restored with was applied before there was anybody to tell of it.
+                // The state of a restored backup predates every reported entry.
                 None if raft.committed.first_key_value().is_some_and(|(first, _)| index < first) => {}
-                // It begins with what it knew to be committed, which may come before anybody has applied it.
+                // Recovery applies entries known to be committed, possibly before any running server has applied them.
                 None if raft.is_on_a_majority(*index, *term) => {}
-                None => return Err(format!("{host} has a state behind entry {index}, which no majority has synced")),
+                None => return Err(format!("{host} recovered a state at entry {index}, which no majority has synced")),
             }
         }
         self.disk.opened(log)

@@ -1,28 +1,28 @@
-//! Clocks that are wrong.
+//! Clock faults.
 
 use super::super::Millis;
 use super::super::parse::{millis, name};
-use super::{Family, Rate};
+use super::{FaultFamily, Rate};
 
-/// What happens to a host's clocks.
+/// A fault in one host's clocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClockFault {
-    /// The wall clock is so much ahead (or behind), and then right again.
+    /// The wall clock is offset for the duration of the fault.
     Jump {
-        /// Whose.
+        /// The affected host.
         host: String,
-        /// Whether it is behind.
+        /// Whether the offset is negative.
         behind: bool,
-        /// By how much.
+        /// The size of the offset.
         by: Millis,
     },
-    /// All clocks of a host, its timers among them, run so much faster (or slower).
+    /// All of the host's clocks and timers run fast or slow.
     Drift {
-        /// Whose.
+        /// The affected host.
         host: String,
-        /// Whether it is slower.
+        /// Whether the clocks run slow.
         slower: bool,
-        /// By how much.
+        /// The deviation from the normal rate.
         by: Rate,
     },
 }
@@ -31,7 +31,7 @@ fn sign(minus: bool) -> char {
     if minus { '-' } else { '+' }
 }
 
-impl Family for ClockFault {
+impl FaultFamily for ClockFault {
     fn kind(&self) -> &'static str {
         match self {
             Self::Jump { .. } => "clock-jump",
@@ -39,20 +39,21 @@ impl Family for ClockFault {
         }
     }
 
-    fn who(&self) -> String {
+    fn args(&self) -> String {
         match self {
             Self::Jump { host, behind, by } => format!("{host} {}{by}", sign(*behind)),
             Self::Drift { host, slower, by } => format!("{host} {}{by}", sign(*slower)),
         }
     }
 
-    fn parse(kind: &str, who: &str) -> Option<Result<Self, String>> {
+    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
         let read = || {
-            let (host, rest) = who.split_once(' ').ok_or("the shape is `clock-jump A +30s`, `clock-drift A -5%`")?;
+            let (host, rest) =
+                args.split_once(' ').ok_or("expected `clock-jump HOST +30s` or `clock-drift HOST -5%`")?;
             let minus = match rest.trim().chars().next() {
                 Some('+') => false,
                 Some('-') => true,
-                _ => return Err("a clock is ahead (`+`) or behind (`-`)".to_owned()),
+                _ => return Err("expected `+` (ahead) or `-` (behind) before the amount".to_owned()),
             };
             Ok((name(host)?, minus, rest.trim()[1..].to_owned()))
         };
@@ -60,7 +61,7 @@ impl Family for ClockFault {
             "clock-jump" => read().and_then(|(host, behind, by)| Ok(Self::Jump { host, behind, by: millis(&by)? })),
             "clock-drift" => read().and_then(|(host, slower, by)| match by.parse()? {
                 by @ Rate(0..=5_000) => Ok(Self::Drift { host, slower, by }),
-                _ => Err("a clock drifts by at most 50%".to_owned()),
+                _ => Err("clock drift must be at most 50%".to_owned()),
             }),
             _ => return None,
         })

@@ -1,48 +1,48 @@
-//! Disks that are slow, failing or full, that give back something else than was written, or are gone.
+//! Disk faults: latency, I/O errors, lack of space, corruption and data loss.
 
 use std::fmt;
 use std::str::FromStr;
 
 use super::super::Millis;
 use super::super::parse::{millis, name, number};
-use super::{Family, Rate};
+use super::{FaultFamily, Rate};
 
-/// What happens to a server's disk.
+/// A fault in one server's disk.
 ///
-/// Those that [destroy](DiskFault::destroys) something strike once, when they begin. Of these all but `flip` kill the
-/// process first, and it starts again when they end. `put-back` does all of that at its end.
+/// Faults that [destroy data](DiskFault::destroys_data) act once, when they begin. All except `flip` kill the process
+/// first and restart it when they end. `put-back` kills, restores and restarts at its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Every sync of this server takes so much longer.
+    /// Every sync takes this much longer.
     SlowSync(String, Millis),
-    /// Syncs that begin stand still until it ends.
+    /// Syncs stall until the fault ends.
     StuckSync(String),
-    /// So many syncs fail: what one should have made durable may be there after a power cut, or not.
+    /// Syncs fail at this rate. The affected data may or may not survive a power cut.
     SyncErrors(String, Rate),
-    /// So many reads or writes fail.
+    /// Reads or writes fail at this rate.
     IoErrors(String, Operation, Rate),
-    /// Only so many KiB are left.
+    /// Only this many KiB are free.
     FullDisk(String, u64),
-    /// A bit of a file changes under the running process.
+    /// One bit of a file flips while the process runs.
     Flip(String, Files),
-    /// A bit of a file has changed when the process comes back.
+    /// One bit of a file flips while the process is down.
     Rot(String, Files),
-    /// A file has lost its end.
+    /// A file is truncated.
     Truncate(String, Files),
-    /// A file is gone.
+    /// A file is deleted.
     RemoveFile(String, Files),
-    /// A directory is gone, with what was in it.
+    /// A directory is deleted with its contents.
     LostDirectory(String, Directory),
-    /// The process is killed, and its disk is empty when it comes back.
+    /// The process is killed and restarts with an empty disk.
     LostDisk(String),
-    /// When it ends, the disk is again as it was when it began. Nobody promises to survive that, since the server has
-    /// forgotten whom it voted for and what it confirmed: no seed draws it.
+    /// At the end of the fault, the disk reverts to its state at the start. The server forgets votes and acknowledged
+    /// entries, which Raft does not tolerate, so seeds never generate this fault.
     PutBack(String),
-    /// A bit changes in each snapshot that this server receives.
+    /// One bit flips in each snapshot that the server receives.
     FlipSnapshot(String),
 }
 
-/// Reading or writing.
+/// The kind of I/O operation that fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// `read`
@@ -51,20 +51,20 @@ pub enum Operation {
     Write,
 }
 
-/// Which of a server's files: one of them is drawn.
+/// A class of files. The fault picks one of them at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Files {
     /// The write-ahead log's segments.
     Log,
-    /// The state.
+    /// The checkpoint files.
     Checkpoint,
-    /// The small files that say whose disk it is.
+    /// The `identity` and `manifest` files.
     Identity,
-    /// Any of these.
+    /// Any file of the other classes.
     Any,
 }
 
-/// Which of a server's directories.
+/// A subdirectory of a server's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Directory {
     /// `log`
@@ -87,13 +87,13 @@ macro_rules! words {
             fn from_str(text: &str) -> Result<Self, String> {
                 match text {
                     $($word => Ok(Self::$variant),)+
-                    _ => Err(format!("{text:?} is none of {}", [$(concat!("`", $word, "`")),+].join(", "))),
+                    _ => Err(format!("invalid value {text:?}: expected one of {}", [$(concat!("`", $word, "`")),+].join(", "))),
                 }
             }
         }
 
         impl $kind {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$variant),+];
         })+
     };
@@ -106,7 +106,7 @@ words! {
 }
 
 impl Files {
-    /// Whether a file is one of these, by its path in the data directory.
+    /// Whether `path`, relative to the data directory, is in this class.
     pub fn include(self, path: &str) -> bool {
         match self {
             Self::Log => path.starts_with("log/"),
@@ -118,7 +118,7 @@ impl Files {
 }
 
 impl DiskFault {
-    /// Whose disk.
+    /// The affected server.
     pub fn host(&self) -> &str {
         match self {
             Self::SlowSync(host, _)
@@ -137,14 +137,13 @@ impl DiskFault {
         }
     }
 
-    /// Whether a server may lose what its disk held, or end for it, and come back as another member.
-    pub(super) fn loses_data(&self) -> bool {
-        self.destroys() || matches!(self, Self::SyncErrors(..) | Self::IoErrors(..))
+    /// Whether the server may lose or quarantine its data, and rejoin with a new replica id.
+    pub(super) fn may_lose_data(&self) -> bool {
+        self.destroys_data() || matches!(self, Self::SyncErrors(..) | Self::IoErrors(..))
     }
 
-    /// Whether something that was durable is not there any more afterwards. A cluster survives that on a minority of
-    /// its servers.
-    pub fn destroys(&self) -> bool {
+    /// Whether the fault destroys synced data. A cluster tolerates that on a minority of its servers.
+    pub fn destroys_data(&self) -> bool {
         match self {
             Self::SlowSync(..)
             | Self::StuckSync(_)
@@ -163,7 +162,7 @@ impl DiskFault {
     }
 }
 
-impl Family for DiskFault {
+impl FaultFamily for DiskFault {
     fn kind(&self) -> &'static str {
         match self {
             Self::SlowSync(..) => "slow-sync",
@@ -182,7 +181,7 @@ impl Family for DiskFault {
         }
     }
 
-    fn who(&self) -> String {
+    fn args(&self) -> String {
         match self {
             Self::SlowSync(host, by) => format!("{host} {by}"),
             Self::SyncErrors(host, rate) => format!("{host} {rate}"),
@@ -199,24 +198,28 @@ impl Family for DiskFault {
         }
     }
 
-    fn parse(kind: &str, who: &str) -> Option<Result<Self, String>> {
-        let files = |make: fn(String, Files) -> Self| with(who, kind, "log|checkpoint|identity|any", str::parse, make);
+    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
+        let files = |make: fn(String, Files) -> Self| {
+            parse_host_and(args, kind, "log|checkpoint|identity|any", str::parse, make)
+        };
         Some(match kind {
-            "slow-sync" => with(who, kind, "TIME", millis, Self::SlowSync),
-            "stuck-sync" => name(who).map(Self::StuckSync),
-            "sync-errors" => with(who, kind, "5%", str::parse, Self::SyncErrors),
-            "io-errors" => with(who, kind, "read|write 5%", operation_and_rate, |host, (operation, rate)| {
-                Self::IoErrors(host, operation, rate)
-            }),
-            "full-disk" => with(who, kind, "KIB", number, Self::FullDisk),
+            "slow-sync" => parse_host_and(args, kind, "TIME", millis, Self::SlowSync),
+            "stuck-sync" => name(args).map(Self::StuckSync),
+            "sync-errors" => parse_host_and(args, kind, "5%", str::parse, Self::SyncErrors),
+            "io-errors" => {
+                parse_host_and(args, kind, "read|write 5%", operation_and_rate, |host, (operation, rate)| {
+                    Self::IoErrors(host, operation, rate)
+                })
+            }
+            "full-disk" => parse_host_and(args, kind, "KIB", number, Self::FullDisk),
             "flip" => files(Self::Flip),
             "rot" => files(Self::Rot),
             "truncate" => files(Self::Truncate),
             "remove-file" => files(Self::RemoveFile),
-            "lost-directory" => with(who, kind, "log|checkpoint", str::parse, Self::LostDirectory),
-            "lost-disk" => name(who).map(Self::LostDisk),
-            "put-back" => name(who).map(Self::PutBack),
-            "flip-snapshot" => name(who).map(Self::FlipSnapshot),
+            "lost-directory" => parse_host_and(args, kind, "log|checkpoint", str::parse, Self::LostDirectory),
+            "lost-disk" => name(args).map(Self::LostDisk),
+            "put-back" => name(args).map(Self::PutBack),
+            "flip-snapshot" => name(args).map(Self::FlipSnapshot),
             _ => return None,
         })
     }
@@ -240,19 +243,20 @@ impl Family for DiskFault {
     }
 }
 
-/// A host, and behind it something of the shape `what`.
-fn with<T>(
-    who: &str,
+/// Parses a host name followed by one argument. `usage` describes the argument in errors.
+fn parse_host_and<T>(
+    args: &str,
     kind: &str,
-    what: &str,
+    usage: &str,
     read: impl Fn(&str) -> Result<T, String>,
     make: impl Fn(String, T) -> DiskFault,
 ) -> Result<DiskFault, String> {
-    let (host, rest) = who.split_once(' ').ok_or_else(|| format!("`{kind}` is `{kind} WHO {what}`"))?;
+    let (host, rest) = args.split_once(' ').ok_or_else(|| format!("expected `{kind} HOST {usage}`"))?;
     Ok(make(name(host)?, read(rest.trim())?))
 }
 
 fn operation_and_rate(text: &str) -> Result<(Operation, Rate), String> {
-    let (operation, rate) = text.split_once(' ').ok_or("`io-errors` is `io-errors WHO read 5%` or `… write 5%`")?;
+    let (operation, rate) =
+        text.split_once(' ').ok_or("expected `io-errors HOST read 5%` or `io-errors HOST write 5%`")?;
     Ok((operation.parse()?, rate.trim().parse()?))
 }

@@ -1,27 +1,27 @@
-//! Processes and machines that stop, for a while.
+//! Process and machine faults.
 
 use super::super::parse::name;
-use super::Family;
+use super::FaultFamily;
 
-/// What happens to processes and machines.
+/// A fault that stops a process or machine for the length of its interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostFault {
-    /// The machine loses its power, and with it what its disk has not synced. The others hear nothing of it.
+    /// The machine loses power and unsynced data. Usually its peers are not notified.
     Crash(String),
-    /// The process is killed; the machine goes on, so nothing that was written is lost, and connections are closed.
+    /// The process is killed. Written data stays in the page cache, and the OS closes its connections.
     Bounce(String),
-    /// The server is told to stop, and starts again when it ends.
+    /// The server shuts down gracefully, and restarts when the fault ends.
     Stop(String),
-    /// All servers lose their power at once.
+    /// All servers lose power at once.
     PowerCut,
-    /// The process stands still, and then goes on as if nothing had been.
+    /// The process is suspended and later resumes, as with SIGSTOP.
     Pause(String),
-    /// The machine loses its power as soon as something rare is under way anywhere: a server takes a snapshot in, entries are cut off a
-    /// log, the membership changes. If nothing of that comes before it ends, nothing happens. `leader` is whoever leads by then.
+    /// The machine loses power as soon as any server receives a snapshot, truncates its log or changes the membership.
+    /// If none of these happens in the interval, there is no effect. `leader` is resolved when the fault triggers.
     Ambush(String),
 }
 
-impl Family for HostFault {
+impl FaultFamily for HostFault {
     fn kind(&self) -> &'static str {
         match self {
             Self::Crash(_) => "crash",
@@ -33,7 +33,7 @@ impl Family for HostFault {
         }
     }
 
-    fn who(&self) -> String {
+    fn args(&self) -> String {
         match self {
             Self::Crash(host) | Self::Bounce(host) | Self::Stop(host) | Self::Pause(host) | Self::Ambush(host) => {
                 host.clone()
@@ -42,15 +42,15 @@ impl Family for HostFault {
         }
     }
 
-    fn parse(kind: &str, who: &str) -> Option<Result<Self, String>> {
+    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
         Some(match kind {
-            "crash" => name(who).map(Self::Crash),
-            "bounce" => name(who).map(Self::Bounce),
-            "stop" => name(who).map(Self::Stop),
-            "pause" => name(who).map(Self::Pause),
-            "ambush" => name(who).map(Self::Ambush),
-            "power-cut" if who.is_empty() => Ok(Self::PowerCut),
-            "power-cut" => Err("`power-cut` is of all servers and names none".to_owned()),
+            "crash" => name(args).map(Self::Crash),
+            "bounce" => name(args).map(Self::Bounce),
+            "stop" => name(args).map(Self::Stop),
+            "pause" => name(args).map(Self::Pause),
+            "ambush" => name(args).map(Self::Ambush),
+            "power-cut" if args.is_empty() => Ok(Self::PowerCut),
+            "power-cut" => Err("`power-cut` affects all servers and takes no host".to_owned()),
             _ => return None,
         })
     }

@@ -1,25 +1,25 @@
-//! An operator's work: servers that are added, removed, given leadership, drained and restarted. The operator asks again and
-//! again until it is done or the interval has ended.
+//! Admin operations: adding, removing, draining and restarting servers, and transferring leadership. The simulated
+//! operator retries until the operation succeeds or its interval ends.
 
 use super::super::parse::name;
-use super::Family;
+use super::FaultFamily;
 
-/// What an operator wants of the cluster.
+/// An admin operation scheduled by the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipFault {
-    /// The server is to belong to the cluster. Its process starts, with an empty disk if it was removed before.
+    /// Start the server and add it to the cluster. If it was removed earlier, it gets an empty disk.
     Add(String),
-    /// The server is to belong to the cluster no more.
+    /// Remove the server from the cluster.
     Remove(String),
-    /// The server is to lead.
+    /// Transfer leadership to the server.
     Transfer(String),
-    /// The server is to serve nobody and not to lead, until the interval ends.
+    /// Drain the server until the interval ends.
     Drain(String),
-    /// Each server in turn stops in good order and starts again; the interval is that of all together.
+    /// Gracefully restart each server in turn, all within the interval.
     RollingRestart,
 }
 
-impl Family for MembershipFault {
+impl FaultFamily for MembershipFault {
     fn kind(&self) -> &'static str {
         match self {
             Self::Add(_) => "add",
@@ -30,21 +30,21 @@ impl Family for MembershipFault {
         }
     }
 
-    fn who(&self) -> String {
+    fn args(&self) -> String {
         match self {
             Self::Add(server) | Self::Remove(server) | Self::Transfer(server) | Self::Drain(server) => server.clone(),
             Self::RollingRestart => String::new(),
         }
     }
 
-    fn parse(kind: &str, who: &str) -> Option<Result<Self, String>> {
+    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
         Some(match kind {
-            "add" => name(who).map(Self::Add),
-            "remove" => name(who).map(Self::Remove),
-            "transfer" => name(who).map(Self::Transfer),
-            "drain" => name(who).map(Self::Drain),
-            "rolling-restart" if who.is_empty() => Ok(Self::RollingRestart),
-            "rolling-restart" => Err("`rolling-restart` is of all servers and names none".to_owned()),
+            "add" => name(args).map(Self::Add),
+            "remove" => name(args).map(Self::Remove),
+            "transfer" => name(args).map(Self::Transfer),
+            "drain" => name(args).map(Self::Drain),
+            "rolling-restart" if args.is_empty() => Ok(Self::RollingRestart),
+            "rolling-restart" => Err("`rolling-restart` affects all servers and takes no host".to_owned()),
             _ => return None,
         })
     }

@@ -1,8 +1,9 @@
-//! What can go wrong, in families: one file says what a family's faults are called and how they read, and one of the
-//! same name in `run::faults` makes them happen.
+//! Fault definitions, one file per family. The file of the same name in `run::faults` injects them.
 //!
-//! To add a kind: a variant in its family, a line each in `kind`, `who`, `parse` and `visit_names`, what it does in
-//! `run::faults`, and its weight in `swarm`.
+//! To add a fault, add a variant to its family and handle it in `kind`, `args`, `parse` and `visit_names`. Then
+//! implement it in `run::faults` and add a generator in `swarm`.
+//!
+//! A fault's text seeds its RNG, so renaming a fault changes how saved plans replay.
 
 mod clock;
 mod disk;
@@ -20,58 +21,58 @@ pub use self::membership::MembershipFault;
 pub use self::network::{Groups, NetworkFault};
 use super::Millis;
 
-/// The name that stands for whichever server leads when the fault begins.
+/// A host name that resolves to the current leader when the fault begins.
 pub const LEADER: &str = "leader";
 
-/// A fault that begins and ends by itself.
+/// A fault with its start time and duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interval {
-    /// When it begins.
+    /// Start time, from the beginning of the run.
     pub at: Millis,
-    /// How long it lasts. Whatever is still on when the safety phase ends, ends then.
-    pub lasts: Millis,
-    /// What.
+    /// How long the fault lasts. It ends early when the runner heals the cluster after the safety phase.
+    pub duration: Millis,
+    /// The fault to inject.
     pub fault: Fault,
 }
 
 impl Interval {
-    /// When it ends.
+    /// The planned end time.
     pub fn end(&self) -> Millis {
-        Millis(self.at.0.saturating_add(self.lasts.0))
+        Millis(self.at.0.saturating_add(self.duration.0))
     }
 }
 
-/// What goes wrong.
+/// A fault of any family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// Processes and machines.
+    /// A process or machine stops.
     Host(HostFault),
-    /// What lies between them.
+    /// Links between hosts fail.
     Network(NetworkFault),
-    /// Their disks.
+    /// A disk fails.
     Disk(DiskFault),
-    /// Their clocks.
+    /// A clock is wrong.
     Clock(ClockFault),
-    /// Which servers there are: no fault, but a change that must not disturb.
+    /// An admin operation, which must not disrupt service.
     Membership(MembershipFault),
 }
 
-/// What the families have in common.
-pub(super) trait Family: Sized {
-    /// The word that a plan has for it.
+/// Parsing and formatting for one family of faults.
+pub(super) trait FaultFamily: Sized {
+    /// The fault's keyword in plan text.
     fn kind(&self) -> &'static str;
 
-    /// What follows the word.
-    fn who(&self) -> String;
+    /// The text after the keyword.
+    fn args(&self) -> String;
 
-    /// Reads what follows a word of this family; `None` if the word is of another one.
-    fn parse(kind: &str, who: &str) -> Option<Result<Self, String>>;
+    /// Parses a fault. Returns `None` if `kind` belongs to another family.
+    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>>;
 
-    /// Calls `f` with every host's name that it has, for reading or changing it.
+    /// Calls `f` on each host name in the fault.
     fn visit_names(&mut self, f: &mut dyn FnMut(&mut String));
 }
 
-/// Calls the same method of whichever family it is.
+/// Evaluates `$call` on the inner fault, whatever its family.
 macro_rules! of_family {
     ($fault:expr, $inner:ident => $call:expr) => {
         match $fault {
@@ -85,12 +86,12 @@ macro_rules! of_family {
 }
 
 impl Fault {
-    /// The word that a plan has for it.
+    /// The fault's keyword in plan text.
     pub fn kind(&self) -> &'static str {
         of_family!(self, fault => fault.kind())
     }
 
-    /// The hosts that it names.
+    /// The hosts that the fault names.
     pub fn hosts(&self) -> Vec<String> {
         let mut names = Vec::new();
         let mut fault = self.clone();
@@ -98,29 +99,30 @@ impl Fault {
         names
     }
 
-    /// Whether connections fall silent by it, with nobody told.
-    pub fn loses_segments(&self) -> bool {
+    /// Whether the fault drops packets silently, which leaves connections half-open.
+    pub fn drops_packets(&self) -> bool {
         use NetworkFault::{Bridge, Isolate, Loss, OneWay, Partition};
         matches!(self, Self::Network(Partition(_) | Bridge(_) | OneWay(..) | Isolate(_) | Loss(..)))
     }
 
-    /// Whether this may leave that server without the data of its disk, so that it has to join anew.
+    /// Whether the fault may cost `server` its data, so that it must rejoin.
     pub fn loses_disk_of(&self, server: &str) -> bool {
         match self {
-            Self::Disk(fault) => fault.loses_data() && self.hosts().iter().any(|host| host == server || host == LEADER),
+            Self::Disk(fault) => {
+                fault.may_lose_data() && self.hosts().iter().any(|host| host == server || host == LEADER)
+            }
             _ => false,
         }
     }
 
-    /// The same with `leader` in the place of [`LEADER`]. A host stays in one group only: the one where it stood for
-    /// the leader.
+    /// Replaces [`LEADER`] with the name `leader`. If a group also lists that name, it is removed there.
     pub fn with_leader(&self, leader: &str) -> Self {
         let mut fault = self.clone();
         if !self.hosts().iter().any(|name| name == LEADER) {
             return fault;
         }
         if let Self::Network(network) = &mut fault {
-            network.forget(leader);
+            network.remove_host(leader);
         }
         of_family!(&mut fault, fault => fault.visit_names(&mut |name| {
             if name == LEADER {
@@ -130,36 +132,36 @@ impl Fault {
         fault
     }
 
-    pub(super) fn parse(kind: &str, who: &str) -> Result<Self, String> {
-        HostFault::parse(kind, who)
+    pub(super) fn parse(kind: &str, args: &str) -> Result<Self, String> {
+        HostFault::parse(kind, args)
             .map(|fault| fault.map(Self::Host))
-            .or_else(|| NetworkFault::parse(kind, who).map(|fault| fault.map(Self::Network)))
-            .or_else(|| DiskFault::parse(kind, who).map(|fault| fault.map(Self::Disk)))
-            .or_else(|| ClockFault::parse(kind, who).map(|fault| fault.map(Self::Clock)))
-            .or_else(|| MembershipFault::parse(kind, who).map(|fault| fault.map(Self::Membership)))
-            .unwrap_or_else(|| Err(format!("`{kind}` is no kind of fault")))
+            .or_else(|| NetworkFault::parse(kind, args).map(|fault| fault.map(Self::Network)))
+            .or_else(|| DiskFault::parse(kind, args).map(|fault| fault.map(Self::Disk)))
+            .or_else(|| ClockFault::parse(kind, args).map(|fault| fault.map(Self::Clock)))
+            .or_else(|| MembershipFault::parse(kind, args).map(|fault| fault.map(Self::Membership)))
+            .unwrap_or_else(|| Err(format!("unknown fault `{kind}`")))
     }
 }
 
 impl fmt::Display for Interval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {} for {} {}", self.at, self.lasts, self.fault)
+        write!(f, "at {} for {} {}", self.at, self.duration, self.fault)
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let who = of_family!(self, fault => fault.who());
-        write!(f, "{}{}{who}", self.kind(), if who.is_empty() { "" } else { " " })
+        let args = of_family!(self, fault => fault.args());
+        write!(f, "{}{}{args}", self.kind(), if args.is_empty() { "" } else { " " })
     }
 }
 
-/// Hundredths of a percent: `0.25%`, `12%`.
+/// A percentage in hundredths of a percent, written like `0.25%` or `12%`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rate(pub u32);
 
 impl Rate {
-    /// As a probability.
+    /// The rate as a probability from 0 to 1.
     pub fn probability(self) -> f64 {
         f64::from(self.0.min(10_000)) / 10_000.0
     }
@@ -178,7 +180,7 @@ impl FromStr for Rate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is no share: `12%` or `0.25%`, at most 100%");
+        let bad = || format!("invalid percentage {text:?}: expected a value like `12%` or `0.25%`, at most 100%");
         let (whole, part) = text.strip_suffix('%').map(|t| t.split_once('.').unwrap_or((t, "0"))).ok_or_else(bad)?;
         let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
         if !digits(whole) || !digits(part) || part.len() > 2 || whole.len() > 3 {

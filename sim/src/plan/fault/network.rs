@@ -1,39 +1,39 @@
-//! Links that are cut, slow, lossy or reset.
+//! Network faults.
 
 use std::ops::RangeInclusive;
 
 use super::super::Millis;
-use super::super::parse::{groups, millis, names, no_repeats, range};
-use super::{Family, Rate};
+use super::super::parse::{check_unique, groups, millis, names, range};
+use super::{FaultFamily, Rate};
 
-/// Hosts in groups: a fault is between hosts of different groups, and hosts in no group are not affected.
+/// Groups of hosts. A fault affects the links between different groups; unlisted hosts are unaffected.
 pub type Groups = Vec<Vec<String>>;
 
-/// What happens to what hosts send each other.
+/// A fault in the links between hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkFault {
-    /// Segments between groups are lost, in both directions.
+    /// Packets between groups are dropped in both directions.
     Partition(Groups),
-    /// The same, but some servers are in no group: they see both sides, which do not see each other.
+    /// A partition that leaves some servers unlisted, so that they reach both sides.
     Bridge(Groups),
-    /// Segments from the first hosts to the others are lost; the other way they arrive.
+    /// Packets from the first list to the second are dropped; the reverse direction works.
     OneWay(Vec<String>, Vec<String>),
     /// One host is cut off from all others, clients too.
     Isolate(String),
-    /// Segments between groups wait until it ends, and then arrive at once.
+    /// Packets between groups are held, and delivered together when the fault ends.
     Hold(Groups),
-    /// Segments between groups are lost with this probability. What is lost is never sent again, so a connection that
-    /// lost one stays silent from there on.
+    /// Packets between groups are dropped at this rate. turmoil does not retransmit, so one loss stalls a connection
+    /// forever.
     Loss(Rate, Groups),
-    /// Segments between groups take so long.
+    /// Packets between groups have a latency in this range.
     Delay(RangeInclusive<Millis>, Groups),
-    /// Connections between groups are reset, when it begins and when it ends.
+    /// Connections between groups are reset at the start and at the end of the fault.
     Reset(Groups),
 }
 
 impl NetworkFault {
-    /// Takes a host out of its group, for it is named in another one by what it is.
-    pub(super) fn forget(&mut self, host: &str) {
+    /// Removes `host` from all groups.
+    pub(super) fn remove_host(&mut self, host: &str) {
         let lists: Vec<&mut Vec<String>> = match self {
             Self::Partition(groups)
             | Self::Bridge(groups)
@@ -48,11 +48,11 @@ impl NetworkFault {
     }
 }
 
-fn joined(groups: &Groups) -> String {
+fn format_groups(groups: &Groups) -> String {
     groups.iter().map(|group| group.join(" ")).collect::<Vec<_>>().join(" | ")
 }
 
-impl Family for NetworkFault {
+impl FaultFamily for NetworkFault {
     fn kind(&self) -> &'static str {
         match self {
             Self::Partition(_) => "partition",
@@ -66,26 +66,30 @@ impl Family for NetworkFault {
         }
     }
 
-    fn who(&self) -> String {
+    fn args(&self) -> String {
         match self {
-            Self::Partition(groups) | Self::Bridge(groups) | Self::Hold(groups) | Self::Reset(groups) => joined(groups),
+            Self::Partition(groups) | Self::Bridge(groups) | Self::Hold(groups) | Self::Reset(groups) => {
+                format_groups(groups)
+            }
             Self::OneWay(from, to) => format!("{} > {}", from.join(" "), to.join(" ")),
             Self::Isolate(host) => host.clone(),
-            Self::Loss(rate, groups) => format!("{rate} {}", joined(groups)),
-            Self::Delay(delay, groups) => format!("{}..{} {}", delay.start(), delay.end(), joined(groups)),
+            Self::Loss(rate, groups) => format!("{rate} {}", format_groups(groups)),
+            Self::Delay(delay, groups) => format!("{}..{} {}", delay.start(), delay.end(), format_groups(groups)),
         }
     }
 
-    fn parse(kind: &str, who: &str) -> Option<Result<Self, String>> {
+    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
         Some(match kind {
-            "partition" => groups(who).map(Self::Partition),
-            "bridge" => groups(who).map(Self::Bridge),
-            "hold" => groups(who).map(Self::Hold),
-            "reset" => groups(who).map(Self::Reset),
-            "isolate" => super::super::parse::name(who).map(Self::Isolate),
-            "one-way" => one_way(who),
-            "loss" => with_figure(who, "loss 5% A | B", str::parse).map(|(rate, groups)| Self::Loss(rate, groups)),
-            "delay" => with_figure(who, "delay 30ms..2s A | B", |text| range(text, millis))
+            "partition" => groups(args).map(Self::Partition),
+            "bridge" => groups(args).map(Self::Bridge),
+            "hold" => groups(args).map(Self::Hold),
+            "reset" => groups(args).map(Self::Reset),
+            "isolate" => super::super::parse::name(args).map(Self::Isolate),
+            "one-way" => one_way(args),
+            "loss" => {
+                parse_value_and_groups(args, "loss 5% A | B", str::parse).map(|(rate, groups)| Self::Loss(rate, groups))
+            }
+            "delay" => parse_value_and_groups(args, "delay 30ms..2s A | B", |text| range(text, millis))
                 .map(|(delay, groups)| Self::Delay(delay, groups)),
             _ => return None,
         })
@@ -105,14 +109,18 @@ impl Family for NetworkFault {
     }
 }
 
-fn one_way(who: &str) -> Result<NetworkFault, String> {
-    let (from, to) = who.split_once('>').ok_or("`one-way` is `one-way A B > C`")?;
+fn one_way(args: &str) -> Result<NetworkFault, String> {
+    let (from, to) = args.split_once('>').ok_or("expected `one-way A B > C`")?;
     let (from, to) = (names(from)?, names(to)?);
-    no_repeats(from.iter().chain(&to))?;
+    check_unique(from.iter().chain(&to))?;
     Ok(NetworkFault::OneWay(from, to))
 }
 
-fn with_figure<T>(who: &str, shape: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<(T, Groups), String> {
-    let (figure, rest) = who.split_once(' ').ok_or_else(|| format!("the shape is `{shape}`"))?;
-    Ok((read(figure)?, groups(rest)?))
+fn parse_value_and_groups<T>(
+    args: &str,
+    usage: &str,
+    read: impl Fn(&str) -> Result<T, String>,
+) -> Result<(T, Groups), String> {
+    let (value, rest) = args.split_once(' ').ok_or_else(|| format!("expected `{usage}`"))?;
+    Ok((read(value)?, groups(rest)?))
 }

@@ -1,4 +1,4 @@
-//! Clocks that jump and drift: worked out anew from all faults that are on, since they overlap.
+//! Injects clock faults. They can overlap, so each change recomputes the clock from all active faults.
 
 use super::super::Runner;
 use crate::plan::{ClockFault, Fault};
@@ -6,10 +6,10 @@ use crate::plan::{ClockFault, Fault};
 impl Runner<'_> {
     pub(super) fn clock_fault(&mut self, fault: &ClockFault) {
         let (ClockFault::Jump { host, .. } | ClockFault::Drift { host, .. }) = fault;
-        self.on_host(host, Self::restore_clock);
+        self.on_host(host, Self::update_clock);
     }
 
-    fn restore_clock(&mut self, at: usize) {
+    fn update_clock(&mut self, at: usize) {
         let name = self.hosts.at(at).name.clone();
         let (mut ahead_ms, mut rate) = (0i64, 1.0f64);
         for fault in self.faults.active() {

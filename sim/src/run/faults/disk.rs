@@ -1,13 +1,13 @@
-//! Disks that misbehave, change what is on them, or lose it.
+//! Injects disk faults.
 
 use std::time::Duration;
 
 use super::super::Runner;
-use super::super::hosts::End;
+use super::super::hosts::Termination;
 use super::Edge;
 use crate::disk::{DiskFaults, Drive};
 use crate::plan::{Directory, DiskFault, Fault, Interval, Operation};
-use crate::random::{Stream, stream};
+use crate::random::{SeededRng, seeded_rng};
 use crate::trace::Event;
 
 impl Runner<'_> {
@@ -19,8 +19,8 @@ impl Runner<'_> {
             (
                 DiskFault::SlowSync(..) | DiskFault::StuckSync(_) | DiskFault::SyncErrors(..) | DiskFault::IoErrors(..),
                 _,
-            ) => self.restore_disk(at, &drive),
-            (DiskFault::FullDisk(_, kib), Edge::Begin) => drive.leave_only(kib.saturating_mul(1024)),
+            ) => self.update_disk_faults(at, &drive),
+            (DiskFault::FullDisk(_, kib), Edge::Begin) => drive.limit_free_space(kib.saturating_mul(1024)),
             (DiskFault::FullDisk(host, _), Edge::End) => {
                 let full = |fault: &Fault| matches!(fault, Fault::Disk(DiskFault::FullDisk(other, _)) if other == host);
                 if !self.faults.active().any(full) {
@@ -29,11 +29,13 @@ impl Runner<'_> {
             }
             (DiskFault::Flip(..), Edge::Begin) => self.damage(fault, planned, &drive),
             (DiskFault::Flip(..), Edge::End) => {}
-            (DiskFault::PutBack(_), Edge::Begin) => drive.keep(&mut stream(self.plan.seed, &planned.to_string())),
+            (DiskFault::PutBack(_), Edge::Begin) => {
+                drive.save_image(&mut seeded_rng(self.plan.seed, &planned.to_string()))
+            }
             (DiskFault::PutBack(host), Edge::End) => {
-                self.take_down(at, End::Killed);
+                self.take_down(at, Termination::Killed);
                 self.damage(fault, planned, &drive);
-                self.raft.put_back(host);
+                self.raft.mark_rolled_back(host);
                 self.bring_up(at);
             }
             (DiskFault::FlipSnapshot(host), _) => {
@@ -52,7 +54,7 @@ impl Runner<'_> {
                 edge,
             ) => match edge {
                 Edge::Begin => {
-                    self.take_down(at, End::Killed);
+                    self.take_down(at, Termination::Killed);
                     self.damage(fault, planned, &drive);
                 }
                 Edge::End => self.bring_up(at),
@@ -60,25 +62,28 @@ impl Runner<'_> {
         }
     }
 
-    /// Strikes, and says in the trace what was hit.
+    /// Applies a damage fault and traces what it hit.
     fn damage(&mut self, fault: &DiskFault, planned: &Interval, drive: &Drive) {
-        let mut random = stream(self.plan.seed, &planned.to_string());
-        let hit = match self.founded_alone(drive) && !matches!(fault, DiskFault::LostDisk(_)) {
+        let mut rng = seeded_rng(self.plan.seed, &planned.to_string());
+        let hit = match self.is_only_member(drive) && !matches!(fault, DiskFault::LostDisk(_)) {
             true => "nothing: no other server belongs to the cluster yet".to_owned(),
-            false => strike(fault, drive, &mut random).unwrap_or_else(|| "nothing: there is no such file".to_owned()),
+            false => {
+                apply_damage(fault, drive, &mut rng).unwrap_or_else(|| "nothing: there is no such file".to_owned())
+            }
         };
         self.context.trace_as(fault.host(), &Event { kind: "disk.damaged", subject: "", fields: &[], text: &hit });
     }
 
-    /// Whether it is the only disk that belongs to a cluster, as it is for a moment while one is founded. Nobody else knows then
-    /// whether that cluster ever took anything, so that a person has to decide about a damaged one.
-    fn founded_alone(&self, drive: &Drive) -> bool {
-        let belongs = |drive: &&Drive| drive.files().iter().any(|path| path == "identity" || path.starts_with("log/"));
-        belongs(&drive) && self.hosts.drives().filter(belongs).count() == 1
+    /// Whether `drive` is the only disk in the cluster, as happens briefly during bootstrap. Damage is skipped then: no
+    /// other server knows whether the cluster accepted data, so recovery would need an operator.
+    fn is_only_member(&self, drive: &Drive) -> bool {
+        let is_member =
+            |drive: &&Drive| drive.files().iter().any(|path| path == "identity" || path.starts_with("log/"));
+        is_member(&drive) && self.hosts.drives().filter(is_member).count() == 1
     }
 
-    /// Makes a disk's faults what the intervals that are on say.
-    fn restore_disk(&mut self, at: usize, drive: &Drive) {
+    /// Recomputes a disk's error rates and delays from the active faults.
+    fn update_disk_faults(&mut self, at: usize, drive: &Drive) {
         let name = self.hosts.at(at).name.clone();
         let mut faults = DiskFaults::default();
         for (fault, until) in self.faults.active_until() {
@@ -104,29 +109,31 @@ impl Runner<'_> {
         let delay = faults.sync_delay;
         if delay < drive.set_faults(faults).sync_delay {
             let index = self.hosts.at(at).index;
-            self.context.disk_became_faster(index);
+            self.context.notify_disk_speedup(index);
         }
     }
 }
 
-/// Damages what is on a disk. Says what was hit; `None` if there was nothing to hit.
-fn strike(fault: &DiskFault, drive: &Drive, random: &mut Stream) -> Option<String> {
+/// Damages the disk and describes what was hit. Returns `None` if no file matched.
+fn apply_damage(fault: &DiskFault, drive: &Drive, rng: &mut SeededRng) -> Option<String> {
     match fault {
-        DiskFault::Flip(_, files) | DiskFault::Rot(_, files) => drive.flip(|path| files.include(path), random),
-        DiskFault::Truncate(_, files) => drive.truncate(|path| files.include(path), random),
-        DiskFault::RemoveFile(_, files) => drive.remove_file(|path| files.include(path), random),
+        DiskFault::Flip(_, files) | DiskFault::Rot(_, files) => drive.flip(|path| files.include(path), rng),
+        DiskFault::Truncate(_, files) => drive.truncate(|path| files.include(path), rng),
+        DiskFault::RemoveFile(_, files) => drive.remove_file(|path| files.include(path), rng),
         DiskFault::LostDirectory(_, directory) => {
             let path = match directory {
                 Directory::Log => "log",
                 Directory::Checkpoint => "checkpoint",
             };
-            drive.forget(path).then(|| path.to_owned())
+            drive.remove_tree(path).then(|| path.to_owned())
         }
         DiskFault::LostDisk(_) => {
             drive.wipe();
             Some("the whole disk".to_owned())
         }
-        DiskFault::PutBack(_) => drive.put_back().then(|| "the whole disk, which is as it once was".to_owned()),
+        DiskFault::PutBack(_) => {
+            drive.restore_image().then(|| "the whole disk, reverted to an earlier image".to_owned())
+        }
         DiskFault::SlowSync(..)
         | DiskFault::StuckSync(_)
         | DiskFault::SyncErrors(..)

@@ -1,45 +1,45 @@
-//! Hosts that go down, are told to stop, or stand still.
+//! Injects crashes, kills, graceful stops and pauses.
 
 use std::time::Duration;
 
 use rand::RngExt;
 
 use super::super::Runner;
-use super::super::hosts::End;
+use super::super::hosts::Termination;
 use super::Edge;
 use crate::plan::{HostFault, Interval};
-use crate::random::stream;
+use crate::random::seeded_rng;
 
-/// How long a burning fuse may take before the power goes anyway.
-const FUSE: Duration = Duration::from_millis(50);
+/// A scheduled power cut is forced after this time if the disk has not seen enough operations.
+const POWER_CUT_DEADLINE: Duration = Duration::from_millis(50);
 
-/// Hosts whose power goes in the middle of some disk operation: which, until when, and how.
+/// Power cuts that wait to interrupt a disk operation: the host index, the deadline and the kind of termination.
 #[derive(Debug, Default)]
-pub(in crate::run) struct Fuses(Vec<(usize, Duration, End)>);
+pub(in crate::run) struct PendingPowerCuts(Vec<(usize, Duration, Termination)>);
 
 impl Runner<'_> {
     pub(super) fn host_fault(&mut self, fault: &HostFault, planned: &Interval, edge: Edge) {
         match (fault, edge) {
             (HostFault::Crash(name), Edge::Begin) => self.on_host(name, |runner, at| runner.crash(planned, at)),
             (HostFault::Crash(name), Edge::End) => self.on_host(name, |runner, at| {
-                runner.blow(at);
+                runner.force_power_cut(at);
                 runner.bring_up(at);
             }),
             (HostFault::Bounce(name), Edge::Begin) => {
-                self.on_host(name, |runner, at| runner.take_down(at, End::Killed));
+                self.on_host(name, |runner, at| runner.take_down(at, Termination::Killed));
             }
             (HostFault::Bounce(name), Edge::End) => self.on_host(name, Self::bring_up),
-            (HostFault::Stop(name), Edge::Begin) => self.on_host(name, Self::tell_to_stop),
-            (HostFault::Stop(name), Edge::End) => self.on_host(name, Self::stopped_long_enough),
+            (HostFault::Stop(name), Edge::Begin) => self.on_host(name, Self::request_stop),
+            (HostFault::Stop(name), Edge::End) => self.on_host(name, Self::end_stop_fault),
             (HostFault::PowerCut, Edge::Begin) => {
-                // All at once: nobody is left to hear of the others, and nothing on its way arrives.
+                // All servers fail silently together, so packets in flight are lost and no connection is closed.
                 for at in self.hosts.servers() {
-                    self.take_down(at, End::PowerCut { silent: true });
+                    self.take_down(at, Termination::PowerCut { silent: true });
                 }
             }
             (HostFault::PowerCut, Edge::End) => {
                 for at in self.hosts.servers() {
-                    // The core's servers have their power back already.
+                    // Skip the core's servers, which were restarted when the core healed.
                     let name = &self.hosts.at(at).name;
                     if !self.faults.healed.iter().any(|healed| healed == name) {
                         self.bring_up(at);
@@ -48,48 +48,48 @@ impl Runner<'_> {
             }
             (HostFault::Pause(name), Edge::Begin) => self.on_host(name, Self::pause),
             (HostFault::Pause(name), Edge::End) => self.on_host(name, Self::resume),
-            // It becomes a crash when its moment has come.
+            // `trigger_ambush` turns an ambush into a crash.
             (HostFault::Ambush(_), _) => {}
         }
     }
 
     fn crash(&mut self, planned: &Interval, at: usize) {
-        let mut random = stream(self.plan.seed, &planned.to_string());
-        let end = End::PowerCut { silent: random.random_bool(0.7) };
-        let fuse = random.random_bool(0.6).then(|| random.random_range(0..12));
+        let mut rng = seeded_rng(self.plan.seed, &planned.to_string());
+        let end = Termination::PowerCut { silent: rng.random_bool(0.7) };
+        let countdown = rng.random_bool(0.6).then(|| rng.random_range(0..12));
         let host = self.hosts.at(at);
-        match (&host.drive, fuse) {
+        match (&host.drive, countdown) {
             (Some(drive), Some(operations)) if host.down == 0 => {
-                drive.light_fuse(operations);
-                let until = self.sim.elapsed() + FUSE;
-                self.faults.fuses.0.push((at, until, end));
+                drive.schedule_power_cut(operations);
+                let until = self.sim.elapsed() + POWER_CUT_DEADLINE;
+                self.faults.power_cuts.0.push((at, until, end));
             }
             _ => self.take_down(at, end),
         }
     }
 
-    pub(super) fn blow_burnt_fuses(&mut self, now: Duration) {
-        let burnt: Vec<usize> =
-            self.faults.fuses.0.iter().filter(|(_, until, _)| *until <= now).map(|(at, ..)| *at).collect();
-        burnt.into_iter().for_each(|at| self.blow(at));
+    pub(super) fn force_overdue_power_cuts(&mut self, now: Duration) {
+        let overdue: Vec<usize> =
+            self.faults.power_cuts.0.iter().filter(|(_, until, _)| *until <= now).map(|(at, ..)| *at).collect();
+        overdue.into_iter().for_each(|at| self.force_power_cut(at));
     }
 
-    /// The power of a host goes whose fuse is lit.
-    fn blow(&mut self, at: usize) {
-        while let Some(n) = self.faults.fuses.0.iter().position(|(host, ..)| *host == at) {
-            let (_, _, end) = self.faults.fuses.0.remove(n);
+    /// Executes a host's pending power cuts now.
+    fn force_power_cut(&mut self, at: usize) {
+        while let Some(n) = self.faults.power_cuts.0.iter().position(|(host, ..)| *host == at) {
+            let (_, _, end) = self.faults.power_cuts.0.remove(n);
             self.take_down(at, end);
         }
     }
 
-    /// Takes down whatever lost its power in the last step.
-    pub(in crate::run) fn clear_up_after_power_cuts(&mut self) {
-        if self.faults.fuses.0.is_empty() {
+    /// Takes down the hosts whose scheduled power cut fired in the last step.
+    pub(in crate::run) fn reap_powered_off_hosts(&mut self) {
+        if self.faults.power_cuts.0.is_empty() {
             return;
         }
         for at in self.hosts.servers() {
-            if self.hosts.at(at).drive.as_ref().is_some_and(crate::disk::Drive::is_dark) {
-                self.blow(at);
+            if self.hosts.at(at).drive.as_ref().is_some_and(crate::disk::Drive::is_powered_off) {
+                self.force_power_cut(at);
             }
         }
     }

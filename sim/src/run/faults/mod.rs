@@ -1,4 +1,4 @@
-//! Makes the plan's faults happen, between steps.
+//! Starts and ends the plan's faults between simulation steps.
 
 mod clock;
 mod disk;
@@ -9,30 +9,30 @@ mod network;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) use self::host::Fuses;
+pub(super) use self::host::PendingPowerCuts;
 use self::network::Links;
 use super::Runner;
 use crate::plan::{Fault, HostFault, Interval, LEADER, Millis, NetworkFault, Plan};
-use crate::scenario::View;
+use crate::scenario::ClusterView;
 use crate::trace::Event;
 
-/// The plan's intervals and how far they have come.
+/// The fault schedule and its progress.
 #[derive(Debug)]
 pub(super) struct Faults {
-    /// When, and which interval begins or ends, latest first.
+    /// Pending starts and ends as (time, interval index, edge), latest first.
     due: Vec<(Duration, usize, Edge)>,
-    /// As the plan has them; one that is on names the leader that it found.
+    /// The plan's intervals. In a started one, `leader` is replaced by the actual server.
     intervals: Vec<Interval>,
-    on: Vec<bool>,
-    /// When everything that is still on ends.
+    is_active: Vec<bool>,
+    /// The length of the safety phase.
     duration: Millis,
     counts: BTreeMap<&'static str, u32>,
     links: Links,
-    fuses: Fuses,
-    /// Hosts whose faults have ended for good, while those of the others last on.
+    power_cuts: PendingPowerCuts,
+    /// Hosts that were healed early (the core and the clients), while faults on the others continue.
     healed: Vec<String>,
-    /// Something rare was under way in the last step.
-    rare: bool,
+    /// Whether an event in the last step triggers a waiting ambush.
+    ambush_triggered: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,40 +44,40 @@ pub(super) enum Edge {
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
         let mut due = Vec::new();
-        let intervals = membership::spelled_out(plan);
+        let intervals = membership::expand_rolling_restarts(plan);
         for (n, interval) in intervals.iter().enumerate().filter(|(_, interval)| interval.at < plan.duration) {
             due.push((interval.at.into(), n, Edge::Begin));
-            // Whether what is on at the end of the safety phase lasts on is decided then.
+            // A fault that outlasts the safety phase ends when the runner heals its hosts.
             let end = if interval.end() < plan.duration { interval.end().into() } else { Duration::MAX };
             due.push((end, n, Edge::End));
         }
         due.sort_by(|one, other| other.cmp(one));
         Self {
             due,
-            on: vec![false; intervals.len()],
+            is_active: vec![false; intervals.len()],
             intervals,
             duration: plan.duration,
             counts: BTreeMap::new(),
             links: Links::default(),
-            fuses: Fuses::default(),
+            power_cuts: PendingPowerCuts::default(),
             healed: Vec::new(),
-            rare: false,
+            ambush_triggered: false,
         }
     }
 
-    /// A server has told of something.
-    pub(super) fn note(&mut self, kind: &str) {
-        self.rare |= matches!(kind, "snapshot.receiving" | "log.truncating" | "membership");
+    /// Notes whether a server event triggers an ambush.
+    pub(super) fn on_event(&mut self, kind: &str) {
+        self.ambush_triggered |= matches!(kind, "snapshot.receiving" | "log.truncating" | "membership");
     }
 
-    /// The faults that are on.
+    /// The active faults.
     fn active(&self) -> impl Iterator<Item = &Fault> {
-        self.intervals.iter().zip(&self.on).filter(|(_, on)| **on).map(|(interval, _)| &interval.fault)
+        self.intervals.iter().zip(&self.is_active).filter(|(_, on)| **on).map(|(interval, _)| &interval.fault)
     }
 
-    /// The faults that are on, each with the moment at which it ends.
+    /// The active faults, each with its end time.
     fn active_until(&self) -> impl Iterator<Item = (&Fault, Duration)> {
-        let on = self.intervals.iter().zip(&self.on).filter(|(_, on)| **on);
+        let on = self.intervals.iter().zip(&self.is_active).filter(|(_, on)| **on);
         on.map(|(interval, _)| (&interval.fault, interval.end().min(self.duration).into()))
     }
 
@@ -87,88 +87,89 @@ impl Faults {
 }
 
 impl Runner<'_> {
-    /// Begins and ends what is due.
-    pub(super) fn faults_until(&mut self, now: Duration) {
+    /// Starts and ends all faults that are due by `now`.
+    pub(super) fn advance_faults(&mut self, now: Duration) {
         while let Some((_, n, edge)) = self.faults.due.pop_if(|(at, ..)| *at <= now) {
             match edge {
                 Edge::Begin => self.begin(n),
                 Edge::End => self.end(n),
             }
         }
-        if std::mem::take(&mut self.faults.rare) {
-            self.spring_ambush();
+        if std::mem::take(&mut self.faults.ambush_triggered) {
+            self.trigger_ambush();
         }
-        self.blow_burnt_fuses(now);
+        self.force_overdue_power_cuts(now);
     }
 
-    /// Ends the faults of the plan's core and of the clients. What else is on stays on: hosts that stand still or are
-    /// down, disks, clocks, and links that lead to servers outside of the core.
+    /// Ends the faults that affect only `core` and the clients. Faults on other servers, and on links to them,
+    /// continue.
     pub(super) fn heal_only(&mut self, core: &[String]) {
         self.faults.healed = [core, &self.plan.client_names()].concat();
-        for n in 0..self.faults.on.len() {
+        for n in 0..self.faults.is_active.len() {
             let Interval { fault, .. } = &self.faults.intervals[n];
             let hosts = fault.hosts();
-            // Nor does a lossy link stay: what is lost is never sent again, and a leader behind one gets on by accident only.
+            // Packet loss always ends. Without retransmission, a leader behind a lossy link would progress only by
+            // chance.
             let healed = hosts.iter().all(|host| self.faults.healed.contains(host))
                 || matches!(fault, Fault::Network(NetworkFault::Loss(..)));
-            if self.faults.on[n] && healed && !hosts.is_empty() {
+            if self.faults.is_active[n] && healed && !hosts.is_empty() {
                 self.end(n);
-            } else if self.faults.on[n] && *fault == Fault::Host(HostFault::PowerCut) {
+            } else if self.faults.is_active[n] && *fault == Fault::Host(HostFault::PowerCut) {
                 core.iter().for_each(|name| self.on_host(name, Self::bring_up));
             }
         }
-        self.blow_burnt_fuses(Duration::MAX);
-        self.restore_links();
+        self.force_overdue_power_cuts(Duration::MAX);
+        self.update_links();
     }
 
     fn begin(&mut self, n: usize) {
         let planned = self.faults.intervals[n].clone();
         let mut interval = planned.clone();
-        let waits = matches!(planned.fault, Fault::Host(HostFault::Ambush(_)));
-        if !waits && planned.fault.hosts().iter().any(|name| name == LEADER) {
-            let Some(leader) = self.who_leads() else {
-                let text = format!("{planned}: nobody leads");
+        let is_ambush = matches!(planned.fault, Fault::Host(HostFault::Ambush(_)));
+        if !is_ambush && planned.fault.hosts().iter().any(|name| name == LEADER) {
+            let Some(leader) = self.current_leader() else {
+                let text = format!("{planned}: skipped, there is no leader");
                 self.context.trace(&Event { kind: "fault.none", subject: "", fields: &[], text: &text });
                 return;
             };
             interval.fault = planned.fault.with_leader(&leader);
         }
-        self.strike(n, interval, &planned);
+        self.activate(n, interval, &planned);
     }
 
-    fn who_leads(&self) -> Option<String> {
+    fn current_leader(&self) -> Option<String> {
         let (plan, healthy) = (self.plan.clone(), Vec::new());
-        self.scenario.leader(&View { observed: self.context.observed(), plan, healthy })
+        self.scenario.leader(&ClusterView { observed: self.context.observed(), plan, healthy })
     }
 
-    /// The moment has come that one of those waits for who lie in ambush: from now on it is a crash.
-    fn spring_ambush(&mut self) {
-        let Faults { intervals, on, .. } = &self.faults;
+    /// Turns the first waiting ambush into a crash.
+    fn trigger_ambush(&mut self) {
+        let Faults { intervals, is_active: on, .. } = &self.faults;
         let waiting = intervals.iter().zip(on).enumerate().find_map(|(n, (interval, on))| match &interval.fault {
             Fault::Host(HostFault::Ambush(name)) if *on => Some((n, interval.clone(), name.clone())),
             _ => None,
         });
         let Some((n, planned, name)) = waiting else { return };
-        let struck = if name == LEADER { self.who_leads() } else { Some(name) };
-        let Some(name) = struck else { return };
+        let target = if name == LEADER { self.current_leader() } else { Some(name) };
+        let Some(name) = target else { return };
         self.context.trace(&Event { kind: "fault.end", subject: "", fields: &[], text: &planned.to_string() });
         let fault = Fault::Host(HostFault::Crash(name));
-        let interval = Interval { at: planned.at, lasts: planned.lasts, fault };
-        self.strike(n, interval, &planned);
+        let interval = Interval { at: planned.at, duration: planned.duration, fault };
+        self.activate(n, interval, &planned);
     }
 
-    /// `planned` is the plan's line, in which it may have another name.
-    fn strike(&mut self, n: usize, interval: Interval, planned: &Interval) {
+    /// Starts fault `n`. `planned` is the plan's original line, before `leader` was resolved.
+    fn activate(&mut self, n: usize, interval: Interval, planned: &Interval) {
         self.context.trace(&Event { kind: "fault.begin", subject: "", fields: &[], text: &interval.to_string() });
         *self.faults.counts.entry(interval.fault.kind()).or_default() += 1;
-        self.faults.on[n] = true;
+        self.faults.is_active[n] = true;
         self.faults.intervals[n] = interval.clone();
         self.on_edge(&interval.fault, planned, Edge::Begin);
     }
 
     fn end(&mut self, n: usize) {
-        // What found no leader has not begun.
-        if !std::mem::take(&mut self.faults.on[n]) {
+        // A fault on `leader` never started if there was no leader.
+        if !std::mem::take(&mut self.faults.is_active[n]) {
             return;
         }
         let interval = self.faults.intervals[n].clone();
@@ -176,8 +177,8 @@ impl Runner<'_> {
         self.on_edge(&interval.fault, &interval, Edge::End);
     }
 
-    /// `planned` is the plan's line: what a fault draws comes from a stream named by it, so that other lines do not move
-    /// its draws.
+    /// Dispatches a fault's start or end. The text of `planned` labels the fault's RNG, so other lines of the plan do
+    /// not affect its draws.
     fn on_edge(&mut self, fault: &Fault, planned: &Interval, edge: Edge) {
         match fault {
             Fault::Host(fault) => self.host_fault(fault, planned, edge),

@@ -1,4 +1,4 @@
-//! What is wrong with each link: worked out anew from all faults that are on, since they overlap.
+//! Injects network faults. They can overlap, so each change recomputes all links from the active faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,25 +7,25 @@ use super::super::Runner;
 use super::Edge;
 use crate::plan::{Fault, Groups, Millis, NetworkFault, Rate};
 
-/// Two hosts' names, in their order.
+/// Two host names, sorted.
 type Pair = (String, String);
 
-/// What is wrong between two hosts.
+/// The faults on the link between two hosts.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct Link {
-    /// From the first to the second, and back.
+    /// Whether packets are dropped from the first host to the second, and in reverse.
     cut: [bool; 2],
     held: bool,
-    /// The least and the most that a segment takes, if not what the plan says.
+    /// Minimum and maximum latency, if they differ from the plan's.
     delay: Option<(Millis, Millis)>,
     loss: f64,
 }
 
-/// What turmoil was last told; a pair that is not there is healthy.
+/// The link faults currently applied to turmoil. Missing pairs are healthy.
 #[derive(Debug, Default)]
 pub(super) struct Links(BTreeMap<Pair, Link>);
 
-/// The pairs of hosts in different groups, both ways.
+/// All ordered pairs of hosts in different groups.
 fn across(groups: &Groups) -> impl Iterator<Item = (&String, &String)> {
     groups.iter().enumerate().flat_map(move |(n, group)| {
         let others = groups.iter().enumerate().filter(move |(m, _)| *m != n).flat_map(|(_, other)| other);
@@ -42,12 +42,12 @@ impl Runner<'_> {
                     self.context.reset_connections(one, other);
                 }
             }
-            _ => self.restore_links(),
+            _ => self.update_links(),
         }
     }
 
-    /// Makes the links what the faults that are on say.
-    pub(in crate::run) fn restore_links(&mut self) {
+    /// Recomputes all links from the active faults and applies the differences.
+    pub(in crate::run) fn update_links(&mut self) {
         let mut wanted: BTreeMap<Pair, Link> = BTreeMap::new();
         let names = self.hosts.names();
         let healed = &self.faults.healed;
@@ -88,14 +88,15 @@ impl Runner<'_> {
                 NetworkFault::Reset(_) => {}
             }
         }
-        self.cut_off_from_the_whole_core(&mut wanted);
+        self.widen_partial_cuts(&mut wanted);
         self.set_links(wanted);
     }
 
-    /// A server outside of the core that can talk with a part of it only could lead that part, and the rest of the core would
-    /// never hear what it decides, nor be elected. Then it is cut off from all of the core: its servers are a majority
-    /// that can talk, and on their own they must come to an end.
-    fn cut_off_from_the_whole_core(&self, wanted: &mut BTreeMap<Pair, Link>) {
+    /// Cuts a non-core server off from the whole core if it is cut off from any part of it.
+    ///
+    /// Otherwise it could lead the part that it reaches, while the rest of the core could neither follow it nor win an
+    /// election. The core must be able to converge on its own.
+    fn widen_partial_cuts(&self, wanted: &mut BTreeMap<Pair, Link>) {
         let servers = self.plan.server_hosts();
         let (core, outside): (Vec<String>, Vec<String>) =
             servers.into_iter().partition(|name| self.faults.healed.contains(name));
@@ -109,7 +110,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Cuts one host off from all others: what is on its way is lost.
+    /// Cuts all links of one host, dropping the packets in flight.
     pub(in crate::run) fn isolate(&mut self, name: &str) {
         let mut wanted = self.faults.links.0.clone();
         for other in self.hosts.names().into_iter().filter(|other| other != name) {
@@ -123,46 +124,46 @@ impl Runner<'_> {
         let before = std::mem::take(&mut self.faults.links.0);
         let pairs: BTreeSet<Pair> = before.keys().chain(wanted.keys()).cloned().collect();
         for pair in pairs {
-            let was = before.get(&pair).cloned().unwrap_or_default();
-            let becomes = wanted.get(&pair).cloned().unwrap_or_default();
-            if was != becomes {
-                self.set_link(&pair, &was, &becomes);
+            let old = before.get(&pair).cloned().unwrap_or_default();
+            let new = wanted.get(&pair).cloned().unwrap_or_default();
+            if old != new {
+                self.set_link(&pair, &old, &new);
             }
         }
         self.faults.links.0 = wanted;
     }
 
-    fn set_link(&mut self, (one, other): &Pair, was: &Link, becomes: &Link) {
+    fn set_link(&mut self, (one, other): &Pair, old: &Link, new: &Link) {
         let (one, other) = (one.as_str(), other.as_str());
-        if (was.cut, was.held) != (becomes.cut, becomes.held) {
-            if becomes.cut == [true; 2] {
+        if (old.cut, old.held) != (new.cut, new.held) {
+            if new.cut == [true; 2] {
                 self.sim.partition(one, other);
             } else {
-                // A cut in one direction leaves nothing held in the other one.
-                if was.held && (!becomes.held || becomes.cut != [false; 2]) {
+                // turmoil cannot combine a hold with a one-way cut, so release held packets first.
+                if old.held && (!new.held || new.cut != [false; 2]) {
                     self.sim.release(one, other);
                 }
                 self.sim.repair(one, other);
-                match becomes.cut {
+                match new.cut {
                     [true, _] => self.sim.partition_oneway(one, other),
                     [_, true] => self.sim.partition_oneway(other, one),
-                    _ if becomes.held => self.sim.hold(one, other),
+                    _ if new.held => self.sim.hold(one, other),
                     _ => {}
                 }
             }
         }
-        if was.delay != becomes.delay {
-            let usual = (*self.plan.latency.start(), *self.plan.latency.end());
-            let (least, most) = becomes.delay.unwrap_or(usual);
-            self.sim.set_link_latency(one, other, Duration::from(least));
-            self.sim.set_link_max_message_latency(one, other, Duration::from(most));
+        if old.delay != new.delay {
+            let default = (*self.plan.latency.start(), *self.plan.latency.end());
+            let (min, max) = new.delay.unwrap_or(default);
+            self.sim.set_link_latency(one, other, Duration::from(min));
+            self.sim.set_link_max_message_latency(one, other, Duration::from(max));
         }
-        // Loss is drawn by turmoil as a link that breaks and is repaired by the next segment, and the repair would undo
-        // a cut in one direction.
+        // turmoil models loss as a link that fails and is repaired by the next packet. That repair would undo a one-way
+        // cut, so loss applies only to otherwise healthy links.
         let loss = |link: &Link| if link.cut == [false; 2] && !link.held { link.loss } else { 0.0 };
-        if loss(was).to_bits() != loss(becomes).to_bits() {
-            self.sim.set_link_fail_rate(one, other, loss(becomes));
-            if loss(becomes) == 0.0 && becomes.cut == [false; 2] && !becomes.held {
+        if loss(old).to_bits() != loss(new).to_bits() {
+            self.sim.set_link_fail_rate(one, other, loss(new));
+            if loss(new) == 0.0 && new.cut == [false; 2] && !new.held {
                 self.sim.repair(one, other);
             }
         }

@@ -26,7 +26,7 @@ use super::patch::Files;
 use super::scratch::{self, Scratch};
 
 /// A seed takes a second or two: one that takes longer than this is hanging.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Files that are there for tests.
 const TESTS: [&str; 3] = ["tests.rs", "testing.rs", "fake.rs"];
 
@@ -90,7 +90,7 @@ impl Mutants {
         }
         eprintln!("{} mutants of {found}; building the scratch copy", chosen.len());
         let scratch = build(&self.tree, &files, &mut chosen)?;
-        let simulator = Simulator::new(scratch.simulator()).with_patience(PATIENCE);
+        let simulator = Simulator::new(scratch.simulator()).with_timeout(TIMEOUT);
         let tests = if self.tests { Some(OwnTests::build(&scratch)?) } else { None };
         if let Some(tests) = &tests {
             let files: BTreeSet<&String> = chosen.iter().map(|(_, mutant)| &mutant.file).collect();
@@ -177,14 +177,14 @@ fn build(tree: &Path, files: &Files, mutants: &mut Vec<(u32, Mutant)>) -> Result
             scratch.run("build")?;
             return Ok(scratch);
         }
-        let refused = refused(&String::from_utf8_lossy(&checked.stdout), &written);
-        if refused.is_empty() {
+        let rejected = rejected(&String::from_utf8_lossy(&checked.stdout), &written);
+        if rejected.is_empty() {
             // It says why, for a person.
             scratch.run("check")?;
             return Err("the scratch copy does not build, and no mutant is at fault".to_owned());
         }
-        eprintln!("{} of them do not compile", refused.len());
-        mutants.retain(|(number, _)| !refused.contains(number));
+        eprintln!("{} of them do not compile", rejected.len());
+        mutants.retain(|(number, _)| !rejected.contains(number));
     }
 }
 
@@ -209,16 +209,16 @@ struct Span {
 }
 
 /// The mutants that the compiler's errors are about.
-fn refused(messages: &str, written: &BTreeMap<String, Written>) -> BTreeSet<u32> {
+fn rejected(messages: &str, written: &BTreeMap<String, Written>) -> BTreeSet<u32> {
     let lines = messages.lines().filter_map(|line| serde_json::from_str::<Line>(line).ok());
     let errors = lines.filter_map(|line| line.message).filter(|message| message.level == "error");
-    let mut refused = BTreeSet::new();
+    let mut rejected = BTreeSet::new();
     for mut error in errors {
         // Where it shows comes first, then what it has to do with.
         error.spans.sort_by_key(|span| !span.is_primary);
         let mutant = |span: &Span| written.get(&span.file_name)?.mutant_at(&(span.byte_start..span.byte_end));
         if let Some(mutant) = error.spans.iter().find_map(mutant) {
-            refused.insert(mutant);
+            rejected.insert(mutant);
             continue;
         }
         // What is missed may be a statement that is left out somewhere between what the error shows.
@@ -226,9 +226,9 @@ fn refused(messages: &str, written: &BTreeMap<String, Written>) -> BTreeSet<u32>
         let spans = || error.spans.iter().filter(|span| span.file_name == file);
         let from = spans().map(|span| span.byte_start).min().unwrap_or_default();
         let to = spans().map(|span| span.byte_end).max().unwrap_or_default();
-        refused.extend(written.get(&file).into_iter().flat_map(|written| written.mutants_in(from..to)));
+        rejected.extend(written.get(&file).into_iter().flat_map(|written| written.mutants_in(from..to)));
     }
-    refused
+    rejected
 }
 
 fn told(fate: Result<&Fate, &String>) -> String {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_compiler_names_the_mutant_that_it_refuses() {
+    fn the_compiler_names_the_mutant_that_it_rejects() {
         let text = "fn f(a: u32) -> bool { a < 3 }";
         let site = mutant("a.rs", text, 2).site;
         let written = Written::new(text, &[(7, &site)]);
@@ -311,9 +311,9 @@ mod tests {
             .replace('\n', "")
         };
         let written = BTreeMap::from([("a.rs".to_owned(), written)]);
-        assert_eq!(refused(&error("error", at), &written), BTreeSet::from([7]));
-        assert_eq!(refused(&error("warning", at), &written), BTreeSet::new());
-        assert_eq!(refused(&error("error", 0), &written), BTreeSet::new());
+        assert_eq!(rejected(&error("error", at), &written), BTreeSet::from([7]));
+        assert_eq!(rejected(&error("warning", at), &written), BTreeSet::new());
+        assert_eq!(rejected(&error("error", 0), &written), BTreeSet::new());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::super::SWITCH;
 use super::super::scratch::Scratch;
 
 /// Tests that take longer than this hang.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs a program that may have 4 GB: a loop that does not end may well fill the machine.
 const LIMITED: &str = "ulimit -v 4000000 && exec \"$0\" \"$@\"";
 /// The module that the post office's model is about, and the program of tests against it.
@@ -81,7 +81,7 @@ impl OwnTests {
                 drop(sender);
             });
             let reading = reading.map_err(failed)?;
-            let hangs = ended.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout);
+            let hangs = ended.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout);
             if hangs {
                 child.kill().map_err(failed)?;
             }

@@ -1,5 +1,5 @@
-//! Raft's messages and log heads, pinned. Parts of them are encoded by openraft's own types, so this also notices when
-//! a new version of it would not read the old one's log. What to do then stands at the top of `tests/wire_golden.rs`.
+//! Golden tests of Raft messages and log entry heads. openraft's own types encode parts of them, so these tests also
+//! catch an openraft upgrade that changes the format.
 
 #[path = "../../../../../tests/wire_golden/golden.rs"]
 mod file;
@@ -28,8 +28,12 @@ fn membership() -> Membership {
         let (name, address) = (Name::new(name).unwrap(), format!("127.0.0.1:{port}"));
         Member { name, address, quotas }
     };
-    let founder = |name, port| member(name, port, Some(Quotas::default()));
-    let nodes = BTreeMap::from([(1, founder("a", 8080)), (2, founder("b", 8081)), (1 << 20, member("c", 8082, None))]);
+    let initial_member = |name, port| member(name, port, Some(Quotas::default()));
+    let nodes = BTreeMap::from([
+        (1, initial_member("a", 8080)),
+        (2, initial_member("b", 8081)),
+        (1 << 20, member("c", 8082, None)),
+    ]);
     let configs = vec![BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 1 << 20])];
     Membership::new(configs, nodes).unwrap()
 }
@@ -42,8 +46,12 @@ fn entries() -> Vec<Entry> {
     ]
 }
 
-/// Checks `value` both ways; what is not comparable is compared as text.
-fn both<T: Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(golden: &mut Golden, name: &str, value: &T) {
+/// Checks the encoding and decoding of `value`. Compares `Debug` output because some types lack `PartialEq`.
+fn check_round_trip<T: Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(
+    golden: &mut Golden,
+    name: &str,
+    value: &T,
+) {
     let bytes = golden.check(name, &frame::encode(value));
     match frame::take::<T>(&bytes) {
         Ok((decoded, [])) if format!("{decoded:?}") == format!("{value:?}") => {}
@@ -55,22 +63,22 @@ fn both<T: Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(golden: &m
 fn log_heads_and_values() {
     let mut golden = Golden::open("raft-log.hex");
     for entry in entries() {
-        // The match has no wildcard: a kind that is added needs an example.
+        // No wildcard arm: every new kind needs a golden example.
         let name = match head_of(&entry).0.kind {
             EntryKind::Blank => "entry.blank",
             EntryKind::Normal => "entry.normal",
             EntryKind::Membership(_) => "entry.membership",
         };
-        let LogEntry { index, head, body } = to_log(&entry);
+        let WalEntry { index, head, body } = to_log(&entry);
         let head = golden.check(name, &head);
-        assert_eq!(from_log(LogEntry { index, head, body }).unwrap(), entry, "{name}");
+        assert_eq!(from_log(WalEntry { index, head, body }).unwrap(), entry, "{name}");
     }
-    both(&mut golden, "vote", &Vote::new(5, 3));
-    both(&mut golden, "vote.committed", &Vote::new_committed(300, 1 << 20));
-    both(&mut golden, "log-id", &log_id(5, 300));
-    both(&mut golden, "checkpoint.empty", &CheckpointMeta::default());
+    check_round_trip(&mut golden, "vote", &Vote::new(5, 3));
+    check_round_trip(&mut golden, "vote.committed", &Vote::new_committed(300, 1 << 20));
+    check_round_trip(&mut golden, "log-id", &log_id(5, 300));
+    check_round_trip(&mut golden, "checkpoint.empty", &CheckpointMeta::default());
     let stored = StoredMembership::new(Some(log_id(1, 1)), membership());
-    both(&mut golden, "checkpoint", &CheckpointMeta { applied: Some(log_id(2, 301)), membership: stored });
+    check_round_trip(&mut golden, "checkpoint", &CheckpointMeta { applied: Some(log_id(2, 301)), membership: stored });
     golden.finish();
 }
 
@@ -96,18 +104,26 @@ fn messages_between_servers() {
             AppendReply::Conflict(_) => "append-reply.conflict",
             AppendReply::HigherVote(_) => "append-reply.higher-vote",
         };
-        both(&mut golden, name, &reply);
+        check_round_trip(&mut golden, name, &reply);
     }
-    both::<VoteRequest<Config>>(&mut golden, "vote-request", &VoteRequest::new(Vote::new(6, 2), last));
-    both::<VoteResponse<Config>>(&mut golden, "vote-reply", &VoteResponse::new(Vote::new(6, 2), last, true));
-    both::<TransferLeaderRequest<Config>>(&mut golden, "transfer", &TransferLeaderRequest::new(vote, 2, last));
+    check_round_trip::<VoteRequest<Config>>(&mut golden, "vote-request", &VoteRequest::new(Vote::new(6, 2), last));
+    check_round_trip::<VoteResponse<Config>>(
+        &mut golden,
+        "vote-reply",
+        &VoteResponse::new(Vote::new(6, 2), last, true),
+    );
+    check_round_trip::<TransferLeaderRequest<Config>>(
+        &mut golden,
+        "transfer",
+        &TransferLeaderRequest::new(vote, 2, last),
+    );
     let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, membership()) };
-    both(&mut golden, "snapshot-begin", &SnapshotBegin::new(vote, meta));
+    check_round_trip(&mut golden, "snapshot-begin", &SnapshotBegin::new(vote, meta));
     golden.finish();
 }
 
 proptest! {
-    /// Whatever another server sends, decoding it ends in a message or an error.
+    /// Decoding peer input must return a message or an error, never panic.
     #[test]
     fn arbitrary_bytes_do_not_panic(
         bytes in prop_oneof![
@@ -118,9 +134,9 @@ proptest! {
     ) {
         let head = Bytes::from(bytes);
         let _ = take_append(&head);
-        let _ = from_log(LogEntry { index: 1, head: head.clone(), body: Bytes::new() });
+        let _ = from_log(WalEntry { index: 1, head: head.clone(), body: Bytes::new() });
         let _ = CheckpointMeta::decode(&head);
-        let _ = frame::take::<SnapshotBegin>(&head).map(|(begin, _)| begin.check());
+        let _ = frame::take::<SnapshotBegin>(&head).map(|(begin, _)| begin.verify());
         let request: AppendEntriesRequest<Config> = AppendEntriesRequest {
             vote: Vote::new(1, 1), prev_log_id: None, entries: entries(), leader_commit: None,
         };
@@ -134,18 +150,18 @@ proptest! {
 }
 
 #[test]
-fn every_flipped_bit_of_a_snapshots_first_frame_is_noticed() {
+fn snapshot_begin_detects_every_bit_flip() {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(3, 17)),
         last_membership: StoredMembership::new(Some(log_id(1, 4)), membership()),
     };
     let mut bytes = BytesMut::new();
     frame::put_postcard(&mut bytes, &SnapshotBegin::new(Vote::new_committed(3, 2), meta.clone()));
-    assert_eq!(frame::take::<SnapshotBegin>(&bytes).unwrap().0.check().unwrap().1, meta);
+    assert_eq!(frame::take::<SnapshotBegin>(&bytes).unwrap().0.verify().unwrap().1, meta);
     for bit in 0..bytes.len() * 8 {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let read = frame::take::<SnapshotBegin>(&bytes).ok().and_then(|(begin, _)| begin.check().ok());
+        let read = frame::take::<SnapshotBegin>(&bytes).ok().and_then(|(begin, _)| begin.verify().ok());
         assert!(read.is_none(), "bit {bit}: {read:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Sending the state to a server that needs entries which the log has no more.
+//! Sends a snapshot to a follower that needs purged entries.
 
 use std::future::Future;
 use std::io;
@@ -11,19 +11,19 @@ use openraft::network::{NetSnapshot, RPCOption};
 use openraft::raft::SnapshotResponse;
 
 use super::{PeerNetwork, network, unreachable_peer};
-use crate::raft::link::{Link, take, transit};
+use crate::raft::link::{Link, decode_payload, transfer_time};
 use crate::raft::messages::SnapshotBegin;
 use crate::raft::state_machine::SnapshotData;
-use crate::raft::trouble::Trouble;
+use crate::raft::trouble::StorageFailure;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use restante_proto::frame;
 use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
 
-/// How long the other end may take nothing of it; longer behind a chunk that is larger than usual.
-const CHUNK: Duration = Duration::from_secs(10);
-/// Who takes it in says more often that it is at it.
-const SILENCE: Duration = Duration::from_secs(5);
+/// How long the peer may accept no bytes. Extended after an oversized chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a keepalive while the peer installs the snapshot.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NetSnapshot<TypeConfig> for PeerNetwork {
     type SnapshotData = SnapshotData;
@@ -35,15 +35,15 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        (self.link, *self.opening.get_mut()) = (None, None);
+        (self.link, *self.connecting.get_mut()) = (None, None);
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
-        let goes_on = || self.reachability.takes_in(self.target);
-        let sending = send_snapshot(&mut link, vote, snapshot, self.trouble.clone(), self.chunk_bytes, goes_on);
+        let on_progress = || self.reachability.record_snapshot_progress(self.target);
+        let sending = send_snapshot(&mut link, vote, snapshot, self.failure.clone(), self.chunk_bytes, on_progress);
         futures::pin_mut!(sending, cancel);
         match futures::future::select(sending, cancel).await {
             futures::future::Either::Left((sent, _)) => {
                 let vote = sent.map_err(|e| network(&e))?;
-                self.reachability.reached(self.target);
+                self.reachability.record_success(self.target);
                 Ok(SnapshotResponse::new(vote))
             }
             futures::future::Either::Right((closed, _)) => Err(closed.into()),
@@ -55,43 +55,47 @@ async fn send_snapshot(
     link: &mut Link,
     vote: Vote,
     snapshot: Snapshot,
-    trouble: Trouble,
+    failure: StorageFailure,
     chunk_bytes: usize,
-    goes_on: impl Fn(),
+    on_progress: impl Fn(),
 ) -> io::Result<Vote> {
     let SnapshotData::Reader(reader) = snapshot.snapshot else {
-        return Err(io::Error::other("the checkpoint of this server is damaged: another one has to send the state"));
+        return Err(io::Error::other(
+            "cannot send a snapshot: this server's checkpoint is damaged, so another server must send it",
+        ));
     };
     link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta)).await?;
     runtime::probe("a snapshot sent");
     let mut after: Option<Vec<u8>> = None;
-    let mut patience = CHUNK;
+    let mut timeout = CHUNK_TIMEOUT;
     loop {
         let (source, from) = (reader.clone(), after.take());
         let chunk = runtime::blocking(move || source.chunk(from.as_deref(), chunk_bytes)).await;
-        // What cannot be read today cannot be tomorrow: another server has to send the state, and lead for that.
-        let chunk = trouble.note(chunk.map_err(io::Error::from))?;
+        // A read error is permanent. Record it so that another server takes over as leader and sends the snapshot.
+        let chunk = failure.track(chunk.map_err(io::Error::from))?;
         let mut buffer = BytesMut::with_capacity(chunk.bytes.len() + 16);
         frame::put(&mut buffer, peer::SNAPSHOT_CHUNK, &(), &chunk.bytes);
-        // One with a large record is on its way for long, and then written down before anything else is read.
-        patience = patience.max(CHUNK + transit(buffer.len().saturating_sub(chunk_bytes) as u64));
-        link.writer.send_while_read(&mut buffer, patience).await?;
+        // An oversized chunk takes longer to transfer, and the peer writes it to disk before reading on.
+        timeout = timeout.max(CHUNK_TIMEOUT + transfer_time(buffer.len().saturating_sub(chunk_bytes) as u64));
+        link.writer.send_with_timeout(&mut buffer, timeout).await?;
         if chunk.end {
             break;
         }
         after = chunk.last_key;
     }
     link.writer.put(peer::SNAPSHOT_END, &()).await?;
-    // The other end installs it now: as long as that takes, for given up it would be begun anew. It says that it is at
-    // it, so that an answer that was lost is told from one that is yet to come: until it has one, this server sends
-    // that one nothing else.
+    // Wait for the installation without an overall deadline, since giving up would restart the transfer. Keepalives
+    // distinguish a slow installation from a lost reply, which would block all replication to this peer.
     loop {
-        let frame = runtime::timeout(SILENCE, link.reader.next()).await??;
+        let frame = runtime::timeout(KEEPALIVE_TIMEOUT, link.reader.next()).await??;
         match frame.ok_or(io::ErrorKind::UnexpectedEof)? {
-            frame if frame.kind == peer::SNAPSHOT_GOES_ON => goes_on(),
-            frame if frame.kind == peer::SNAPSHOT_REPLY => return take(&frame.payload),
+            frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => on_progress(),
+            frame if frame.kind == peer::SNAPSHOT_REPLY => return decode_payload(&frame.payload),
             frame => {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of kind {}", frame.kind)));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("unexpected frame kind {}", frame.kind),
+                ));
             }
         }
     }

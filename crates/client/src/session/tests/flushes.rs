@@ -1,86 +1,86 @@
-//! Whoever waits until what it has acknowledged is durable.
+//! Tests of flushing acks.
 
 use super::*;
 
 #[test]
-fn flushing_ranges_waits_for_an_answer_that_comes_after_them() {
-    let mut bench = Bench::up(settings());
-    let inbox = bench.inbox(100);
-    bench.deliver(1, 1..=50);
-    bench.take(inbox);
-    bench.session.acknowledge(inbox, Position(1));
-    bench.sent();
-    // One is on its way, so others would wait; but not if somebody waits for them.
-    bench.session.acknowledge_one(inbox, Position(3));
-    assert_eq!(bench.commands(), []);
-    let token = bench.token();
-    bench.session.flush(bench.now, inbox, token);
-    let sent = bench.commands();
-    let [Sent::Acknowledge { up_to: 1, ranges: 1, .. }, Sent::Other { nonce, what: "CloseStream" }] = sent[..] else {
+fn flush_of_ack_ranges_waits_for_a_barrier() {
+    let mut harness = Harness::up(settings());
+    let consumer = harness.consumer(100);
+    harness.deliver(1, 1..=50);
+    harness.take(consumer);
+    harness.session.ack_up_to(consumer, Offset(1));
+    harness.sent();
+    // With an ack in flight, further acks linger until a flush forces them out.
+    harness.session.ack_one(consumer, Offset(3));
+    assert_eq!(harness.commands(), []);
+    let token = harness.token();
+    harness.session.flush(harness.now, consumer, token);
+    let sent = harness.commands();
+    let [Sent::Ack { up_to: 1, ranges: 1, .. }, Sent::Other { request_id, what: "CloseProducer" }] = sent[..] else {
         panic!("{sent:?}")
     };
-    // On another connection all of it goes again, behind the attachment.
-    bench.session.disconnected(bench.now, "gone");
-    bench.connect();
-    let sent = bench.commands();
-    let [Sent::Attach { nonce: attach, .. }] = sent[..] else { panic!("{sent:?}") };
-    bench.attached(attach, 2, 0);
-    let sent = bench.commands();
-    let again = Sent::Other { nonce, what: "CloseStream" };
-    assert_eq!(sent, [Sent::Acknowledge { epoch: 2, up_to: 1, ranges: 1 }, again]);
-    let answered = |bench: &mut Bench| bench.take_outputs().iter().any(|o| matches!(o, Output::Answered { .. }));
-    bench.reply(&Reply::Acknowledged { registration: Id(2), epoch: Epoch(2), up_to: Position(1) });
-    assert!(!answered(&mut bench), "that says nothing of the range");
-    bench.reply(&Reply::StreamClosed { nonce });
-    assert!(answered(&mut bench));
+    // After a reconnect, the acks and the barrier are resent once the consumer has reattached.
+    harness.session.disconnected(harness.now, "gone");
+    harness.connect();
+    let sent = harness.commands();
+    let [Sent::Attach { request_id: attach, .. }] = sent[..] else { panic!("{sent:?}") };
+    harness.attached(attach, 2, 0);
+    let sent = harness.commands();
+    let again = Sent::Other { request_id, what: "CloseProducer" };
+    assert_eq!(sent, [Sent::Ack { epoch: 2, up_to: 1, ranges: 1 }, again]);
+    let answered = |harness: &mut Harness| harness.take_outputs().iter().any(|o| matches!(o, Output::Response { .. }));
+    harness.reply(&Reply::Acked { registration: Id(2), epoch: Epoch(2), up_to: Offset(1) });
+    assert!(!answered(&mut harness), "the ack floor does not cover the range");
+    harness.reply(&Reply::ProducerClosed { request_id });
+    assert!(answered(&mut harness));
 }
 
 #[test]
-fn a_flush_is_answered_by_the_attachment_that_follows_a_lost_answer() {
-    let mut bench = Bench::up(settings());
-    let inbox = bench.inbox(100);
-    bench.deliver(1, 1..=3);
-    bench.take(inbox);
-    let flush = |bench: &mut Bench, position| {
-        bench.session.acknowledge(inbox, Position(position));
-        let token = bench.token();
-        bench.session.flush(bench.now, inbox, token);
-        bench.sent();
+fn reattach_completes_flush_whose_reply_was_lost() {
+    let mut harness = Harness::up(settings());
+    let consumer = harness.consumer(100);
+    harness.deliver(1, 1..=3);
+    harness.take(consumer);
+    let flush = |harness: &mut Harness, offset| {
+        harness.session.ack_up_to(consumer, Offset(offset));
+        let token = harness.token();
+        harness.session.flush(harness.now, consumer, token);
+        harness.sent();
         token
     };
-    let (first, second) = (flush(&mut bench, 2), flush(&mut bench, 3));
-    bench.take_outputs();
-    // The first one took effect, but the answer to it died with the connection.
-    bench.session.disconnected(bench.now, "gone");
-    bench.connect();
-    let sent = bench.commands();
-    let [Sent::Attach { nonce, .. }] = sent[..] else { panic!("{sent:?}") };
-    bench.attached(nonce, 2, 2);
-    let answered = |bench: &mut Bench| {
-        let outputs = bench.take_outputs();
+    let (first, second) = (flush(&mut harness, 2), flush(&mut harness, 3));
+    harness.take_outputs();
+    // The first ack was applied, but its reply was lost with the connection.
+    harness.session.disconnected(harness.now, "gone");
+    harness.connect();
+    let sent = harness.commands();
+    let [Sent::Attach { request_id, .. }] = sent[..] else { panic!("{sent:?}") };
+    harness.attached(request_id, 2, 2);
+    let answered = |harness: &mut Harness| {
+        let outputs = harness.take_outputs();
         let tokens = outputs.into_iter().filter_map(|output| match output {
-            Output::Answered { token, result: Ok(Answer::Done) } => Some(token),
+            Output::Response { token, result: Ok(Response::Done) } => Some(token),
             _ => None,
         });
         tokens.collect::<Vec<_>>()
     };
-    assert_eq!(answered(&mut bench), [first]);
-    // It says again that somebody waits.
-    assert_eq!(bench.commands(), [Sent::Acknowledge { epoch: 2, up_to: 3, ranges: 0 }, Sent::Hurry]);
-    bench.reply(&Reply::Acknowledged { registration: Id(2), epoch: Epoch(2), up_to: Position(3) });
-    assert_eq!(answered(&mut bench), [second]);
+    assert_eq!(answered(&mut harness), [first]);
+    // The `Flush` request is repeated on the new connection.
+    assert_eq!(harness.commands(), [Sent::Ack { epoch: 2, up_to: 3, ranges: 0 }, Sent::Flush]);
+    harness.reply(&Reply::Acked { registration: Id(2), epoch: Epoch(2), up_to: Offset(3) });
+    assert_eq!(answered(&mut harness), [second]);
 }
 
 #[test]
-fn a_flush_says_that_another_reader_took_over() {
-    let mut bench = Bench::up(settings());
-    let inbox = bench.inbox(10);
-    bench.deliver(1, [1]);
-    bench.take(inbox);
-    bench.reply(&Reply::Fenced { registration: Id(2), epoch: Epoch(1), by: Some(Epoch(2)) });
-    let token = bench.token();
-    bench.session.flush(bench.now, inbox, token);
-    let outputs = bench.take_outputs();
-    let fenced = |o: &Output| matches!(o, Output::Answered { result: Err(Error::Fenced { .. }), .. });
+fn flush_reports_fencing() {
+    let mut harness = Harness::up(settings());
+    let consumer = harness.consumer(10);
+    harness.deliver(1, [1]);
+    harness.take(consumer);
+    harness.reply(&Reply::Fenced { registration: Id(2), epoch: Epoch(1), by: Some(Epoch(2)) });
+    let token = harness.token();
+    harness.session.flush(harness.now, consumer, token);
+    let outputs = harness.take_outputs();
+    let fenced = |o: &Output| matches!(o, Output::Response { result: Err(Error::Fenced { .. }), .. });
     assert!(outputs.last().is_some_and(fenced), "{outputs:?}");
 }

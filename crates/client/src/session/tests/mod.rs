@@ -1,4 +1,4 @@
-//! The session's rules, one by one, and against arbitrary servers.
+//! Session tests and their harness.
 
 mod arbitrary;
 mod flushes;
@@ -16,28 +16,28 @@ use restante_proto::command::{self, Command};
 use restante_proto::limits;
 use restante_proto::*;
 
-/// A session with a hand that plays the server.
-struct Bench {
+/// A session whose server and clock are controlled by the test.
+struct Harness {
     session: Session,
     now: Duration,
     outputs: Vec<Output>,
     next_token: usize,
 }
 
-/// What the session sent, apart from Hello and pings.
+/// A decoded frame that the session sent.
 #[derive(Debug, Clone, PartialEq)]
 enum Sent {
-    Send { stream: u64, number: u64, confirmed: u64, to: String, content: Bytes },
-    Acknowledge { epoch: u64, up_to: u64, ranges: usize },
-    Confirm { stream: u64, confirmed: u64 },
-    Post { stream: u64, number: u64, receipt: bool },
-    Collect { stream: u64, up_to: u64 },
-    Attach { nonce: Nonce, expected: u64, resumes: Option<RegistrationId> },
-    Detach { nonce: Nonce, epoch: u64, delivered: Option<u64> },
-    Other { nonce: Nonce, what: &'static str },
+    Send { producer: u64, sequence: u64, confirmed: u64, to: String, content: Bytes },
+    Ack { epoch: u64, up_to: u64, ranges: usize },
+    Confirm { producer: u64, confirmed: u64 },
+    SendWithOptions { producer: u64, sequence: u64, receipt: bool },
+    Collect { producer: u64, up_to: u64 },
+    Attach { request_id: RequestId, expected: u64, resumes: Option<RegistrationId> },
+    Detach { request_id: RequestId, epoch: u64, delivered: Option<u64> },
+    Other { request_id: RequestId, what: &'static str },
     Hello(Option<ClusterId>),
     Ping,
-    Hurry,
+    Flush,
     Goodbye,
 }
 
@@ -57,16 +57,16 @@ fn settings() -> ClientSettings {
     ClientSettings::new(["a:1", "b:1", "c:1"])
 }
 
-impl Bench {
+impl Harness {
     fn new(settings: ClientSettings) -> Self {
         Self { session: Session::new(settings, [3; 32]), now: Duration::ZERO, outputs: Vec::new(), next_token: 0 }
     }
 
-    /// Attached to the first server.
+    /// Creates a session that is connected to the first server.
     fn up(settings: ClientSettings) -> Self {
-        let mut bench = Self::new(settings);
-        bench.connect();
-        bench
+        let mut harness = Self::new(settings);
+        harness.connect();
+        harness
     }
 
     fn token(&mut self) -> usize {
@@ -85,19 +85,19 @@ impl Bench {
         std::mem::take(&mut self.outputs)
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         self.now += time;
         self.session.tick(self.now);
         self.drain();
     }
 
-    /// Ticks until the session wants a connection; returns where to.
-    fn wanted(&mut self) -> String {
-        self.try_wanted().expect("it wants to connect")
+    /// Ticks until the session asks to connect, and returns the address.
+    fn next_address(&mut self) -> String {
+        self.try_next_address().expect("the session reconnects")
     }
 
-    /// The same, unless the session ends meanwhile.
-    fn try_wanted(&mut self) -> Option<String> {
+    /// Like `next_address`, but returns `None` if the session ends first.
+    fn try_next_address(&mut self) -> Option<String> {
         loop {
             self.drain();
             if let Some(at) = self.outputs.iter().rposition(|o| matches!(o, Output::Connect { .. })) {
@@ -105,17 +105,17 @@ impl Bench {
                 return Some(address);
             }
             let next = self.session.next_tick()?;
-            self.pass(next.saturating_sub(self.now));
+            self.advance(next.saturating_sub(self.now));
         }
     }
 
-    /// Connects to whichever server is wanted, which says Welcome.
+    /// Completes a handshake with the server that the session asks for.
     fn connect(&mut self) -> String {
-        self.try_connect().expect("it wants to connect")
+        self.try_connect().expect("the session reconnects")
     }
 
     fn try_connect(&mut self) -> Option<String> {
-        let wanted = self.try_wanted()?;
+        let wanted = self.try_next_address()?;
         self.session.connected(self.now);
         let server = name(wanted.split(':').next().unwrap());
         let servers = vec![address("a"), address("b"), address("c")];
@@ -139,20 +139,20 @@ impl Bench {
         self.reply_with(reply, &[]);
     }
 
-    fn reply_with(&mut self, reply: &Reply, body: &[u8]) {
+    fn reply_with(&mut self, reply: &Reply, payload: &[u8]) {
         let mut buffer = BytesMut::new();
-        frame::put(&mut buffer, REPLY_KIND, reply, body);
+        frame::put(&mut buffer, REPLY_KIND, reply, payload);
         let frame = frame::split(&mut buffer, limits::CLIENT_FRAME_BYTES_MAX).unwrap().unwrap();
         self.session.received(self.now, &frame);
         self.drain();
     }
 
-    /// What the session sends now.
+    /// Takes all frames that the session has to transmit.
     fn sent(&mut self) -> Vec<Sent> {
         let mut out = BytesMut::new();
         loop {
             let before = out.len();
-            // The session gives a bound at a time.
+            // `transmit` limits its output by the buffer's length, so pass an empty buffer.
             let mut more = BytesMut::new();
             self.session.transmit(self.now, &mut more);
             out.extend_from_slice(&more);
@@ -175,84 +175,84 @@ impl Bench {
         self.sent().into_iter().filter(|sent| !matches!(sent, Sent::Hello(_) | Sent::Ping)).collect()
     }
 
-    /// A stream with that id.
-    fn stream(&mut self, id: u64) -> usize {
+    /// Opens a producer with the given id.
+    fn producer(&mut self, id: u64) -> usize {
         let token = self.token();
-        self.session.open_stream(self.now, &name("alice"), token);
+        self.session.open_producer(self.now, &name("alice"), token);
         let sent = self.commands();
-        let [Sent::Other { nonce, what: "OpenStream" }] = sent[..] else { panic!("{sent:?}") };
-        self.reply(&Reply::StreamOpened { nonce, stream: Id(id), registration: Id(1) });
+        let [Sent::Other { request_id, what: "OpenProducer" }] = sent[..] else { panic!("{sent:?}") };
+        self.reply(&Reply::ProducerOpened { request_id, producer: Id(id), registration: Id(1) });
         match self.take_outputs().pop() {
-            Some(Output::Answered { result: Ok(Answer::StreamOpened(key)), .. }) => key,
+            Some(Output::Response { result: Ok(Response::ProducerOpened(key)), .. }) => key,
             other => panic!("{other:?}"),
         }
     }
 
-    fn send(&mut self, stream: usize, body: &str) -> Sending {
+    fn send(&mut self, producer: usize, payload: &str) -> SendAttempt {
         let token = self.token();
-        self.session.send(self.now, stream, &name("bob"), &Message::from(body), token)
+        self.session.send(self.now, producer, &name("bob"), &Message::from(payload), token)
     }
 
-    fn receipts(&mut self, stream: u64, numbers: std::ops::RangeInclusive<u64>) {
-        let outcomes = numbers.clone().map(|n| SendOutcome::Accepted(Position(100 + n))).collect();
-        self.reply(&Reply::Receipts { stream: Id(stream), first: Number(*numbers.start()), outcomes });
+    fn publish_acks(&mut self, producer: u64, sequences: std::ops::RangeInclusive<u64>) {
+        let outcomes = sequences.clone().map(|n| SendOutcome::Accepted(Offset(100 + n))).collect();
+        self.reply(&Reply::PublishAcks { producer: Id(producer), first: Sequence(*sequences.start()), outcomes });
     }
 
-    /// Numbers that were given a receipt, and those that were given none.
+    /// Takes the completed sends as `(sequence, offset or error)`.
     fn results(&mut self) -> Vec<(u64, Result<u64, SendError>)> {
         let receipts = self.take_outputs().into_iter().filter_map(|output| match output {
-            Output::Receipt { number, result, .. } => Some((number.0, result.map(|receipt| receipt.position.0))),
+            Output::PublishAck { sequence, result, .. } => Some((sequence.0, result.map(|receipt| receipt.offset.0))),
             _ => None,
         });
         receipts.collect()
     }
 
-    /// A reader at epoch 1.
-    fn inbox(&mut self, window: u32) -> usize {
+    /// Attaches a consumer at epoch 1.
+    fn consumer(&mut self, prefetch: u32) -> usize {
         let token = self.token();
-        self.session.attach(self.now, &name("bob"), window, token);
+        self.session.attach(self.now, &name("bob"), prefetch, token);
         let sent = self.commands();
-        let [Sent::Attach { nonce, expected: 0, resumes: None }] = sent[..] else { panic!("{sent:?}") };
-        self.attached(nonce, 1, 0);
+        let [Sent::Attach { request_id, expected: 0, resumes: None }] = sent[..] else { panic!("{sent:?}") };
+        self.attached(request_id, 1, 0);
         match self.take_outputs().pop() {
-            Some(Output::Answered { result: Ok(Answer::Listening(key)), .. }) => key,
+            Some(Output::Response { result: Ok(Response::ConsumerAttached(key)), .. }) => key,
             other => panic!("{other:?}"),
         }
     }
 
-    fn attached(&mut self, nonce: Nonce, epoch: u64, acknowledged: u64) {
-        let (registration, epoch, acknowledged) = (Id(2), Epoch(epoch), Position(acknowledged));
-        self.reply(&Reply::Attached { nonce, registration, epoch, acknowledged });
+    fn attached(&mut self, request_id: RequestId, epoch: u64, acked: u64) {
+        let (registration, epoch, acked) = (Id(2), Epoch(epoch), Offset(acked));
+        self.reply(&Reply::Attached { request_id, registration, epoch, acked });
     }
 
-    fn deliver(&mut self, epoch: u64, positions: impl IntoIterator<Item = u64>) {
-        let deliveries: Vec<_> = positions.into_iter().map(|position| delivery(position, 2)).collect();
-        let body = b"\0x".repeat(deliveries.len());
-        self.reply_with(&Reply::Deliver { registration: Id(2), epoch: Epoch(epoch), deliveries }, &body);
+    fn deliver(&mut self, epoch: u64, offsets: impl IntoIterator<Item = u64>) {
+        let deliveries: Vec<_> = offsets.into_iter().map(|offset| delivery(offset, 2)).collect();
+        let payload = b"\0x".repeat(deliveries.len());
+        self.reply_with(&Reply::Deliver { registration: Id(2), epoch: Epoch(epoch), deliveries }, &payload);
     }
 
-    /// Takes everything that an inbox has.
-    fn take(&mut self, inbox: usize) -> Vec<u64> {
+    /// Takes all of a consumer's queued messages and returns their offsets.
+    fn take(&mut self, consumer: usize) -> Vec<u64> {
         let mut taken = Vec::new();
-        while let Next::Delivery(delivery) = self.session.next_delivery(inbox) {
-            taken.push(delivery.position.0);
+        while let Next::Delivery(delivery) = self.session.next_delivery(consumer) {
+            taken.push(delivery.offset.0);
         }
         taken
     }
 }
 
-fn delivery(position: u64, content_bytes: u32) -> client::Delivery {
+fn delivery(offset: u64, content_bytes: u32) -> client::Delivery {
     client::Delivery {
-        position: Position(position),
-        message: Id(position),
+        offset: Offset(offset),
+        message: Id(offset),
         from: name("alice"),
-        stream: Id(1),
-        number: Number(position),
+        producer: Id(1),
+        sequence: Sequence(offset),
         time: Time(0),
         redelivered: false,
         content_bytes,
-        channel: None,
-        notice: None,
+        topic: None,
+        receipt: None,
     }
 }
 
@@ -261,45 +261,47 @@ fn read(frame: &Frame) -> Sent {
         command::KIND => {
             let (command, content) = Command::decode(&frame.payload).unwrap();
             match command {
-                Command::Send { stream, number, confirmed, to } => Sent::Send {
-                    stream: stream.0,
-                    number: number.0,
+                Command::Send { producer, sequence, confirmed, to } => Sent::Send {
+                    producer: producer.0,
+                    sequence: sequence.0,
                     confirmed: confirmed.0,
                     to: to.to_owned(),
                     content,
                 },
-                Command::Acknowledge { epoch, up_to, ranges, .. } => {
-                    assert!(ranges.len() <= limits::ACKNOWLEDGE_RANGES_MAX);
-                    Sent::Acknowledge { epoch: epoch.0, up_to: up_to.0, ranges: ranges.len() }
+                Command::Ack { epoch, up_to, ranges, .. } => {
+                    assert!(ranges.len() <= limits::ACK_RANGES_MAX);
+                    Sent::Ack { epoch: epoch.0, up_to: up_to.0, ranges: ranges.len() }
                 }
-                Command::Confirm { stream, confirmed } => Sent::Confirm { stream: stream.0, confirmed: confirmed.0 },
-                Command::Attach { nonce, expected, resumes, .. } => {
-                    Sent::Attach { nonce, expected: expected.0, resumes }
+                Command::Confirm { producer, confirmed } => {
+                    Sent::Confirm { producer: producer.0, confirmed: confirmed.0 }
                 }
-                Command::Detach { nonce, epoch, delivered, .. } => {
-                    Sent::Detach { nonce, epoch: epoch.0, delivered: delivered.map(|p| p.0) }
+                Command::Attach { request_id, expected, resumes, .. } => {
+                    Sent::Attach { request_id, expected: expected.0, resumes }
                 }
-                Command::Post { stream, number, terms, .. } => {
-                    Sent::Post { stream: stream.0, number: number.0, receipt: terms.receipt }
+                Command::Detach { request_id, epoch, delivered, .. } => {
+                    Sent::Detach { request_id, epoch: epoch.0, delivered: delivered.map(|p| p.0) }
                 }
-                Command::CollectReceipts { stream, up_to } => Sent::Collect { stream: stream.0, up_to },
-                Command::CreateChannel { nonce, .. } => Sent::Other { nonce, what: "CreateChannel" },
-                Command::DeleteChannel { nonce, .. } => Sent::Other { nonce, what: "DeleteChannel" },
-                Command::Enlist { nonce, .. } => Sent::Other { nonce, what: "Enlist" },
-                Command::Register { nonce, .. } => Sent::Other { nonce, what: "Register" },
-                Command::Deregister { nonce, .. } => Sent::Other { nonce, what: "Deregister" },
-                Command::OpenStream { nonce, .. } => Sent::Other { nonce, what: "OpenStream" },
-                Command::CloseStream { nonce, .. } => Sent::Other { nonce, what: "CloseStream" },
-                Command::Enroll { .. }
+                Command::SendWithOptions { producer, sequence, options, .. } => {
+                    Sent::SendWithOptions { producer: producer.0, sequence: sequence.0, receipt: options.receipt }
+                }
+                Command::CollectReceipts { producer, up_to } => Sent::Collect { producer: producer.0, up_to },
+                Command::CreateTopic { request_id, .. } => Sent::Other { request_id, what: "CreateTopic" },
+                Command::DeleteTopic { request_id, .. } => Sent::Other { request_id, what: "DeleteTopic" },
+                Command::UpdateClient { request_id, .. } => Sent::Other { request_id, what: "UpdateClient" },
+                Command::Register { request_id, .. } => Sent::Other { request_id, what: "Register" },
+                Command::Deregister { request_id, .. } => Sent::Other { request_id, what: "Deregister" },
+                Command::OpenProducer { request_id, .. } => Sent::Other { request_id, what: "OpenProducer" },
+                Command::CloseProducer { request_id, .. } => Sent::Other { request_id, what: "CloseProducer" },
+                Command::Join { .. }
                 | Command::SetQuotas(_)
                 | Command::Tick
-                | Command::Vanished { .. }
+                | Command::ConsumerLost { .. }
                 | Command::AddServer { .. }
                 | Command::RemoveServer { .. }
-                | Command::SetHome { .. }
-                | Command::MoveClients { .. }
-                | Command::AttachApart { .. }
-                | Command::AcknowledgeApart { .. }
+                | Command::AssignServer { .. }
+                | Command::ReassignClients { .. }
+                | Command::AttachSessionless { .. }
+                | Command::AckSessionless { .. }
                 | Command::SetDrained { .. } => {
                     panic!("no client sends {command:?}")
                 }
@@ -308,28 +310,28 @@ fn read(frame: &Frame) -> Sent {
         REQUEST_KIND => match frame::take::<Request>(&frame.payload).unwrap().0 {
             Request::Hello { cluster, .. } => Sent::Hello(cluster),
             Request::Ping(_) => Sent::Ping,
-            Request::Who { nonce, .. } => Sent::Other { nonce, what: "Who" },
-            Request::Status { nonce, .. } => Sent::Other { nonce, what: "Status" },
-            Request::AddServer { nonce, .. } => Sent::Other { nonce, what: "AddServer" },
-            Request::RemoveServer { nonce, .. } => Sent::Other { nonce, what: "RemoveServer" },
-            Request::TransferLeadership { nonce, .. } => Sent::Other { nonce, what: "TransferLeadership" },
-            Request::Backup { nonce } => Sent::Other { nonce, what: "Backup" },
-            Request::ReadBackup { nonce, .. } => Sent::Other { nonce, what: "ReadBackup" },
-            Request::SetDrained { nonce, .. } => Sent::Other { nonce, what: "SetDrained" },
-            Request::Hurry => Sent::Hurry,
-            Request::Channels { nonce, .. } => Sent::Other { nonce, what: "Channels" },
-            Request::Members { nonce, .. } => Sent::Other { nonce, what: "Members" },
-            Request::History { nonce, .. } => Sent::Other { nonce, what: "History" },
-            Request::Inbox { nonce, .. } => Sent::Other { nonce, what: "Inbox" },
-            Request::Presence { nonce, .. } => Sent::Other { nonce, what: "Presence" },
+            Request::ListClients { request_id, .. } => Sent::Other { request_id, what: "ListClients" },
+            Request::Status { request_id, .. } => Sent::Other { request_id, what: "Status" },
+            Request::AddServer { request_id, .. } => Sent::Other { request_id, what: "AddServer" },
+            Request::RemoveServer { request_id, .. } => Sent::Other { request_id, what: "RemoveServer" },
+            Request::TransferLeadership { request_id, .. } => Sent::Other { request_id, what: "TransferLeadership" },
+            Request::Backup { request_id } => Sent::Other { request_id, what: "Backup" },
+            Request::ReadBackup { request_id, .. } => Sent::Other { request_id, what: "ReadBackup" },
+            Request::SetDrained { request_id, .. } => Sent::Other { request_id, what: "SetDrained" },
+            Request::Flush => Sent::Flush,
+            Request::ListTopics { request_id, .. } => Sent::Other { request_id, what: "Topics" },
+            Request::ListSubscribers { request_id, .. } => Sent::Other { request_id, what: "Subscribers" },
+            Request::ListRetained { request_id, .. } => Sent::Other { request_id, what: "Retained" },
+            Request::Inbox { request_id, .. } => Sent::Other { request_id, what: "Inbox" },
+            Request::Presence { request_id, .. } => Sent::Other { request_id, what: "Presence" },
             Request::Goodbye => Sent::Goodbye,
         },
         kind => panic!("a frame of kind {kind}"),
     }
 }
 
-/// The numbers of the sends in there.
-fn numbers(sent: &[Sent]) -> Vec<u64> {
-    let number = |sent: &Sent| if let Sent::Send { number, .. } = sent { Some(*number) } else { None };
-    sent.iter().filter_map(number).collect()
+/// The sequence numbers of the sends in `sent`.
+fn sequences(sent: &[Sent]) -> Vec<u64> {
+    let sequence = |sent: &Sent| if let Sent::Send { sequence, .. } = sent { Some(*sequence) } else { None };
+    sent.iter().filter_map(sequence).collect()
 }

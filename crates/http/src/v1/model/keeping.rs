@@ -1,138 +1,138 @@
-//! What is set for an inbox, what it keeps, and who comes and goes.
+//! Inbox settings, retained messages and presence.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::super::problem::Problem;
-use super::super::query::WHOLE_MAX;
-use super::{Client, Message, whole_or_none};
+use super::super::query::INTEGER_MAX;
+use super::{Client, Message, optional_integer};
 use restante_proto::client::{PresenceChange, PresenceEvent};
-use restante_proto::limits::KEPT_MESSAGES_MAX;
+use restante_proto::limits::RETAINED_MESSAGES_MAX;
 use restante_proto::sharing::{self, InboxSettings};
 
-/// What becomes of a message for an inbox that is full.
+/// What a full inbox does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Overflow {
-    /// It is refused, and its sender told so.
-    Refuse,
-    /// The oldest that wait make room for it.
+    /// Reject it, and tell the sender.
+    Reject,
+    /// Drop the oldest messages until it fits.
     DropOldest,
 }
 
-/// What is to be set for an inbox; what is left out is as it is at first: refuse, and keep nothing.
+/// New settings for an inbox. Omitted fields are reset to their defaults: reject, and retain nothing.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct InboxSetting {
-    /// What becomes of a message when it is full.
+pub struct InboxSettingsRequest {
+    /// What the inbox does when it is full.
     pub overflow: Option<Overflow>,
-    /// How many acknowledged messages it keeps.
-    #[serde(default, deserialize_with = "whole_or_none")]
+    /// Maximum number of acked messages to retain.
+    #[serde(default, deserialize_with = "optional_integer")]
     #[schema(minimum = 0, maximum = 100_000)]
-    pub keep_messages: Option<u64>,
-    /// For how many milliseconds after its acknowledgement one is kept at most; 0 for no such bound.
-    #[serde(default, deserialize_with = "whole_or_none")]
+    pub retain_messages: Option<u64>,
+    /// How long to retain a message after its ack, in milliseconds. 0 means no time limit.
+    #[serde(default, deserialize_with = "optional_integer")]
     #[schema(minimum = 0)]
-    pub keep_ms: Option<u64>,
+    pub retain_ms: Option<u64>,
 }
 
-/// What is set for an inbox.
+/// An inbox's settings.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct InboxSet {
-    /// What becomes of a message when it is full.
+pub struct InboxSettingsResponse {
+    /// What the inbox does when it is full.
     pub overflow: Overflow,
-    /// How many acknowledged messages it keeps.
-    pub keep_messages: u32,
-    /// For how many milliseconds after its acknowledgement one is kept at most; 0 for no such bound.
-    pub keep_ms: u64,
-    /// How many it keeps now.
-    pub kept: u64,
+    /// Maximum number of acked messages retained.
+    pub retain_messages: u32,
+    /// How long a message is retained after its ack, in milliseconds. 0 means no time limit.
+    pub retain_ms: u64,
+    /// Number of messages currently retained.
+    pub retained: u64,
 }
 
-/// What an inbox has kept of what was acknowledged, positions ascending.
+/// A page of retained messages.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct History {
-    /// The registration.
+pub struct RetainedMessages {
+    /// The client's registration id.
     pub registration: u64,
-    /// Some of the messages.
+    /// The messages, in offset order.
     pub messages: Vec<Message>,
-    /// Where to go on from, if there are more.
+    /// The `from` of the next page, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
 
-/// What changed of who is there.
+/// Presence changes since a cursor.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Presence {
-    /// Where to go on from: ask again with it as `since`.
+    /// The cursor to pass as `since` in the next request.
     pub up_to: u64,
-    /// What changed, in order; `null` if this server does not know, since it is too long ago: look at all clients, and go on
-    /// from `up_to`.
-    pub events: Option<Vec<Came>>,
+    /// The changes, in order. Null if the cursor is too old for this server: list all clients, then continue from
+    /// `up_to`.
+    pub events: Option<Vec<PresenceUpdate>>,
 }
 
-/// Something that changed of who is there.
+/// One presence change.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Came {
-    /// The log index at which it did.
+pub struct PresenceUpdate {
+    /// The log index of the change.
     pub index: u64,
-    /// What.
+    /// The kind of change.
     pub change: Change,
-    /// Its home before, if it has moved.
+    /// The previous server, if the client was reassigned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The client as it was then.
+    /// The client at the time of the change.
     pub client: Client,
 }
 
-/// What changed of a client.
+/// The kind of a presence change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
-    /// It was registered.
+    /// The client was registered.
     Registered,
-    /// It came online, at its home.
+    /// The client came online at its assigned server.
     Online,
-    /// It went offline.
+    /// The client went offline.
     Offline,
-    /// Its home is another server now.
+    /// The client was reassigned to another server.
     Moved,
-    /// Its registration has ended.
+    /// The client was deregistered.
     Deregistered,
 }
 
-impl InboxSetting {
-    /// The settings.
+impl InboxSettingsRequest {
+    /// Validates the settings.
     pub fn settings(&self) -> Result<InboxSettings, Problem> {
-        let keep_messages = self.keep_messages.unwrap_or(0);
-        let keep_messages = u32::try_from(keep_messages).ok().filter(|keep| *keep <= KEPT_MESSAGES_MAX);
-        let keep_messages = keep_messages
-            .ok_or_else(|| Problem::invalid(format!("`keep_messages` is a number from 0 to {KEPT_MESSAGES_MAX}")))?;
-        let keep_ms = self.keep_ms.unwrap_or(0);
-        if keep_ms > WHOLE_MAX {
-            return Err(Problem::invalid(format!("`keep_ms` is a number from 0 to {WHOLE_MAX}")));
+        let retain_messages = self.retain_messages.unwrap_or(0);
+        let retain_messages = u32::try_from(retain_messages).ok().filter(|count| *count <= RETAINED_MESSAGES_MAX);
+        let retain_messages = retain_messages.ok_or_else(|| {
+            Problem::invalid(format!("`retain_messages` must be between 0 and {RETAINED_MESSAGES_MAX}"))
+        })?;
+        let retain_ms = self.retain_ms.unwrap_or(0);
+        if retain_ms > INTEGER_MAX {
+            return Err(Problem::invalid(format!("`retain_ms` must be between 0 and {INTEGER_MAX}")));
         }
         let overflow = match self.overflow {
-            None | Some(Overflow::Refuse) => sharing::Overflow::Refuse,
+            None | Some(Overflow::Reject) => sharing::Overflow::Reject,
             Some(Overflow::DropOldest) => sharing::Overflow::DropOldest,
         };
-        Ok(InboxSettings { overflow, keep_messages, keep_ms })
+        Ok(InboxSettings { overflow, retain_messages, retain_ms })
     }
 }
 
-impl InboxSet {
-    /// Of an inbox that keeps so many now.
-    pub fn new(settings: InboxSettings, kept: u64) -> Self {
-        let InboxSettings { overflow, keep_messages, keep_ms } = settings;
+impl InboxSettingsResponse {
+    pub fn new(settings: InboxSettings, retained: u64) -> Self {
+        let InboxSettings { overflow, retain_messages, retain_ms } = settings;
         let overflow = match overflow {
-            sharing::Overflow::Refuse => Overflow::Refuse,
+            sharing::Overflow::Reject => Overflow::Reject,
             sharing::Overflow::DropOldest => Overflow::DropOldest,
         };
-        Self { overflow, keep_messages, keep_ms, kept }
+        Self { overflow, retain_messages, retain_ms, retained }
     }
 }
 
-impl From<PresenceEvent> for Came {
+impl From<PresenceEvent> for PresenceUpdate {
     fn from(event: PresenceEvent) -> Self {
         let (change, from) = match event.change {
             PresenceChange::Registered => (Change::Registered, None),

@@ -1,4 +1,4 @@
-//! Messages on their way: what is sent, and what is told of it.
+//! Send requests and publish acks.
 
 use std::collections::BTreeMap;
 
@@ -9,263 +9,262 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::super::problem::Problem;
-use super::super::query::WHOLE_MAX;
-use super::{CONTENT_TYPE, Destination, name, whole_or_none};
-use restante_broker::{Outgoing, Placed};
+use super::super::query::INTEGER_MAX;
+use super::{CONTENT_TYPE, Destination, name, optional_integer};
+use restante_broker::{OutgoingMessage, Placement};
 use restante_proto::Name;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
-use restante_proto::sharing::Terms;
+use restante_proto::sharing::SendOptions;
 
-/// A message to be sent: its body is either `text`, or any bytes in `base64`.
+/// A message to send, with either `payload` or `payload_base64`.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Message)]
 #[serde(untagged)]
-#[allow(dead_code, reason = "it says what the document says; what is read is `Sending`")]
+#[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub enum MessageSchema {
-    /// With a body of text.
+    /// A text payload.
     Text(TextMessage),
-    /// With a body of any bytes.
+    /// A binary payload.
     Base64(Base64Message),
 }
 
-/// A message whose body is text.
+/// A message with a text payload.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "it says what the document says; what is read is `Sending`")]
+#[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub struct TextMessage {
-    /// The sender's name. Not in a batch or on a stream, which have one sender.
+    /// The sender's name.
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
     from: String,
-    /// Who it goes to.
+    /// The destination.
     to: Destination,
-    /// The body.
+    /// The payload.
     #[schema(max_length = 1048576, example = "hello")]
-    text: String,
-    /// What the body is, e.g. `text/markdown`. It is kept as the message's header `content-type`.
+    payload: String,
+    /// The payload's media type, such as `text/markdown`. Stored as the `content-type` header.
     #[schema(max_length = 255)]
     content_type: Option<String>,
-    /// More headers: names and values, up to 16 KiB together.
+    /// Further headers, up to 16 KiB in total.
     headers: Option<BTreeMap<String, String>>,
-    /// Milliseconds after which it is delivered to nobody any more, by the cluster's clock, counted from when it comes into the
-    /// inboxes.
+    /// Time to live in milliseconds, counted from when the message enters the inboxes.
     #[schema(minimum = 1)]
-    expires_after_ms: Option<u64>,
-    /// Milliseconds after which it comes into the inboxes, by the cluster's clock; else it does so at once.
+    ttl_ms: Option<u64>,
+    /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
-    deliver_after_ms: Option<u64>,
+    delay_ms: Option<u64>,
 }
 
-/// A message whose body is any bytes.
+/// A message with a binary payload.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "it says what the document says; what is read is `Sending`")]
+#[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub struct Base64Message {
-    /// The sender's name. Not in a batch or on a stream, which have one sender.
+    /// The sender's name.
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
     from: String,
-    /// Who it goes to.
+    /// The destination.
     to: Destination,
-    /// The body, in base64.
+    /// The payload in base64.
     #[schema(format = Byte, max_length = 1398104, example = "aGVsbG8=")]
-    base64: String,
-    /// What the body is, e.g. `image/png`. It is kept as the message's header `content-type`.
+    payload_base64: String,
+    /// The payload's media type, such as `image/png`. Stored as the `content-type` header.
     #[schema(max_length = 255)]
     content_type: Option<String>,
-    /// More headers: names and values, up to 16 KiB together.
+    /// Further headers, up to 16 KiB in total.
     headers: Option<BTreeMap<String, String>>,
-    /// Milliseconds after which it is delivered to nobody any more, by the cluster's clock, counted from when it comes into the
-    /// inboxes.
+    /// Time to live in milliseconds, counted from when the message enters the inboxes.
     #[schema(minimum = 1)]
-    expires_after_ms: Option<u64>,
-    /// Milliseconds after which it comes into the inboxes, by the cluster's clock; else it does so at once.
+    ttl_ms: Option<u64>,
+    /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
-    deliver_after_ms: Option<u64>,
+    delay_ms: Option<u64>,
 }
 
-/// One message of a batch, or one that is put to a stream: as a message, without a sender.
+/// A message without `from`, for a batch or a producer.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Part)]
 #[serde(untagged)]
-#[allow(dead_code, reason = "it says what the document says; what is read is `Sending`")]
+#[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub enum PartSchema {
-    /// With a body of text.
+    /// A text payload.
     Text(TextPart),
-    /// With a body of any bytes.
+    /// A binary payload.
     Base64(Base64Part),
 }
 
-/// A message of a batch or a stream whose body is text.
+/// A message with a text payload, for a batch or a producer.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "it says what the document says; what is read is `Sending`")]
+#[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub struct TextPart {
-    /// Who it goes to.
+    /// The destination.
     to: Destination,
-    /// The body.
+    /// The payload.
     #[schema(max_length = 1048576, example = "hello")]
-    text: String,
-    /// What the body is. It is kept as the message's header `content-type`.
+    payload: String,
+    /// The payload's media type. Stored as the `content-type` header.
     #[schema(max_length = 255)]
     content_type: Option<String>,
-    /// More headers: names and values, up to 16 KiB together.
+    /// Further headers, up to 16 KiB in total.
     headers: Option<BTreeMap<String, String>>,
-    /// Milliseconds after which it is delivered to nobody any more, by the cluster's clock, counted from when it comes into the
-    /// inboxes.
+    /// Time to live in milliseconds, counted from when the message enters the inboxes.
     #[schema(minimum = 1)]
-    expires_after_ms: Option<u64>,
-    /// Milliseconds after which it comes into the inboxes, by the cluster's clock; else it does so at once.
+    ttl_ms: Option<u64>,
+    /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
-    deliver_after_ms: Option<u64>,
+    delay_ms: Option<u64>,
 }
 
-/// A message of a batch or a stream whose body is any bytes.
+/// A message with a binary payload, for a batch or a producer.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "it says what the document says; what is read is `Sending`")]
+#[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub struct Base64Part {
-    /// Who it goes to.
+    /// The destination.
     to: Destination,
-    /// The body, in base64.
+    /// The payload in base64.
     #[schema(format = Byte, max_length = 1398104, example = "aGVsbG8=")]
-    base64: String,
-    /// What the body is. It is kept as the message's header `content-type`.
+    payload_base64: String,
+    /// The payload's media type. Stored as the `content-type` header.
     #[schema(max_length = 255)]
     content_type: Option<String>,
-    /// More headers: names and values, up to 16 KiB together.
+    /// Further headers, up to 16 KiB in total.
     headers: Option<BTreeMap<String, String>>,
-    /// Milliseconds after which it is delivered to nobody any more, by the cluster's clock, counted from when it comes into the
-    /// inboxes.
+    /// Time to live in milliseconds, counted from when the message enters the inboxes.
     #[schema(minimum = 1)]
-    expires_after_ms: Option<u64>,
-    /// Milliseconds after which it comes into the inboxes, by the cluster's clock; else it does so at once.
+    ttl_ms: Option<u64>,
+    /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
-    deliver_after_ms: Option<u64>,
+    delay_ms: Option<u64>,
 }
 
-/// What is read of a message: which fields there must be is checked by whoever uses it.
+/// A message as parsed. Each route checks the fields that it requires.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(in super::super) struct Sending {
+pub(in super::super) struct SendRequest {
     pub from: Option<String>,
     pub to: Destination,
-    pub text: Option<String>,
-    pub base64: Option<String>,
+    pub payload: Option<String>,
+    pub payload_base64: Option<String>,
     pub content_type: Option<String>,
     pub headers: Option<BTreeMap<String, String>>,
-    #[serde(default, deserialize_with = "whole_or_none")]
-    pub expires_after_ms: Option<u64>,
-    #[serde(default, deserialize_with = "whole_or_none")]
-    pub deliver_after_ms: Option<u64>,
+    #[serde(default, deserialize_with = "optional_integer")]
+    pub ttl_ms: Option<u64>,
+    #[serde(default, deserialize_with = "optional_integer")]
+    pub delay_ms: Option<u64>,
 }
 
-impl Sending {
-    /// The sender.
+impl SendRequest {
+    /// Returns the required sender.
     pub fn from(&self) -> Result<Name, Problem> {
         name("from", self.from.as_deref().ok_or_else(|| Problem::invalid("`from` is missing"))?)
     }
 
-    /// Refuses a sender where the stream or the batch has one.
+    /// Rejects `from`, for routes where the batch or the producer determines the sender.
     pub fn without_sender(&self) -> Result<(), Problem> {
         match self.from {
             None => Ok(()),
-            Some(_) => Err(Problem::invalid("a message of a batch or a stream has no `from` of its own")),
+            Some(_) => Err(Problem::invalid(
+                "`from` is not allowed here: the batch, producer or WebSocket determines the sender",
+            )),
         }
     }
 
-    /// The message that is sent.
-    pub fn outgoing(&self) -> Result<Outgoing, Problem> {
+    /// Validates and encodes the message.
+    pub fn outgoing(&self) -> Result<OutgoingMessage, Problem> {
         self.outgoing_with(Headers::new())
     }
 
-    /// The same with these headers besides, in place of any of those names.
-    pub fn outgoing_with(&self, more: Headers) -> Result<Outgoing, Problem> {
+    /// Like [`Self::outgoing`], with extra headers that replace any of the same name.
+    pub fn outgoing_with(&self, more: Headers) -> Result<OutgoingMessage, Problem> {
         let to = self.to.recipients()?;
-        for (field, value) in [("expires_after_ms", self.expires_after_ms), ("deliver_after_ms", self.deliver_after_ms)]
-        {
-            if value.is_some_and(|ms| !(1..=WHOLE_MAX).contains(&ms)) {
-                return Err(Problem::invalid(format!("`{field}` is a number from 1 to {WHOLE_MAX}")));
+        for (field, value) in [("ttl_ms", self.ttl_ms), ("delay_ms", self.delay_ms)] {
+            if value.is_some_and(|ms| !(1..=INTEGER_MAX).contains(&ms)) {
+                return Err(Problem::invalid(format!("`{field}` must be between 1 and {INTEGER_MAX}")));
             }
         }
-        let (expires_ms, delay_ms) = (self.expires_after_ms.unwrap_or(0), self.deliver_after_ms.unwrap_or(0));
-        let terms = Terms { receipt: false, expires_ms, delay_ms };
-        let body = match (&self.text, &self.base64) {
+        let (ttl_ms, delay_ms) = (self.ttl_ms.unwrap_or(0), self.delay_ms.unwrap_or(0));
+        let options = SendOptions { receipt: false, ttl_ms, delay_ms };
+        let payload = match (&self.payload, &self.payload_base64) {
             (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
             (None, Some(base64)) => {
                 let decoded = STANDARD.decode(base64);
-                decoded.map_err(|error| Problem::invalid(format!("`base64` is no base64: {error}")))?.into()
+                decoded
+                    .map_err(|error| Problem::invalid(format!("`payload_base64` is not valid base64: {error}")))?
+                    .into()
             }
-            _ => return Err(Problem::invalid("a message has either `text` or `base64`")),
+            _ => return Err(Problem::invalid("exactly one of `payload` and `payload_base64` is required")),
         };
         let own = self.headers.iter().flatten().filter(|(name, _)| more.iter().all(|(known, _)| known != *name));
         let mut headers: Headers = own.map(|(name, value)| (name.clone(), value.clone())).collect();
         headers.extend(more);
-        Ok(Outgoing { to, terms, content: content(self.content_type.as_deref(), headers, &body)? })
+        Ok(OutgoingMessage { to, options, content: content(self.content_type.as_deref(), headers, &payload)? })
     }
 }
 
-/// A message's content of its parts, within the limits.
+/// Encodes headers and payload, enforcing their size limits.
 pub(in super::super) fn content(
     content_type: Option<&str>,
     mut headers: Headers,
-    body: &[u8],
+    payload: &[u8],
 ) -> Result<Bytes, Problem> {
     if content_type.is_some_and(|text| text.chars().count() > 255) {
-        return Err(Problem::invalid("the content type has more than 255 characters"));
+        return Err(Problem::invalid("the content type is longer than 255 characters"));
     }
     if let Some(content_type) = content_type {
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CONTENT_TYPE));
         headers.insert(0, (CONTENT_TYPE.to_owned(), content_type.to_owned()));
     }
     let too_large = |what: String| Problem::new(hyper::StatusCode::PAYLOAD_TOO_LARGE, "too_large", what);
-    if body.len() > limits::BODY_BYTES_MAX {
+    if payload.len() > limits::PAYLOAD_BYTES_MAX {
         return Err(too_large(format!(
-            "the message has {} bytes, and {} are allowed",
-            body.len(),
-            limits::BODY_BYTES_MAX
+            "the payload has {} bytes; the limit is {}",
+            payload.len(),
+            limits::PAYLOAD_BYTES_MAX
         )));
     }
     let head = encode_content(&headers, &[]).len();
     if head > limits::HEADERS_BYTES_MAX {
-        return Err(too_large(format!("the headers have {head} bytes, and {} are allowed", limits::HEADERS_BYTES_MAX)));
+        return Err(too_large(format!("the headers have {head} bytes; the limit is {}", limits::HEADERS_BYTES_MAX)));
     }
-    Ok(encode_content(&headers, body))
+    Ok(encode_content(&headers, payload))
 }
 
-/// An accepted message.
+/// Confirms that a message is durable on a majority of servers.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Receipt {
-    /// Where it is in the recipient's inbox, if it went to one client. It is durable on a majority of the servers.
+pub struct PublishAck {
+    /// Its offset in the recipient's inbox, if it was sent to one client.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub position: Option<u64>,
-    /// How many inboxes it is in; 0 if it comes later.
+    pub offset: Option<u64>,
+    /// Number of inboxes that received it. 0 if it is delayed.
     pub inboxes: u32,
-    /// Of a channel's recipients, or of everybody: how many do without, since their inbox is full.
+    /// For a topic or broadcast, the number of recipients skipped because their inbox was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
-    /// When it comes into the inboxes, if that is later: milliseconds of the cluster's clock.
+    /// When a delayed message is due, in milliseconds of cluster time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at_ms: Option<u64>,
-    /// If its delivered receipt was asked for: the stream that the notice will name.
+    /// The producer that the delivery receipt will name, if one was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub stream: Option<u64>,
-    /// And the number.
+    pub producer: Option<u64>,
+    /// The sequence that the delivery receipt will name, if one was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub number: Option<u64>,
+    pub sequence: Option<u64>,
 }
 
-impl From<Placed> for Receipt {
-    fn from(placed: Placed) -> Self {
-        let nowhere = Self { position: None, inboxes: 0, full: None, deliver_at_ms: None, stream: None, number: None };
+impl From<Placement> for PublishAck {
+    fn from(placed: Placement) -> Self {
+        let empty = Self { offset: None, inboxes: 0, full: None, deliver_at_ms: None, producer: None, sequence: None };
         match placed {
-            Placed::At(position) => Self { position: Some(position.0), inboxes: 1, ..nowhere },
-            Placed::In { inboxes, full } => Self { inboxes, full: Some(full), ..nowhere },
-            Placed::Later(time) => Self { deliver_at_ms: Some(time.0), ..nowhere },
+            Placement::At(offset) => Self { offset: Some(offset.0), inboxes: 1, ..empty },
+            Placement::In { inboxes, full } => Self { inboxes, full: Some(full), ..empty },
+            Placement::Delayed(time) => Self { deliver_at_ms: Some(time.0), ..empty },
         }
     }
 }
 
-/// Several messages of one sender, sent in this order.
+/// Several messages from one sender, sent in order.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Batch {
@@ -274,31 +273,31 @@ pub struct Batch {
     pub from: String,
     /// The messages.
     #[schema(value_type = Vec<PartSchema>, min_items = 1, max_items = 1000)]
-    pub(in super::super) messages: Vec<Sending>,
+    pub(in super::super) messages: Vec<SendRequest>,
 }
 
-/// What became of a batch.
+/// The result of a batch.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BatchOutcome {
-    /// How many were accepted.
+    /// Number of messages accepted.
     pub accepted: usize,
-    /// What became of each, in their order.
+    /// The outcome of each message, in request order.
     pub outcomes: Vec<PartOutcome>,
 }
 
-/// What became of one message of a batch: either where it is, or why it was not accepted.
+/// The outcome of one message in a batch: the fields of a publish ack, or `problem`.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct PartOutcome {
-    /// Where it is in the recipient's inbox, if it went to one client.
+    /// Its offset in the recipient's inbox, if it was sent to one client.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub position: Option<u64>,
-    /// How many inboxes it is in.
+    pub offset: Option<u64>,
+    /// Number of inboxes that received it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inboxes: Option<u32>,
-    /// How many do without, since their inbox is full.
+    /// Number of recipients skipped because their inbox was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
-    /// When it comes into the inboxes, if that is later: milliseconds of the cluster's clock.
+    /// When a delayed message is due, in milliseconds of cluster time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at_ms: Option<u64>,
     /// Why it was not accepted.
@@ -306,47 +305,47 @@ pub struct PartOutcome {
     pub problem: Option<Problem>,
 }
 
-/// A stream to be opened.
+/// A request to open a producer.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct StreamOpening {
+pub struct OpenProducerRequest {
     /// The sender's name.
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
     pub client: String,
-    /// Makes opening repeatable: the same one is the same stream, as long as it is open. Hexadecimal.
+    /// A hexadecimal id that makes retries idempotent: it returns the same producer while that is open.
     #[schema(min_length = 1, max_length = 32, pattern = "^[0-9a-f]{1,32}$")]
-    pub nonce: Option<String>,
+    pub request_id: Option<String>,
 }
 
-/// An open stream.
+/// An open producer.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Stream {
-    /// Its id.
-    pub stream: u64,
+pub struct Producer {
+    /// The producer's id.
+    pub producer: u64,
     /// The sender's name.
     pub client: String,
-    /// The sender's registration.
+    /// The sender's registration id.
     pub registration: u64,
-    /// The number that comes next.
+    /// The next sequence to send.
     pub next: u64,
 }
 
-/// What became of a numbered send.
+/// The publish ack of a producer's message.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct NumberedReceipt {
-    /// The stream.
-    pub stream: u64,
-    /// The number.
-    pub number: u64,
-    /// Where the message is in the recipient's inbox, if it went to one client.
+pub struct ProducerAck {
+    /// The producer's id.
+    pub producer: u64,
+    /// The message's sequence.
+    pub sequence: u64,
+    /// Its offset in the recipient's inbox, if it was sent to one client.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub position: Option<u64>,
-    /// How many inboxes it is in.
+    pub offset: Option<u64>,
+    /// Number of inboxes that received it.
     pub inboxes: u32,
-    /// How many do without, since their inbox is full.
+    /// Number of recipients skipped because their inbox was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
-    /// When it comes into the inboxes, if that is later: milliseconds of the cluster's clock.
+    /// When a delayed message is due, in milliseconds of cluster time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at_ms: Option<u64>,
 }
@@ -356,51 +355,54 @@ mod tests {
     use super::*;
     use restante_proto::command::decode_content;
 
-    fn sending(json: &str) -> Result<Outgoing, Problem> {
-        let read: Sending = serde_json::from_str(json).map_err(Problem::invalid)?;
+    fn sending(json: &str) -> Result<OutgoingMessage, Problem> {
+        let read: SendRequest = serde_json::from_str(json).map_err(Problem::invalid)?;
         read.outgoing()
     }
 
     #[test]
-    fn a_body_is_text_or_base64_and_keeps_what_it_is() {
+    fn payload_is_text_or_base64_and_keeps_its_content_type() {
         let outgoing =
-            sending(r#"{"to": "bob", "base64": "/wA=", "content_type": "x/y", "headers": {"a": "b"}}"#).unwrap();
-        let (headers, body) = decode_content(&outgoing.content).unwrap();
-        assert_eq!((outgoing.describe().as_str(), &body[..]), ("bob", &[255, 0][..]));
+            sending(r#"{"to": "bob", "payload_base64": "/wA=", "content_type": "x/y", "headers": {"a": "b"}}"#)
+                .unwrap();
+        let (headers, payload) = decode_content(&outgoing.content).unwrap();
+        assert_eq!((outgoing.describe().as_str(), &payload[..]), ("bob", &[255, 0][..]));
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(headers, [pair("content-type", "x/y"), pair("a", "b")]);
-        let outgoing = sending(r#"{"to": "bob", "text": "grüße"}"#).unwrap();
+        let outgoing = sending(r#"{"to": "bob", "payload": "grüße"}"#).unwrap();
         assert_eq!(decode_content(&outgoing.content).unwrap(), (Vec::new(), Bytes::from("grüße")));
-        for bad in [
+        for error in [
             r#"{"to": "bob"}"#,
-            r#"{"to": "bob", "text": "x", "base64": "eA=="}"#,
-            r#"{"to": "bob", "base64": "?"}"#,
-            r#"{"to": "no name", "text": "x"}"#,
-            r#"{"to": "bob", "text": 1}"#,
-            r#"{"to": "bob", "text": "x", "more": 1}"#,
+            r#"{"to": "bob", "payload": "x", "payload_base64": "eA=="}"#,
+            r#"{"to": "bob", "payload_base64": "?"}"#,
+            r#"{"to": "no name", "payload": "x"}"#,
+            r#"{"to": "bob", "payload": 1}"#,
+            r#"{"to": "bob", "payload": "x", "more": 1}"#,
         ] {
-            assert_eq!(sending(bad).unwrap_err().status, 400, "{bad}");
+            assert_eq!(sending(error).unwrap_err().status, 400, "{error}");
         }
-        let large =
-            format!(r#"{{"to": "bob", "text": "x", "headers": {{"a": "{}"}}}}"#, "b".repeat(limits::HEADERS_BYTES_MAX));
+        let large = format!(
+            r#"{{"to": "bob", "payload": "x", "headers": {{"a": "{}"}}}}"#,
+            "b".repeat(limits::HEADERS_BYTES_MAX)
+        );
         assert_eq!(sending(&large).unwrap_err().code.as_ref(), "too_large");
     }
 
     #[test]
-    fn a_destination_is_a_client_several_a_channel_or_everybody() {
+    fn destination_is_a_client_a_list_a_topic_or_broadcast() {
         for (to, described) in [
             (r#""bob""#, "bob"),
             (r#"["bob", "carol"]"#, "2 clients"),
-            (r#"{"channel": "orders.new"}"#, "channel orders.new"),
-            (r#"{"all": "clients"}"#, "everybody"),
+            (r#"{"topic": "orders.new"}"#, "topic orders.new"),
+            (r#"{"all": "clients"}"#, "broadcast"),
         ] {
-            let outgoing = sending(&format!(r#"{{"to": {to}, "text": "x"}}"#)).unwrap();
+            let outgoing = sending(&format!(r#"{{"to": {to}, "payload": "x"}}"#)).unwrap();
             assert_eq!(outgoing.describe(), described);
         }
-        for bad in [r#"[]"#, r#"["no name"]"#, r#"{"channel": "a..b"}"#, r#"{"all": "servers"}"#, r#"{}"#, "7"] {
-            assert_eq!(sending(&format!(r#"{{"to": {bad}, "text": "x"}}"#)).unwrap_err().status, 400, "{bad}");
+        for error in [r#"[]"#, r#"["no name"]"#, r#"{"topic": "a..b"}"#, r#"{"all": "servers"}"#, r#"{}"#, "7"] {
+            assert_eq!(sending(&format!(r#"{{"to": {error}, "payload": "x"}}"#)).unwrap_err().status, 400, "{error}");
         }
         let many = vec![r#""a""#; limits::RECIPIENTS_MAX + 1].join(",");
-        assert!(sending(&format!(r#"{{"to": [{many}], "text": "x"}}"#)).is_err());
+        assert!(sending(&format!(r#"{{"to": [{many}], "payload": "x"}}"#)).is_err());
     }
 }

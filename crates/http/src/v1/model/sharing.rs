@@ -1,4 +1,4 @@
-//! Who messages go to, channels, and delivered receipts.
+//! Destinations, topics and delivery receipts.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,20 +6,20 @@ use utoipa::ToSchema;
 use super::super::problem::Problem;
 use super::name;
 use restante_proto::limits;
-use restante_proto::sharing::{self, Recipients, is_channel};
+use restante_proto::sharing::{self, Recipients, is_topic};
 
-/// Who a message goes to: a client, several clients (all of them or none), the members of a channel, or everybody.
+/// Where a message goes: a client, a list of clients, a topic, or all clients.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum Destination {
     /// One client.
     Client(ClientName),
-    /// Several clients: all of them get it or none. Who is named twice gets it once.
+    /// Several clients. Either all receive the message or none does. Duplicates are ignored.
     Clients(ClientNames),
-    /// Everybody who is a member of a channel, or has subscribed to a pattern that its name fits.
-    Channel(ToChannel),
-    /// Every registered client, the sender with them.
-    Everybody(ToEverybody),
+    /// The topic's direct subscribers, and clients with a matching filter.
+    Topic(ToTopic),
+    /// Every registered client, including the sender.
+    Broadcast(ToAll),
 }
 
 /// A client's name.
@@ -27,66 +27,66 @@ pub enum Destination {
 #[schema(value_type = String, min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "bob")]
 pub struct ClientName(String);
 
-/// Names of clients.
+/// A list of client names.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[schema(value_type = Vec<ClientName>, min_items = 1, max_items = 64)]
 pub struct ClientNames(Vec<String>);
 
-/// Everybody who gets what is sent to a channel.
+/// A topic as a destination.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ToChannel {
-    /// The channel's name.
+pub struct ToTopic {
+    /// The topic's name.
     #[schema(
         min_length = 1,
         max_length = 64,
         pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+)*$",
         example = "orders.new"
     )]
-    channel: String,
+    topic: String,
 }
 
-/// Every registered client.
+/// A broadcast.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ToEverybody {
-    /// All of what.
+pub struct ToAll {
+    /// The scope of the broadcast.
     all: All,
 }
 
-/// All of what a message goes to.
+/// The scope of a broadcast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum All {
-    /// All clients.
+    /// All registered clients.
     Clients,
 }
 
 impl Destination {
-    /// The recipients.
+    /// Validates the destination.
     pub fn recipients(&self) -> Result<Recipients, Problem> {
         let recipients = match self {
             Self::Client(client) => Recipients::Client(name("to", &client.0)?),
             Self::Clients(clients) => {
                 Recipients::Clients(clients.0.iter().map(|client| name("to", client)).collect::<Result<_, _>>()?)
             }
-            Self::Channel(to) if is_channel(&to.channel) => Recipients::Channel(name("channel", &to.channel)?),
-            Self::Channel(_) => return Err(Problem::invalid("`channel` is no channel's name")),
-            Self::Everybody(_) => Recipients::Everybody,
+            Self::Topic(to) if is_topic(&to.topic) => Recipients::Topic(name("topic", &to.topic)?),
+            Self::Topic(_) => return Err(Problem::invalid("`topic` is not a valid topic name")),
+            Self::Broadcast(_) => Recipients::Broadcast,
         };
-        if recipients.is_allowed() {
+        if recipients.is_valid() {
             Ok(recipients)
         } else {
-            Err(Problem::invalid(format!("`to` names 1 to {} clients", limits::RECIPIENTS_MAX)))
+            Err(Problem::invalid(format!("`to` must list 1 to {} clients", limits::RECIPIENTS_MAX)))
         }
     }
 }
 
-/// A channel to be made.
+/// A request to create a topic.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ChannelMaking {
-    /// Its name: parts with `.` between them.
+pub struct CreateTopicRequest {
+    /// The topic's name: levels separated by `.`.
     #[schema(
         min_length = 1,
         max_length = 64,
@@ -96,113 +96,113 @@ pub struct ChannelMaking {
     pub name: String,
 }
 
-/// A channel that there is now.
+/// The result of creating a topic.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct MadeChannel {
-    /// Its name.
+pub struct CreateTopicResponse {
+    /// The topic's name.
     pub name: String,
-    /// Whether it was not there before.
+    /// False if the topic already existed.
     pub created: bool,
 }
 
-/// A channel.
+/// A topic.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Channel {
-    /// Its name.
+pub struct Topic {
+    /// The topic's name.
     pub name: String,
-    /// How many have joined it. Those who subscribe to a pattern are not counted.
-    pub members: u64,
+    /// Number of direct subscribers, not counting filters.
+    pub subscribers: u64,
 }
 
-/// Channels, names ascending.
+/// A page of topics.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Channels {
-    /// Some of them.
-    pub channels: Vec<Channel>,
-    /// Whether there are more after the last one.
+pub struct Topics {
+    /// The topics, in name order.
+    pub topics: Vec<Topic>,
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// Somebody who has joined a channel.
+/// A direct subscriber of a topic.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Member {
+pub struct Subscriber {
     /// The client's name.
     pub client: String,
-    /// Its registration.
+    /// The client's registration id.
     pub registration: u64,
 }
 
-/// Members of a channel, registrations ascending.
+/// A page of a topic's subscribers.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Members {
-    /// Some of them.
-    pub members: Vec<Member>,
-    /// Whether there are more after the last one.
+pub struct Subscribers {
+    /// The subscribers, in registration order.
+    pub subscribers: Vec<Subscriber>,
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// What a client gets besides what is sent to itself.
+/// A client's subscriptions.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Enlisted {
-    /// The channels that it has joined, names ascending.
-    pub channels: Vec<String>,
-    /// The patterns of channels' names that it has subscribed to.
-    pub patterns: Vec<String>,
+pub struct Subscriptions {
+    /// The topics it subscribes to directly, in name order.
+    pub topics: Vec<String>,
+    /// The filters it subscribes to.
+    pub filters: Vec<String>,
 }
 
-/// What became of a message at its recipients.
+/// What happened to the copies of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Fate {
-    /// How many acknowledged it.
-    pub acknowledged: u32,
-    /// How many had it expire before.
+pub struct DeliveryOutcome {
+    /// Copies that were acked.
+    pub acked: u32,
+    /// Copies whose TTL expired.
     pub expired: u32,
-    /// How many had their registration end before.
+    /// Copies discarded because the recipient was deregistered.
     pub ended: u32,
-    /// In how many inboxes it made room for a later one, since they drop their oldest.
+    /// Copies dropped by a full `drop-oldest` inbox.
     pub dropped: u32,
-    /// Whether every copy was acknowledged.
+    /// Whether every copy was acked.
     pub delivered: bool,
 }
 
-impl From<sharing::Fate> for Fate {
-    fn from(fate: sharing::Fate) -> Self {
-        let sharing::Fate { acknowledged, ended, expired, dropped } = fate;
-        Self { acknowledged, expired, ended, dropped, delivered: fate.is_delivered() }
+impl From<sharing::DeliveryOutcome> for DeliveryOutcome {
+    fn from(outcome: sharing::DeliveryOutcome) -> Self {
+        let sharing::DeliveryOutcome { acked, ended, expired, dropped } = outcome;
+        Self { acked, expired, ended, dropped, delivered: outcome.is_delivered() }
     }
 }
 
-/// A delivered receipt.
+/// A delivery receipt held by a producer.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DeliveredReceipt {
-    /// Its place among all of the stream's, counted from 1.
+pub struct CollectedReceipt {
+    /// The receipt's index among the producer's receipts, from 1. Pass it as `collected`.
+    pub index: u64,
+    /// The sequence of the message.
     pub sequence: u64,
-    /// The number of the send.
-    pub number: u64,
-    /// What became of it.
-    pub fate: Fate,
+    /// What happened to the message.
+    pub outcome: DeliveryOutcome,
 }
 
-/// Delivered receipts of a stream, in the order in which they came.
+/// A producer's delivery receipts.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DeliveredReceipts {
-    /// Those that are not collected yet.
-    pub receipts: Vec<DeliveredReceipt>,
+pub struct CollectedReceipts {
+    /// The receipts not yet collected, in index order.
+    pub receipts: Vec<CollectedReceipt>,
 }
 
-/// A delivered receipt that came as a message.
+/// A delivery receipt that arrived in the sender's inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Notice {
-    /// The stream of the send.
-    pub stream: u64,
-    /// Its number.
-    pub number: u64,
-    /// What became of it.
-    pub fate: Fate,
+pub struct DeliveryReceipt {
+    /// The producer that sent the message.
+    pub producer: u64,
+    /// The sequence of the message.
+    pub sequence: u64,
+    /// What happened to the message.
+    pub outcome: DeliveryOutcome,
 }
 
-impl From<sharing::Notice> for Notice {
-    fn from(notice: sharing::Notice) -> Self {
-        Self { stream: notice.stream.0, number: notice.number.0, fate: notice.fate.into() }
+impl From<sharing::DeliveryReceipt> for DeliveryReceipt {
+    fn from(receipt: sharing::DeliveryReceipt) -> Self {
+        Self { producer: receipt.producer.0, sequence: receipt.sequence.0, outcome: receipt.outcome.into() }
     }
 }

@@ -1,5 +1,5 @@
-//! Random work with crashes at random moments: what was acknowledged is there, in order, and nothing that was not
-//! queued.
+//! Runs random operations with random crashes. Recovery must yield a prefix of the operations that includes every acked
+//! one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,22 +9,22 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::MetaKey;
-use crate::testing::{Dice, FaultDisk, Knobs};
+use crate::testing::{FaultDisk, Faults, SplitMix64};
 
 const SEGMENT: u64 = 8 << 10;
 
 #[derive(Debug, Clone)]
 enum Op {
-    Append(Vec<LogEntry>),
-    KeepBelow(u64),
-    DropBelow(u64),
+    Append(Vec<WalEntry>),
+    Truncate(u64),
+    PurgeBelow(u64),
     Put(MetaKey, Bytes),
 }
 
-/// What a log is to contain.
+/// The expected contents of the WAL.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
-    entries: BTreeMap<u64, LogEntry>,
+    entries: BTreeMap<u64, WalEntry>,
     floor: u64,
     meta: BTreeMap<u8, Bytes>,
 }
@@ -33,8 +33,8 @@ impl Model {
     fn apply(&mut self, op: &Op) {
         match op {
             Op::Append(entries) => self.entries.extend(entries.iter().map(|entry| (entry.index, entry.clone()))),
-            Op::KeepBelow(next) => drop(self.entries.split_off(next)),
-            Op::DropBelow(floor) => {
+            Op::Truncate(next) => drop(self.entries.split_off(next)),
+            Op::PurgeBelow(floor) => {
                 self.floor = self.floor.max(*floor);
                 self.entries = self.entries.split_off(&self.floor);
             }
@@ -46,7 +46,7 @@ impl Model {
         self.entries.last_key_value().map_or(self.floor, |(last, _)| last + 1)
     }
 
-    async fn of(log: &Log) -> Result<Self, String> {
+    async fn of(log: &Wal) -> Result<Self, String> {
         let entries = all(log).await.map_err(|error| error.to_string())?;
         let meta = [MetaKey::Vote, MetaKey::Purged];
         Ok(Self {
@@ -57,12 +57,12 @@ impl Model {
     }
 }
 
-/// What has been queued since the last start, and how much of it was acknowledged.
+/// The operations queued since the last restart, and how many were acked.
 #[derive(Default)]
 struct History {
     before: Model,
     ops: Vec<Op>,
-    acknowledged: Arc<Mutex<usize>>,
+    acked: Arc<Mutex<usize>>,
     committed: u64,
 }
 
@@ -72,20 +72,20 @@ impl History {
         self.ops.len()
     }
 
-    /// Finds the prefix of what was queued that `found` is.
+    /// Checks that `found` equals the model after some prefix that includes every acked operation.
     fn check(&mut self, found: Model, committed: Option<Bytes>) -> Result<(), String> {
-        let acknowledged = *self.acknowledged.lock();
+        let acked = *self.acked.lock();
         let mut model = self.before.clone();
-        for op in &self.ops[..acknowledged] {
+        for op in &self.ops[..acked] {
             model.apply(op);
         }
-        let mut rest: VecDeque<&Op> = self.ops[acknowledged..].iter().collect();
+        let mut rest: VecDeque<&Op> = self.ops[acked..].iter().collect();
         while model != found {
             match rest.pop_front() {
                 Some(op) => model.apply(op),
                 None => {
                     return Err(format!(
-                        "of {} operations {acknowledged} were acknowledged, and found was {:?} with floor {}",
+                        "{} operations, {acked} acked; recovered entries {:?} with floor {} match no prefix",
                         self.ops.len(),
                         found.entries.keys().collect::<Vec<_>>(),
                         found.floor,
@@ -100,16 +100,16 @@ impl History {
             }
         }
         (self.before, self.ops) = (found, Vec::new());
-        *self.acknowledged.lock() = 0;
+        *self.acked.lock() = 0;
         Ok(())
     }
 }
 
-/// One life of a process: opens the log, checks it, works until something fails or it has done enough.
-async fn live(disk: &FaultDisk, dice: &mut Dice, history: &mut History) -> Result<(), String> {
+/// Simulates one process: opens and checks the WAL, then runs random operations until done or crashed.
+async fn run_process(disk: &FaultDisk, rng: &mut SplitMix64, history: &mut History) -> Result<(), String> {
     let log = match open(disk, SEGMENT).await {
         Ok(log) => log,
-        Err(LogError::Io(_)) if disk.is_dead() => return Ok(()),
+        Err(WalError::Io(_)) if disk.is_dead() => return Ok(()),
         Err(error) => return Err(error.to_string()),
     };
     match Model::of(&log).await {
@@ -118,8 +118,8 @@ async fn live(disk: &FaultDisk, dice: &mut Dice, history: &mut History) -> Resul
         Err(error) => return Err(error),
     }
     let mut model = history.before.clone();
-    for _ in 0..dice.below(60) {
-        let ok = step(&log, dice, history, &mut model).await?;
+    for _ in 0..rng.below(60) {
+        let ok = step(&log, rng, history, &mut model).await?;
         if !ok {
             break;
         }
@@ -127,31 +127,31 @@ async fn live(disk: &FaultDisk, dice: &mut Dice, history: &mut History) -> Resul
     Ok(())
 }
 
-/// One random operation. `false`: the disk is dead.
-async fn step(log: &Log, dice: &mut Dice, history: &mut History, model: &mut Model) -> Result<bool, String> {
+/// Runs one random operation. Returns `false` if the process has crashed.
+async fn step(log: &Wal, rng: &mut SplitMix64, history: &mut History, model: &mut Model) -> Result<bool, String> {
     let next = model.next();
-    let op = match dice.below(20) {
+    let op = match rng.below(20) {
         0..10 => {
-            let size = [0, 40, 400, 3000][dice.below(4) as usize] + if dice.below(60) == 0 { 12_000 } else { 0 };
-            let stamp = dice.next().to_le_bytes().to_vec();
-            let entries = (next..=next + dice.below(4)).map(|index| {
+            let size = [0, 40, 400, 3000][rng.below(4) as usize] + if rng.below(60) == 0 { 12_000 } else { 0 };
+            let stamp = rng.next().to_le_bytes().to_vec();
+            let entries = (next..=next + rng.below(4)).map(|index| {
                 let mut entry = entry(index, size);
                 entry.head = stamp.clone().into();
                 entry
             });
             Op::Append(entries.collect())
         }
-        10 if !model.entries.is_empty() => Op::KeepBelow(next - dice.below(model.entries.len().min(6) as u64 + 1)),
-        11 if !model.entries.is_empty() => Op::DropBelow((next - dice.below(model.entries.len() as u64 + 1)).max(1)),
-        12 if dice.below(8) == 0 => Op::DropBelow(next + 1 + dice.below(5)),
-        13 | 14 => Op::Put(MetaKey::Vote, dice.next().to_le_bytes().to_vec().into()),
-        15 => Op::Put(MetaKey::Purged, vec![7; dice.below(700) as usize].into()),
+        10 if !model.entries.is_empty() => Op::Truncate(next - rng.below(model.entries.len().min(6) as u64 + 1)),
+        11 if !model.entries.is_empty() => Op::PurgeBelow((next - rng.below(model.entries.len() as u64 + 1)).max(1)),
+        12 if rng.below(8) == 0 => Op::PurgeBelow(next + 1 + rng.below(5)),
+        13 | 14 => Op::Put(MetaKey::Vote, rng.next().to_le_bytes().to_vec().into()),
+        15 => Op::Put(MetaKey::Purged, vec![7; rng.below(700) as usize].into()),
         16 => {
             history.committed += 1;
             return Ok(log.put_lazy(MetaKey::Committed, history.committed.to_le_bytes().to_vec().into()).is_ok());
         }
         17 => {
-            // Everything can be read at once, durable or not, from memory or disk.
+            // Every entry is readable immediately, whether or not it is durable.
             return match log.read(0..u64::MAX, u64::MAX).await {
                 Ok(found) if found.iter().eq(model.entries.values()) => Ok(true),
                 Ok(found) => Err(format!("read {} entries of {}", found.len(), model.entries.len())),
@@ -163,69 +163,74 @@ async fn step(log: &Log, dice: &mut Dice, history: &mut History, model: &mut Mod
             return Ok(true);
         }
     };
-    let place = history.queued(op.clone());
+    let position = history.queued(op.clone());
     model.apply(&op);
-    let acknowledged = history.acknowledged.clone();
+    let acked = history.acked.clone();
     let done = match op {
         Op::Append(entries) => {
             log.append(
                 entries,
                 Box::new(move |result| {
                     if result.is_ok() {
-                        let mut acknowledged = acknowledged.lock();
-                        assert!(*acknowledged < place, "{place} is acknowledged after {acknowledged}");
-                        *acknowledged = place;
+                        let mut acked = acked.lock();
+                        assert!(*acked < position, "{position} is acknowledged after {acked}");
+                        *acked = position;
                     }
                 }),
             );
             return Ok(log.poisoned().is_none());
         }
-        Op::KeepBelow(next) => log.truncate_after(next.checked_sub(1)).await,
-        Op::DropBelow(floor) => log.purge(floor - 1).await,
+        Op::Truncate(next) => log.truncate_after(next.checked_sub(1)).await,
+        Op::PurgeBelow(floor) => log.purge(floor - 1).await,
         Op::Put(key, value) => log.put(key, value).await,
     };
     if done.is_ok() {
-        *acknowledged.lock() = place;
+        *acked.lock() = position;
     }
     Ok(done.is_ok())
 }
 
-/// Lives and dies `lives` times.
-fn lives(seed: u64, lives: u64, knobs: &Knobs) -> Result<(), String> {
+/// Runs `restarts` processes in turn on one disk.
+fn run_with_restarts(seed: u64, restarts: u64, faults: &Faults) -> Result<(), String> {
     TestRuntime::install(seed);
-    let mut dice = Dice(seed ^ 0xabcd);
+    let mut rng = SplitMix64(seed ^ 0xabcd);
     let mut disk = FaultDisk::new();
-    disk.knobs(|there| *there = knobs.clone());
+    disk.faults(|current| *current = faults.clone());
     let mut history = History::default();
-    for life in 0..lives {
-        if dice.below(5) > 0 {
-            let scale = 3 + dice.below(6);
-            let after = dice.below(1 << scale);
-            disk.knobs(|knobs| knobs.dies_after = Some(after));
+    for life in 0..restarts {
+        if rng.below(5) > 0 {
+            let scale = 3 + rng.below(6);
+            let after = rng.below(1 << scale);
+            disk.faults(|faults| faults.crash_after = Some(after));
         }
-        run(live(&disk, &mut dice, &mut history)).map_err(|error| format!("seed {seed}, life {life}: {error}"))?;
-        disk = if dice.below(4) == 0 { disk.kill() } else { disk.crash(&mut dice) };
+        run(run_process(&disk, &mut rng, &mut history))
+            .map_err(|error| format!("seed {seed}, life {life}: {error}"))?;
+        disk = if rng.below(4) == 0 { disk.kill() } else { disk.crash(&mut rng) };
     }
     Ok(())
 }
 
 #[test]
-fn whatever_dies_what_was_acknowledged_is_there_and_nothing_else() {
-    // 256: a spare segment whose torn batch was cut, and the process killed before it had synced that.
+fn acked_writes_survive_random_crashes() {
+    // Seed 256 kills the process after zeroing a spare's torn batch and before the sync.
     for seed in (0..100).chain([256]) {
-        lives(seed, 60, &Knobs::default()).unwrap();
+        run_with_restarts(seed, 60, &Faults::default()).unwrap();
     }
 }
 
 #[test]
-fn without_the_syncs_that_would_be_noticed() {
-    let caught = |knobs: Knobs| (0..20).filter(|&seed| lives(seed, 60, &knobs).is_err()).count();
-    assert_eq!(caught(Knobs { no_sync: true, ..Knobs::default() }), 20, "of 20 seeds without the sync of files");
-    assert_eq!(caught(Knobs { no_directory_sync: true, ..Knobs::default() }), 20, "of 20 without directories'");
+fn missing_syncs_are_detected() {
+    let caught = |faults: Faults| (0..20).filter(|&seed| run_with_restarts(seed, 60, &faults).is_err()).count();
+    assert_eq!(caught(Faults { no_sync: true, ..Faults::default() }), 20, "seeds that detect missing file syncs");
+    assert_eq!(
+        caught(Faults { no_directory_sync: true, ..Faults::default() }),
+        20,
+        "seeds that detect missing directory syncs"
+    );
 }
 
 #[test]
-fn what_an_earlier_life_wrote_is_in_use_until_it_is_cleaned() {
+fn bytes_in_use_includes_earlier_runs() {
     TestRuntime::install(5);
     let disk = FaultDisk::new();
     run(async {

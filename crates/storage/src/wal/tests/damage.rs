@@ -1,4 +1,4 @@
-//! What happened to the files while nobody looked.
+//! Tests that corrupted and missing WAL files are detected.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use bytes::Bytes;
 use super::*;
 use crate::testing::FaultDisk;
 use crate::wal::batch::SECTOR;
-use crate::{LogPlace, MetaKey, salvage};
+use crate::{MetaKey, ScrubCursor, salvage};
 use restante_runtime as runtime;
 
 const SEGMENT: u64 = 8 << 10;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A log of several segments, and what it contains.
-fn sample() -> (Files, Vec<LogEntry>) {
+/// Returns the files and entries of a WAL with several segments.
+fn sample() -> (Files, Vec<WalEntry>) {
     TestRuntime::install(5);
     let disk = FaultDisk::new();
     let entries = run(async {
@@ -24,21 +24,21 @@ fn sample() -> (Files, Vec<LogEntry>) {
         for index in 1..=14 {
             append(&log, vec![entry(index, [10, 700, 2500][index as usize % 3])]).await.unwrap();
         }
-        // Lets the maker of segments finish.
+        // Let the allocator finish.
         runtime::sleep(std::time::Duration::from_millis(10)).await;
         all(&log).await.unwrap()
     });
     (disk.kill().files(), entries)
 }
 
-fn reopen(files: &Files) -> Result<(Vec<LogEntry>, Option<Bytes>), LogError> {
+fn reopen(files: &Files) -> Result<(Vec<WalEntry>, Option<Bytes>), WalError> {
     run(async {
         let log = open(&FaultDisk::with(files), SEGMENT).await?;
         Ok((all(&log).await?, log.get(MetaKey::Vote)))
     })
 }
 
-/// The segments among them.
+/// Returns the names of the segment files.
 fn segments(files: &Files) -> Vec<String> {
     files.keys().filter(|name| name.ends_with(".seg")).cloned().collect()
 }
@@ -48,7 +48,7 @@ fn written(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn every_flipped_bit_is_damage_or_does_no_harm() {
+fn bit_flips_are_detected_or_harmless() {
     let (files, entries) = sample();
     assert!(files.len() >= 4, "{:?}", files.keys());
     let (mut damaged, mut harmless) = (0, 0);
@@ -57,16 +57,16 @@ fn every_flipped_bit_is_damage_or_does_no_harm() {
             let mut files = files.clone();
             files.get_mut(name).unwrap()[at] ^= 1 << (at % 8);
             match reopen(&files) {
-                // The rest of the header's sector, and what no batch has reached, mean nothing.
+                // Flips in the header's padding and after the last batch are harmless.
                 Ok(found) => {
                     assert_eq!((found.0, found.1.as_deref()), (entries.clone(), Some(&b"for b"[..])), "{name} {at}");
                     assert!(name.ends_with(".seg"), "{name} {at} was not noticed");
                     assert!((44..SECTOR).contains(&at) || at >= written(bytes), "{name} {at} was not noticed");
                     harmless += 1;
                 }
-                Err(LogError::Damaged { .. }) => damaged += 1,
-                Err(LogError::NewerFormat { .. }) => panic!("{name} {at}: a flipped bit is no version"),
-                Err(LogError::Io(error)) => panic!("{name} {at}: {error}"),
+                Err(WalError::Damaged { .. }) => damaged += 1,
+                Err(WalError::NewerFormat { .. }) => panic!("{name} {at}: a flipped bit is no version"),
+                Err(WalError::Io(error)) => panic!("{name} {at}: {error}"),
             }
         }
     }
@@ -74,7 +74,7 @@ fn every_flipped_bit_is_damage_or_does_no_harm() {
 }
 
 #[test]
-fn of_a_damaged_log_all_before_the_damage_is_had_and_all_behind_it_if_the_state_has_the_rest() {
+fn salvage_recovers_entries_around_damage() {
     let (files, entries) = sample();
     let (mut lost, mut first, mut last) = (0, 0, 0);
     for name in segments(&files) {
@@ -84,7 +84,7 @@ fn of_a_damaged_log_all_before_the_damage_is_had_and_all_behind_it_if_the_state_
             let disk = FaultDisk::with(&files);
             let before = salvage(&disk, 0, 1).unwrap();
             assert_eq!(before, entries[..before.len()], "{name} {at}");
-            // One batch is lost, and none has more than one entry.
+            // One batch is lost, and each has at most one entry.
             let behind = (before.len() + 1).min(entries.len());
             assert_eq!(salvage(&disk, 0, behind as u64 + 1).unwrap(), entries[behind..], "{name} {at}");
             lost += usize::from(before.len() < entries.len());
@@ -93,7 +93,7 @@ fn of_a_damaged_log_all_before_the_damage_is_had_and_all_behind_it_if_the_state_
         }
     }
     assert!(lost > 100 && first > 0 && last > 0, "{lost} lost one, {first} the first, {last} the last");
-    // Where the log's end or beginning is lost, it is the same.
+    // Salvage also returns a prefix when a whole file is missing.
     for name in files.keys() {
         let mut files = files.clone();
         files.remove(name);
@@ -103,7 +103,7 @@ fn of_a_damaged_log_all_before_the_damage_is_had_and_all_behind_it_if_the_state_
 }
 
 #[test]
-fn what_was_cut_off_is_not_salvaged() {
+fn truncated_entries_are_not_salvaged() {
     TestRuntime::install(5);
     let disk = FaultDisk::new();
     let entries = run(async {
@@ -122,20 +122,20 @@ fn what_was_cut_off_is_not_salvaged() {
 }
 
 #[test]
-fn a_wiped_sector_is_damage_as_long_as_something_valid_follows() {
+fn zeroed_sector_before_valid_data_is_damage() {
     let (files, entries) = sample();
     let of_segments: Files =
         files.iter().filter(|(name, _)| name.ends_with(".seg")).map(|(n, b)| (n.clone(), b.clone())).collect();
     let last = of_segments.iter().rposition(|(_, bytes)| written(bytes) > SECTOR).unwrap();
-    for (place, (name, bytes)) in of_segments.iter().enumerate() {
+    for (position, (name, bytes)) in of_segments.iter().enumerate() {
         for sector in 0..written(bytes) / SECTOR {
             let mut files = files.clone();
             files.get_mut(name).unwrap()[sector * SECTOR..][..SECTOR].fill(0);
             match reopen(&files) {
-                Err(LogError::Damaged { .. }) => {}
-                // The last batch looks as if it had never been written completely: that is beyond what can be told.
+                Err(WalError::Damaged { .. }) => {}
+                // A zeroed sector in the last batch is indistinguishable from a torn write.
                 Ok((found, _)) => {
-                    assert!(place == last && found.len() == entries.len() - 1, "{name} {sector}");
+                    assert!(position == last && found.len() == entries.len() - 1, "{name} {sector}");
                     assert_eq!(found, entries[..found.len()]);
                 }
                 Err(error) => panic!("{error}"),
@@ -152,7 +152,7 @@ fn a_missing_or_short_segment_is_damage() {
         files.remove(name);
         let found = reopen(&files);
         assert!(
-            matches!(found, Err(LogError::Damaged { .. })),
+            matches!(found, Err(WalError::Damaged { .. })),
             "without {name}: {found:?} {:?}",
             files.get("log/newest")
         );
@@ -162,37 +162,37 @@ fn a_missing_or_short_segment_is_damage() {
             let mut files = files.clone();
             files.get_mut(name).unwrap().truncate(length);
             let cut = length < bytes.len();
-            assert_eq!(matches!(reopen(&files), Err(LogError::Damaged { .. })), cut, "{name} with {length} bytes");
+            assert_eq!(matches!(reopen(&files), Err(WalError::Damaged { .. })), cut, "{name} with {length} bytes");
         }
         for garbage in [vec![0; bytes.len()], vec![0xa5; bytes.len()], bytes.iter().rev().copied().collect()] {
             let mut files = files.clone();
             files.insert(name.clone(), garbage);
-            assert!(matches!(reopen(&files), Err(LogError::Damaged { .. })), "{name} with other content");
+            assert!(matches!(reopen(&files), Err(WalError::Damaged { .. })), "{name} with other content");
         }
     }
 }
 
 #[test]
-fn a_log_that_lost_its_end_is_told_from_a_shorter_one() {
+fn missing_last_segments_are_detected() {
     let (files, _) = sample();
     let names = segments(&files);
     for kept in 0..names.len() {
         let mut files = files.clone();
         files.retain(|name, _| !names[kept..].contains(name));
-        assert!(matches!(reopen(&files), Err(LogError::Damaged { .. })), "with {kept} segments");
-        // Not even together with the note.
+        assert!(matches!(reopen(&files), Err(WalError::Damaged { .. })), "with {kept} segments");
+        // The loss is detected even if the marker is lost too.
         files.retain(|name, _| name.ends_with(".seg"));
-        assert!(kept == 0 || matches!(reopen(&files), Err(LogError::Damaged { .. })), "with {kept} segments, no note");
+        assert!(kept == 0 || matches!(reopen(&files), Err(WalError::Damaged { .. })), "with {kept} segments, no note");
     }
 }
 
-/// Also of a process that died in the middle of going on to another segment.
+/// Includes crashes in the middle of rolling to a new segment.
 #[test]
-fn whichever_file_is_lost_after_a_death_at_any_moment_is_missed() {
-    for (seed, dies_after) in (0..12).flat_map(|seed| (0..110).map(move |after| (seed, after))) {
+fn any_file_lost_after_a_crash_is_detected() {
+    for (seed, crash_after) in (0..12).flat_map(|seed| (0..110).map(move |after| (seed, after))) {
         TestRuntime::install(seed);
         let disk = FaultDisk::new();
-        disk.knobs(|knobs| knobs.dies_after = Some(dies_after));
+        disk.faults(|faults| faults.crash_after = Some(crash_after));
         let (mut voted, mut durable) = (false, 0);
         run(async {
             let Ok(log) = open(&disk, SEGMENT).await else { return };
@@ -209,41 +209,41 @@ fn whichever_file_is_lost_after_a_death_at_any_moment_is_missed() {
             let mut left = files.clone();
             left.remove(name);
             match reopen(&left) {
-                Err(LogError::Damaged { .. }) => {}
+                Err(WalError::Damaged { .. }) => {}
                 Ok((entries, vote)) => {
                     let forgotten = entries.len() < durable || (voted && vote.is_none());
-                    assert!(!forgotten, "seed {seed}, dead after {dies_after}, without {name}: nobody noticed");
+                    assert!(!forgotten, "seed {seed}, crash after {crash_after}: the loss of {name} was not detected");
                 }
-                Err(other) => panic!("seed {seed}, dead after {dies_after}, without {name}: {other}"),
+                Err(other) => panic!("seed {seed}, dead after {crash_after}, without {name}: {other}"),
             }
         }
     }
 }
 
 #[test]
-fn a_newer_note_is_told_as_that_and_an_older_one_as_damage() {
+fn stale_marker_is_damage_and_newer_format_is_reported() {
     let (files, _) = sample();
     let disk = FaultDisk::with(&files);
-    let note = crate::wal::newest::Note { newest: 1, current: 1 };
-    crate::wal::newest::write(&disk, note).unwrap();
+    let marker = crate::wal::newest::NewestMarker { newest: 1, current: 1 };
+    crate::wal::newest::write(&disk, marker).unwrap();
     let error = reopen(&disk.files()).unwrap_err();
-    assert!(matches!(error, LogError::Damaged { .. }), "{error}");
-    let kind = crate::small_file::Kind { magic: *b"RSTNEWS\n", format: 2 };
+    assert!(matches!(error, WalError::Damaged { .. }), "{error}");
+    let kind = crate::small_file::FileKind { magic: *b"RSTNEWS\n", format: 2 };
     crate::small_file::write(&disk, "log", "log/newest", kind, b"later").unwrap();
-    assert!(matches!(reopen(&disk.files()), Err(LogError::NewerFormat { found: 2, known: 1, .. })));
+    assert!(matches!(reopen(&disk.files()), Err(WalError::NewerFormat { on_read_error: 2, known: 1, .. })));
 }
 
-async fn scrub(log: &Log) -> io::Result<(u64, u32)> {
-    let (mut place, mut bytes, mut steps) = (Some(LogPlace::default()), 0, 0);
-    while let Some(from) = place {
+async fn scrub(log: &Wal) -> io::Result<(u64, u32)> {
+    let (mut position, mut bytes, mut steps) = (Some(ScrubCursor::default()), 0, 0);
+    while let Some(from) = position {
         let (next, read) = log.scrub(from, 1500).await?;
-        (place, bytes, steps) = (next, bytes + read, steps + 1);
+        (position, bytes, steps) = (next, bytes + read, steps + 1);
     }
     Ok((bytes, steps))
 }
 
 #[test]
-fn the_scrub_finds_every_flipped_bit_of_what_is_written_and_nothing_else() {
+fn scrub_detects_bit_flips_in_written_data_only() {
     let (files, entries) = sample();
     run(async {
         let disk = FaultDisk::with(&files);
@@ -263,7 +263,7 @@ fn the_scrub_finds_every_flipped_bit_of_what_is_written_and_nothing_else() {
                 file.write_at(at as u64, &content[at..=at]).unwrap();
             }
         }
-        // What was found was only told: the log goes on.
+        // Scrub findings do not poison the WAL.
         append(&log, vec![entry(entries.len() as u64 + 1, 10)]).await.unwrap();
         scrub(&log).await.unwrap();
         let newest = "log/newest".to_owned();
@@ -272,8 +272,8 @@ fn the_scrub_finds_every_flipped_bit_of_what_is_written_and_nothing_else() {
             assert_eq!(scrub(&log).await.unwrap_err().kind(), io::ErrorKind::InvalidData, "without {name}");
             restante_runtime::Disk::rename(&disk, "log/elsewhere", &name).unwrap();
         }
-        // While it is read, it may be purged.
-        let (next, _) = log.scrub(LogPlace::default(), 1500).await.unwrap();
+        // A purge in the middle of a scrub is not damage.
+        let (next, _) = log.scrub(ScrubCursor::default(), 1500).await.unwrap();
         log.purge(10).await.unwrap();
         log.scrub(next.unwrap(), 1500).await.unwrap();
         scrub(&log).await.unwrap();
@@ -281,19 +281,19 @@ fn the_scrub_finds_every_flipped_bit_of_what_is_written_and_nothing_else() {
 }
 
 #[test]
-fn a_newer_format_is_told_as_that() {
+fn newer_format_is_reported() {
     let (mut files, _) = sample();
     let bytes = files.values_mut().find(|bytes| bytes.len() > 512).unwrap();
     bytes[8..12].copy_from_slice(&9u32.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..40]);
     bytes[40..44].copy_from_slice(&crc.to_le_bytes());
     let error = reopen(&files).unwrap_err();
-    assert!(matches!(error, LogError::NewerFormat { found: 9, .. }));
+    assert!(matches!(error, WalError::NewerFormat { on_read_error: 9, .. }));
     assert!(error.to_string().contains("upgrade this server"), "{error}");
 }
 
 #[test]
-fn what_rots_while_the_log_is_open_is_told_when_it_is_read() {
+fn read_detects_corruption_while_open() {
     TestRuntime::install(5);
     let disk = FaultDisk::new();
     run(async {
@@ -304,15 +304,15 @@ fn what_rots_while_the_log_is_open_is_told_when_it_is_read() {
         let file =
             restante_runtime::Disk::open(&disk, "log/00000000000000000001.seg", restante_runtime::OpenMode::Existing);
         let file = file.unwrap();
-        // Behind the header of the first entry's body, which left the cache long ago.
+        // Corrupt the body of the first entry, which has been evicted from the cache.
         let mut byte = [0];
         file.read_at(1024 + 100, &mut byte).unwrap();
         file.write_at(1024 + 100, &[byte[0] ^ 4]).unwrap();
         let error = log.read(1..31, u64::MAX).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<LogError>());
-        assert!(matches!(inner, Some(LogError::Damaged { segment: 1, .. })), "{error}");
-        // It is not to be used any more: the server sets it aside.
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<WalError>());
+        assert!(matches!(inner, Some(WalError::Damaged { segment: 1, .. })), "{error}");
+        // Damage found by a read poisons the WAL.
         assert_eq!(log.poisoned().unwrap().kind(), io::ErrorKind::InvalidData);
         assert!(append(&log, vec![entry(31, 10)]).await.is_err());
     });

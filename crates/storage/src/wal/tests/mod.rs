@@ -1,4 +1,4 @@
-//! The log over a disk that misbehaves, and over a real one.
+//! WAL tests, on a fault-injecting disk and on a real one.
 
 mod crashes;
 mod damage;
@@ -12,11 +12,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{Log, LogEntry, LogError, LogSettings};
+use super::{Wal, WalEntry, WalError, WalSettings};
 use crate::testing::{FaultDisk, TestRuntime};
 
-fn settings(segment_bytes: u64) -> LogSettings {
-    LogSettings { segment_bytes, cache_bytes: 4096, shard: 0, reserve_bytes: 0 }
+fn settings(segment_bytes: u64) -> WalSettings {
+    WalSettings { segment_bytes, cache_bytes: 4096, shard: 0, reserve_bytes: 0 }
 }
 
 fn run<T>(future: impl Future<Output = T>) -> T {
@@ -24,21 +24,21 @@ fn run<T>(future: impl Future<Output = T>) -> T {
     runtime.unwrap().block_on(future)
 }
 
-async fn open(disk: &FaultDisk, segment_bytes: u64) -> Result<Log, LogError> {
-    Log::open(Arc::new(disk.clone()), settings(segment_bytes)).await
+async fn open(disk: &FaultDisk, segment_bytes: u64) -> Result<Wal, WalError> {
+    Wal::open(Arc::new(disk.clone()), settings(segment_bytes)).await
 }
 
-fn entry(index: u64, bytes: usize) -> LogEntry {
+fn entry(index: u64, bytes: usize) -> WalEntry {
     let body: Vec<u8> = (0..bytes).map(|i| (index as usize * 31 + i * 7) as u8).collect();
-    LogEntry { index, head: Bytes::from(index.to_le_bytes().to_vec()), body: body.into() }
+    WalEntry { index, head: Bytes::from(index.to_le_bytes().to_vec()), body: body.into() }
 }
 
-async fn append(log: &Log, entries: Vec<LogEntry>) -> io::Result<()> {
+async fn append(log: &Wal, entries: Vec<WalEntry>) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
     log.append(entries, Box::new(move |result| drop(sender.send(result))));
     receiver.await.unwrap()
 }
 
-async fn all(log: &Log) -> io::Result<Vec<LogEntry>> {
+async fn all(log: &Wal) -> io::Result<Vec<WalEntry>> {
     log.read(0..u64::MAX, u64::MAX).await
 }

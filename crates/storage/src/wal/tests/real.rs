@@ -1,4 +1,4 @@
-//! The log in a real directory, with real threads.
+//! WAL tests with a real directory and real threads.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use super::*;
 use crate::MetaKey;
 use restante_runtime::RealDisk;
 
-async fn open_real(path: &std::path::Path) -> Log {
+async fn open_real(path: &std::path::Path) -> Wal {
     let disk = Arc::new(RealDisk::new(path).unwrap());
-    Log::open(disk, settings(256 << 10)).await.unwrap()
+    Wal::open(disk, settings(256 << 10)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_writers_at_once_are_all_there_after_a_restart() {
+async fn concurrent_appends_survive_restart() {
     let directory = tempfile::tempdir().unwrap();
     let log = open_real(directory.path()).await;
     let mut waiting = Vec::new();
