@@ -3,8 +3,8 @@
 
     python3 examples/api/chat.py http://127.0.0.1:8080 http://127.0.0.1:8081
 
-It registers two clients, sends ten messages on a numbered stream, each of them twice (the second time as a program does that
-got no answer), reads them at another server, acknowledges them, and says what it has seen.
+Registers two clients and sends ten messages through a producer, each twice to imitate a retry after a lost response.
+Then reads the messages at another server, prints them and acks them.
 """
 
 import sys
@@ -16,47 +16,47 @@ import requests
 SERVERS = sys.argv[1:] or ["http://127.0.0.1:8080", "http://127.0.0.1:8081", "http://127.0.0.1:8082"]
 
 
-def ask(method, path, first=0, **arguments):
-    """Asks one server after the other until one answers. All that is asked here may be asked again."""
+def request(method, path, first=0, **arguments):
+    """Tries the servers in turn until one responds. Use only for requests that may be retried."""
     for attempt in range(60):
         base = SERVERS[(first + attempt) % len(SERVERS)]
         try:
-            answer = requests.request(method, f"{base}/v1{path}", timeout=30, **arguments)
+            response = requests.request(method, f"{base}/v1{path}", timeout=30, **arguments)
         except requests.ConnectionError:
             time.sleep(0.2)
             continue
-        # 503: nothing was done. 504: nobody knows, and asking again is safe.
-        if answer.status_code in (503, 504):
-            time.sleep(float(answer.headers.get("Retry-After", "0.2")))
+        # 503 means that nothing was done, and 504 that the outcome is unknown. Both can be retried.
+        if response.status_code in (503, 504):
+            time.sleep(float(response.headers.get("Retry-After", "0.2")))
             continue
-        if answer.status_code >= 400:
-            raise SystemExit(f"{method} {path}: {answer.json()['code']}: {answer.json()['detail']}")
-        return answer.json() if answer.content else None
-    raise SystemExit("no server answers")
+        if response.status_code >= 400:
+            raise SystemExit(f"{method} {path}: {response.json()['code']}: {response.json()['detail']}")
+        return response.json() if response.content else None
+    raise SystemExit("no server is reachable")
 
 
-ask("POST", "/clients", json={"name": "py-alice"})
-ask("POST", "/clients", json={"name": "py-bob"})
+request("POST", "/clients", json={"name": "py-alice"})
+request("POST", "/clients", json={"name": "py-bob"})
 
-# A numbered stream: the same number again is the same message, at whatever server and however late.
-stream = ask("POST", "/streams", json={"client": "py-alice", "nonce": uuid.uuid4().hex})["stream"]
-for number in range(1, 11):
-    message = {"to": "py-bob", "text": f"message {number}"}
-    once = ask("PUT", f"/streams/{stream}/{number}", json=message)
-    again = ask("PUT", f"/streams/{stream}/{number}", json=message, first=1)
+# A producer deduplicates by sequence, at any server and without a time window.
+producer = request("POST", "/producers", json={"client": "py-alice", "request_id": uuid.uuid4().hex})["producer"]
+for sequence in range(1, 11):
+    message = {"to": "py-bob", "payload": f"message {sequence}"}
+    once = request("PUT", f"/producers/{producer}/{sequence}", json=message)
+    again = request("PUT", f"/producers/{producer}/{sequence}", json=message, first=1)
     assert once == again, (once, again)
 
-# Without a stream, a key makes repeating safe for an hour.
+# Without a producer, an idempotency key makes retries safe for an hour.
 key = {"Idempotency-Key": uuid.uuid4().hex}
 for _ in range(2):
-    ask("POST", "/messages", json={"from": "py-alice", "to": "py-bob", "text": "by key"}, headers=key)
+    request("POST", "/messages", json={"from": "py-alice", "to": "py-bob", "payload": "by key"}, headers=key)
 
-# Any bytes, as they are.
+# A raw binary payload.
 raw = {"from": "py-alice", "to": "py-bob"}
-ask("POST", "/messages", params=raw, data=b"\x00\xff", headers={"Content-Type": "application/octet-stream"})
+request("POST", "/messages", params=raw, data=b"\x00\xff", headers={"Content-Type": "application/octet-stream"})
 
-inbox = ask("GET", "/clients/py-bob/inbox?wait=10", first=1)
+inbox = request("GET", "/clients/py-bob/inbox?wait=10", first=1)
 for message in inbox["messages"]:
-    print(f"{message['position']:4} {message['from']}: {message.get('text', message.get('base64'))}")
-done = ask("POST", "/clients/py-bob/inbox/acknowledgements", json=inbox["acknowledge"])
-print(f"{len(inbox['messages'])} messages, acknowledged up to {done['acknowledged']}")
+    print(f"{message['offset']:4} {message['from']}: {message.get('payload', message.get('payload_base64'))}")
+done = request("POST", "/clients/py-bob/inbox/acks", json=inbox["ack"])
+print(f"{len(inbox['messages'])} messages, acked up to {done['acked']}")

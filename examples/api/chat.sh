@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Register, send, read and acknowledge with curl alone.
+# Register, send, read and ack with curl.
 #
 #     examples/api/chat.sh http://127.0.0.1:8080
 set -euo pipefail
@@ -11,27 +11,27 @@ call() { curl --silent --show-error --fail-with-body --retry 10 "$@"; }
 call -H "$json" -d '{"name": "sh-alice"}' "$base/clients"
 call -H "$json" -d '{"name": "sh-bob"}' "$base/clients"
 
-# The key makes it safe to send this again when no answer came.
+# The idempotency key makes a retry safe: the message is stored once.
 for _ in 1 2; do
-    call -H "$json" -H 'Idempotency-Key: greeting-1' -d '{"from": "sh-alice", "to": "sh-bob", "text": "hello"}' "$base/messages"
+    call -H "$json" -H 'Idempotency-Key: greeting-1' -d '{"from": "sh-alice", "to": "sh-bob", "payload": "hello"}' "$base/messages"
 done
-# A file, as it is.
+# Send a file as a raw payload.
 call -H 'Content-Type: text/x-shellscript' --data-binary "@$0" "$base/messages?from=sh-alice&to=sh-bob"
 
 inbox=$(call "$base/clients/sh-bob/inbox?wait=10")
 echo "$inbox"
 call "$base/clients/sh-bob/messages/2" | cmp - "$0"
-# What the look says is to be acknowledged is posted back.
-token=$(sed -E 's/.*"acknowledge":(\{[^}]*\}).*/\1/' <<<"$inbox")
-call -H "$json" -d "$token" "$base/clients/sh-bob/inbox/acknowledgements"
+# Post the response's ack token to ack the messages.
+token=$(sed -E 's/.*"ack":(\{[^}]*\}).*/\1/' <<<"$inbox")
+call -H "$json" -d "$token" "$base/clients/sh-bob/inbox/acks"
 
-# A channel reaches all who have joined it; what is for later comes by itself; what was acknowledged can be kept.
-call -H "$json" -d '{"name": "sh.news"}' "$base/channels"
-call -X PUT "$base/channels/sh.news/members/sh-bob"
-call -X PUT -H "$json" -d '{"keep_messages": 100}' "$base/clients/sh-bob/inbox/settings"
-call -H "$json" -d '{"from": "sh-alice", "to": {"channel": "sh.news"}, "text": "soon", "deliver_after_ms": 200}' "$base/messages"
+# Subscribe to a topic, enable retention, and publish a delayed message.
+call -H "$json" -d '{"name": "sh.news"}' "$base/topics"
+call -X PUT "$base/topics/sh.news/subscribers/sh-bob"
+call -X PUT -H "$json" -d '{"retain_messages": 100}' "$base/clients/sh-bob/inbox/settings"
+call -H "$json" -d '{"from": "sh-alice", "to": {"topic": "sh.news"}, "payload": "soon", "delay_ms": 200}' "$base/messages"
 inbox=$(call "$base/clients/sh-bob/inbox?after=2&wait=10")
-token=$(sed -E 's/.*"acknowledge":(\{[^}]*\}).*/\1/' <<<"$inbox")
-call -H "$json" -d "$token" "$base/clients/sh-bob/inbox/acknowledgements"
-call "$base/clients/sh-bob/inbox/history"
-# Messages as they come (until it is interrupted): curl --no-buffer "$base/clients/sh-bob/inbox/events"
+token=$(sed -E 's/.*"ack":(\{[^}]*\}).*/\1/' <<<"$inbox")
+call -H "$json" -d "$token" "$base/clients/sh-bob/inbox/acks"
+call "$base/clients/sh-bob/inbox/retained"
+# To stream messages until interrupted: curl --no-buffer "$base/clients/sh-bob/inbox/events"

@@ -1,13 +1,13 @@
-// Who is registered: a page at a time, since there may be ten thousand of them, or ten million.
-import { ask, element, number, size } from "./store.js";
+// The paginated list of clients.
+import { request, element, number, size } from "./store.js";
 
 const ROWS = 50;
-const AGAIN = 2000;
+const REFRESH_INTERVAL_MS = 2000;
 
-/** The characters that a name may have, in their order. */
+/** The characters allowed in names, in sort order. */
 const LETTERS = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
 
-/** A name that comes right before all that begin with `start`; empty if there is none. */
+/** Returns the name that sorts just before the prefix `start`, or "" if there is none. */
 export function before(start) {
   if (!start) return "";
   const last = LETTERS.indexOf(start.at(-1));
@@ -16,7 +16,7 @@ export function before(start) {
 }
 
 function seen(client) {
-  return client.online ? "connected" : client.waiting ? "away, has mail" : "away";
+  return client.online ? "connected" : client.backlog ? "offline, has backlog" : "offline";
 }
 
 export function clientsView() {
@@ -25,7 +25,7 @@ export function clientsView() {
   const note = document.getElementById("clients-note");
   const back = document.getElementById("page-back"), on = document.getElementById("page-on"), words = document.getElementById("page-words");
   const body = document.getElementById("client-rows");
-  // The names that the pages before began after.
+  // `stack` holds the `after` cursor of each page visited.
   let stack = [before(find.value)], timer, over = false, lost = false, asked = 0;
 
   async function load() {
@@ -33,16 +33,16 @@ export function clientsView() {
     const turn = ++asked;
     const after = stack.at(-1);
     try {
-      const page = await ask("GET", `/clients?local=true&limit=${ROWS}${after ? `&after=${encodeURIComponent(after)}` : ""}`);
+      const page = await request("GET", `/clients?local=true&limit=${ROWS}${after ? `&after=${encodeURIComponent(after)}` : ""}`);
       if (over || turn !== asked) return;
       draw(page);
-      // What went wrong with something else is left there to be read.
+      // Clear only load errors; leave other errors visible.
       if (lost) say("");
       lost = false;
     } catch (error) {
       if (!over && turn === asked) { lost = true; say(error.message, true); }
     }
-    if (!over && turn === asked) timer = setTimeout(load, AGAIN);
+    if (!over && turn === asked) timer = setTimeout(load, REFRESH_INTERVAL_MS);
   }
 
   function draw(page) {
@@ -53,17 +53,17 @@ export function clientsView() {
       set(link, client.name);
       const target = `#/client/${encodeURIComponent(client.name)}`;
       if (link.getAttribute("href") !== target) link.setAttribute("href", target);
-      set(row.children[1], client.home);
+      set(row.children[1], client.server);
       set(row.children[2], seen(client));
       row.children[2].className = client.online ? "" : "dim";
-      set(row.children[3], number(client.waiting));
-      set(row.children[4], size(client.waiting_bytes));
+      set(row.children[3], number(client.backlog));
+      set(row.children[4], size(client.backlog_bytes));
     });
     while (body.childElementCount > page.clients.length) body.lastChild.remove();
     back.disabled = stack.length < 2;
     on.disabled = !page.more;
     const names = page.clients;
-    words.textContent = names.length ? `${names[0].name} to ${names.at(-1).name}` : "Nobody is registered here. Register a name above.";
+    words.textContent = names.length ? `${names[0].name} to ${names.at(-1).name}` : "No clients. Register one above.";
   }
 
   function set(node, text) { if (node.textContent !== text) node.textContent = text; }
@@ -77,8 +77,8 @@ export function clientsView() {
     event.preventDefault();
     const field = document.getElementById("register-name");
     try {
-      const client = await ask("POST", "/clients", { name: field.value }, true);
-      say(`${client.name} is registered, at home at ${client.home}.`);
+      const client = await request("POST", "/clients", { name: field.value }, true);
+      say(`${client.name} is registered, assigned to ${client.server}.`);
       field.value = "";
       load();
     } catch (error) { say(error.message, true); }

@@ -1,26 +1,26 @@
-// The cluster at a glance.
+// The cluster overview.
 import { element, isLive, number, onNews, rate, size, state } from "./store.js";
 import { picture } from "./picture.js";
 
-/** The status that knows best: the leader's, or else the newest. */
+/** Returns the most authoritative status: the leader's, or else the most recent. */
 export function best() {
   const live = [...state.servers.values()].filter((server) => isLive(server));
   live.sort((one, other) => other.status.term - one.status.term || (other.status.role === "leader") - (one.status.role === "leader") || other.status.applied_index - one.status.applied_index);
   return live[0]?.status;
 }
 
-/** What a server is, in one word, and whether that is good. */
-export function standing(server, status) {
+/** Returns a server's role as a label and a style class. */
+export function describeRole(server, status) {
   const row = status?.servers.find((known) => known.name === server.name);
   if (isLive(server)) {
-    // One that hears from nobody names no leader, although it still thinks that it leads.
-    const role = server.status.role === "leader" && !server.status.leader ? "cut off" : server.status.role;
-    if (row?.drained) return { word: role === "leader" ? "leads, drained" : "drained", kind: "drained" };
-    return { word: role === "leader" ? "leads" : role === "follower" ? "follows" : role, kind: role === "leader" ? "leader" : "follower" };
+    // An isolated leader still reports its role, but no leader.
+    const role = server.status.role === "leader" && !server.status.leader ? "isolated" : server.status.role;
+    if (row?.drained) return { word: role === "leader" ? "leader, drained" : "drained", kind: "drained" };
+    return { word: role, kind: role === "leader" ? "leader" : "follower" };
   }
-  // The page may not reach what the servers do.
-  if (server.at == null && row?.reachable && server.status === undefined) return { word: row.name === status.leader ? "leads" : "not seen from here", kind: row.name === status.leader ? "leader" : "follower" };
-  return { word: "no answer", kind: "down" };
+  // The browser may be unable to reach a server that its peers can.
+  if (server.at == null && row?.reachable && server.status === undefined) return { word: row.name === status.leader ? "leader" : "not reachable from this browser", kind: row.name === status.leader ? "leader" : "follower" };
+  return { word: "unreachable", kind: "down" };
 }
 
 const sum = (of) => [...state.servers.values()].filter(isLive).reduce((total, server) => total + of(server), 0);
@@ -79,26 +79,26 @@ function setNumber(id, value, unit, history) {
 function numbers(status) {
   const place = document.getElementById("numbers");
   if (!place.childElementCount) {
-    place.append(numberBox("accepted", "n-accepted", true), numberBox("delivered", "n-delivered", true), numberBox("waiting", "n-waiting"), numberBox("clients", "n-clients"), numberBox("traffic", "n-traffic", true));
+    place.append(numberBox("accepted", "n-accepted", true), numberBox("delivered", "n-delivered", true), numberBox("backlog", "n-backlog"), numberBox("clients", "n-clients"), numberBox("traffic", "n-traffic", true));
   }
   setNumber("n-accepted", rate(sparks.accepted.at(-1)), "/s", sparks.accepted);
   setNumber("n-delivered", rate(sparks.delivered.at(-1)), "/s", sparks.delivered);
   setNumber("n-traffic", size(sparks.traffic.at(-1)), "/s", sparks.traffic);
-  setNumber("n-waiting", number(status?.waiting), "");
+  setNumber("n-backlog", number(status?.backlog), "");
   setNumber("n-clients", number(status?.clients), "");
-  setText(document.querySelector("#n-waiting .what"), status ? `waiting, ${size(status.waiting_bytes)}` : "waiting");
+  setText(document.querySelector("#n-backlog .what"), status ? `backlog, ${size(status.backlog_bytes)}` : "backlog");
   setText(document.querySelector("#n-clients .what"), status ? `clients, ${number(sum((s) => s.status.sessions))} connected` : "clients");
 }
 
 function headline(status) {
-  if (!status) return state.home ? "No server answers" : "Connecting";
-  if (!status.leader) return "No leader: nothing is accepted until there is one";
-  return `${status.leader} leads, in term ${status.term}`;
+  if (!status) return state.originServer ? "No server is reachable" : "Connecting";
+  if (!status.leader) return "No leader: sends are unavailable";
+  return `Leader: ${status.leader}, term ${status.term}`;
 }
 
-const COLUMNS = ["Server", "Role", "Sessions", "Applied", "Lag", "Accepted", "Delivered", "Traffic", "Log", "Checkpoint", "Free", "Disk", "Version", "Up"];
+const COLUMNS = ["Server", "Role", "Sessions", "Applied", "Lag", "Accepted", "Delivered", "Traffic", "WAL", "Checkpoint", "Free", "Disk", "Version", "Uptime"];
 
-/** How long a server has been up. In minutes at least, so that nothing moves every second. */
+/** Formats uptime in minutes or coarser, so that the cell does not change every second. */
 function upFor(milliseconds) {
   const minutes = Math.floor(milliseconds / 60_000);
   return minutes < 120 ? `${minutes} min` : minutes < 2880 ? `${Math.floor(minutes / 60)} h` : `${Math.floor(minutes / 1440)} d`;
@@ -116,14 +116,14 @@ function serverRows(status) {
       row.children[0].append(server.name, element("span", { class: "address" }, server.address));
       body.insertBefore(row, body.children[place] ?? null);
     }
-    // It may have moved.
+    // The address may have changed.
     setText(row.querySelector(".address"), server.address);
     const live = isLive(server), it = server.status;
     const known = status?.servers.find((other) => other.name === server.name);
-    const { word, kind } = standing(server, status);
+    const { word, kind } = describeRole(server, status);
     const cells = [null, word, live ? number(it.sessions) : "–", live ? number(it.applied_index) : "–", known?.lag == null ? "–" : number(known.lag),
       live ? `${rate(server.rates.accepted)}/s` : "–", live ? `${rate(server.rates.delivered)}/s` : "–", live ? `${size(server.rates.received + server.rates.sent)}/s` : "–",
-      live ? size(it.log_bytes) : "–", live ? size(it.disk?.checkpoint_bytes) : "–", live ? size(it.disk?.free_bytes) : "–", live && it.disk ? `${it.disk.condition}${it.disk.set_aside ? `, ${it.disk.set_aside} set aside` : ""}` : "–",
+      live ? size(it.log_bytes) : "–", live ? size(it.disk?.checkpoint_bytes) : "–", live ? size(it.disk?.free_bytes) : "–", live && it.disk ? `${it.disk.condition}${it.disk.quarantined ? `, ${it.disk.quarantined} quarantined` : ""}` : "–",
       live ? it.version : "–", live ? upFor(it.counts.uptime_ms) : "–"];
     cells.forEach((text, column) => { if (text != null) setText(row.children[column], text); });
     row.children[1].className = `role ${kind === "down" ? "bad" : kind === "leader" ? "lead" : ""}`;
@@ -148,13 +148,13 @@ function passing() {
   if (shownPassing !== null && key === shownPassing) return;
   shownPassing = key;
   const rows = state.passing.slice(0, 6).map((message) =>
-    element("li", {}, element("span", { class: "who" }, `${message.from} → ${message.to}`), element("span", { class: "aside" }, `${message.server} → ${message.home}, ${size(message.bytes)}`)));
-  document.getElementById("passing").replaceChildren(...(rows.length ? rows : [element("li", { class: "none" }, "Nothing yet. A few of the messages show here as they pass.")]));
+    element("li", {}, element("span", { class: "who" }, `${message.from} → ${message.to}`), element("span", { class: "aside" }, `${message.server} → ${message.recipientServer}, ${size(message.bytes)}`)));
+  document.getElementById("passing").replaceChildren(...(rows.length ? rows : [element("li", { class: "none" }, "No traffic yet. A sample of messages appears here.")]));
 }
 
 function problems(status) {
   const place = document.getElementById("problems");
-  const list = [...new Set([...state.servers.values()].filter(isLive).flatMap((server) => server.status.problems.map((problem) => `${server.name} says: ${problem}`)))];
+  const list = [...new Set([...state.servers.values()].filter(isLive).flatMap((server) => server.status.problems.map((problem) => `${server.name}: ${problem}`)))];
   const key = list.join("\n");
   if (place.dataset.key === key) return;
   place.dataset.key = key;

@@ -1,4 +1,4 @@
-// A page about the API, made of the document that the server gives of itself.
+// Renders the API reference from the OpenAPI document.
 function element(name, attributes = {}, ...children) {
   const made = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
@@ -6,7 +6,7 @@ function element(name, attributes = {}, ...children) {
   return made;
 }
 
-/** Text with `code` in it, and empty lines between paragraphs. */
+/** Renders paragraphs with inline `code`. */
 function prose(text = "") {
   return text.split(/\n\s*\n/).filter(Boolean).map((paragraph) => {
     const parts = paragraph.split("`").map((part, place) => (place % 2 ? element("code", {}, part) : part));
@@ -28,7 +28,7 @@ function fields(list) {
 
 function schema(name, it) {
   const required = it.required ?? [];
-  const rows = Object.entries(it.properties ?? {}).map(([field, of]) => [field, `${nameOf(of)}${required.includes(field) ? "" : ", may be left out"}`, of.description]);
+  const rows = Object.entries(it.properties ?? {}).map(([field, of]) => [field, `${nameOf(of)}${required.includes(field) ? "" : ", optional"}`, of.description]);
   const values = it.enum ? [["one of", "", it.enum.join(", ")]] : it.oneOf ? it.oneOf.map((one) => [one.enum ? one.enum.join(", ") : nameOf(one), "", one.description]) : [];
   return element("section", { class: "operation", id: `schema-${name}` }, element("h3", {}, name), ...prose(it.description), fields([...rows, ...values]));
 }
@@ -40,9 +40,9 @@ function operation(path, method, it) {
   return element("section", { class: "operation", id: it.operationId },
     element("h3", {}, element("span", { class: "method" }, method.toUpperCase()), element("code", {}, path)),
     ...prose([it.summary, it.description].filter(Boolean).join("\n\n")),
-    it.parameters ? fields(it.parameters.map((one) => [one.name, `in the ${one.in}${one.required ? "" : ", may be left out"}`, one.description])) : null,
+    it.parameters ? fields(it.parameters.map((one) => [one.name, `in the ${one.in}${one.required ? "" : ", optional"}`, one.description])) : null,
     kinds.length ? element("p", {}, "Body: ", kinds.join("; ")) : null,
-    element("details", {}, element("summary", {}, "Answers"), fields(answers)));
+    element("details", {}, element("summary", {}, "Responses"), fields(answers)));
 }
 
 const response = await fetch("/v1/openapi.json");
@@ -53,10 +53,10 @@ for (const tag of document_.tags) {
   const list = Object.entries(document_.paths).flatMap(([path, item]) => Object.entries(item).filter(([, it]) => it.tags?.includes(tag.name)).map(([method, it]) => operation(path, method, it)));
   place.append(element("section", { class: "panel" }, element("h2", {}, tag.name), ...prose(tag.description), ...list));
 }
-place.append(element("section", { class: "panel" }, element("h2", {}, "What is sent and answered"), ...Object.entries(document_.components.schemas).map(([name, it]) => schema(name, it))));
+place.append(element("section", { class: "panel" }, element("h2", {}, "Schemas"), ...Object.entries(document_.components.schemas).map(([name, it]) => schema(name, it))));
 place.style.display = "grid";
 place.style.gap = "16px";
-// The `type` of a problem leads here: the answers that tell of it are opened.
+// A problem's `type` links here: expand the responses that mention its code.
 const code = location.hash.match(/^#problem-(\w+)$/)?.[1];
 const told = [...document.querySelectorAll("details")].filter((answers) => code && answers.textContent.includes(`\`${code}\``));
 for (const answers of told) answers.open = true;

@@ -1,23 +1,23 @@
-// The console: which view is shown, and by which server.
+// The console's router, and the indicator of the server in use.
 import { drawCluster } from "./cluster.js";
 import { clientsView } from "./clients.js";
 import { clientView } from "./client.js";
-import { channelView, channelsView } from "./channels.js";
+import { topicView, topicsView } from "./topics.js";
 import { choose, isLive, news, onNews, origin, state } from "./store.js";
 
-const views = { cluster: drawCluster, clients: clientsView, client: clientView, channels: channelsView, channel: channelView };
-/** The pages of one thing, and the link that leads to it. */
-const one = { client: "clients", channel: "channels" };
+const views = { cluster: drawCluster, clients: clientsView, client: clientView, topics: topicsView, topic: topicView };
+/** Maps each detail view to the navigation link of its list. */
+const one = { client: "clients", topic: "topics" };
 let leave = () => {};
 
-/** A part of the place; as it stands there, if somebody typed what is no escape. */
+/** Decodes a segment of the URL fragment, keeping it as is if its escapes are invalid. */
 function decoded(part) {
   try { return decodeURIComponent(part); } catch { return part; }
 }
 
 function route() {
   const parts = location.hash.replace(/^#\/?/, "").split("/").map(decoded);
-  const name = Object.hasOwn(one, parts[0]) && parts[1] ? parts[0] : ["clients", "channels"].includes(parts[0]) ? parts[0] : "cluster";
+  const name = Object.hasOwn(one, parts[0]) && parts[1] ? parts[0] : ["clients", "topics"].includes(parts[0]) ? parts[0] : "cluster";
   leave();
   for (const view of document.querySelectorAll(".view")) view.hidden = view.id !== name;
   for (const link of document.querySelectorAll("nav a[data-view]")) {
@@ -32,14 +32,14 @@ function via() {
   const words = document.querySelector("#via .words");
   const place = document.getElementById("via");
   choose();
-  const home = state.servers.get(state.home);
+  const home = state.servers.get(state.originServer);
   const lost = state.current && home && !isLive(home);
   place.className = `via ${state.current ? "live" : "lost"}`;
-  // Without a majority they answer, and serve nobody.
-  const nobody = [...state.servers.values()].some(isLive) ? "no server serves now" : "no server answers";
-  const text = !state.home ? "connecting" : !state.current ? nobody : lost ? `${state.home} is gone: via ${state.current}` : `via ${state.current}`;
+  // Without a quorum, servers respond but are not ready.
+  const unavailable = [...state.servers.values()].some(isLive) ? "no server is ready" : "no server is reachable";
+  const text = !state.originServer ? "connecting" : !state.current ? unavailable : lost ? `${state.originServer} is down: via ${state.current}` : `via ${state.current}`;
   if (words.textContent !== text) words.textContent = text;
-  // That is a page of its own, which a server that is gone cannot give.
+  // The API reference is a separate page, so link to a server that is up.
   const server = state.servers.get(state.current), docs = `${server ? origin(server.address) : location.origin}/v1/docs`;
   const link = document.querySelector("nav a:not([data-view])");
   if (link.href !== docs) link.href = docs;
@@ -48,9 +48,9 @@ function via() {
 onNews(via);
 setInterval(news, 1000);
 addEventListener("hashchange", () => { route(); document.getElementById("main").focus({ preventScroll: true }); });
-// Its link names a place of the page and no view: followed, it would lead to the cluster.
+// The router would treat the skip link's fragment as a view, so move the focus by hand.
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); document.getElementById("main").focus(); });
 route();
 news();
-// Only where the browser allows it: on this machine, or by TLS.
+// Service workers are only available on localhost or over TLS.
 navigator.serviceWorker?.register("/worker.js").catch(() => {});

@@ -1,12 +1,12 @@
-// The servers, drawn as what they are: the leader full, followers open, one that does not answer broken; between them links
-// as wide as their traffic, and dots for some of the messages.
+// The cluster diagram. The leader is filled, followers are outlined and unreachable servers are dashed. Link width shows
+// traffic, and dots show sampled messages.
 import { isLive, size, state } from "./store.js";
-import { standing } from "./cluster.js";
+import { describeRole } from "./cluster.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 const CENTER = { x: 320, y: 210 };
 const RADIUS = 34;
-/** Dots that move at a time. */
+/** Maximum number of animated dots. */
 const DOTS = 24;
 const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
@@ -16,7 +16,7 @@ function make(name, attributes) {
   return made;
 }
 
-/** Where each server is: by its name, so that nothing moves when the leader changes. */
+/** Lays out the servers by name, so that nothing moves when the leader changes. */
 function places(names) {
   const at = new Map();
   const [wide, high] = names.length > 2 ? [205, names.length > 3 ? 125 : 145] : [150, 0];
@@ -24,7 +24,7 @@ function places(names) {
     const angle = -Math.PI / 2 + (2 * Math.PI * place) / names.length + (names.length === 2 ? Math.PI / 2 : 0);
     at.set(name, names.length === 1 ? { ...CENTER } : { x: CENTER.x + wide * Math.cos(angle), y: CENTER.y + high * Math.sin(angle) });
   });
-  // As much room above as below, with the words there.
+  // Centre the layout vertically.
   const heights = [...at.values()].map(({ y }) => y);
   const shift = CENTER.y - (Math.min(...heights) + Math.max(...heights)) / 2;
   for (const place of at.values()) place.y += shift;
@@ -57,7 +57,7 @@ function build(names) {
     const text = (kind, dy) => { const made = make("text", { class: kind, x, y: y + dy }); node.append(made); return made; };
     node.append(make("circle", { class: "body", cx: x, cy: y, r: RADIUS }));
     text("name", 1).textContent = name.length > 7 ? `${name.slice(0, 6)}…` : name;
-    // Two lines below the circle, or above it: their distance is that of the letters, which are larger in a small window.
+    // Two label lines, spaced in em because the font is larger in narrow windows.
     const words = text("say", above ? -RADIUS - 11 : RADIUS + 8);
     const role = make("tspan", { class: "strong", x, dy: above ? "-1.2em" : "0.85em" });
     const about = make("tspan", { x, dy: "1.2em" });
@@ -74,11 +74,11 @@ export function picture(status) {
   for (const name of names) {
     const server = state.servers.get(name);
     const { node, role, about } = nodes.get(name);
-    const { word, kind } = standing(server, status);
+    const { word, kind } = describeRole(server, status);
     const row = status?.servers.find((other) => other.name === name);
     node.setAttribute("class", `node ${kind}`);
     set(role, word);
-    const lag = row?.lag ? `, lacks ${row.lag.toLocaleString("en-US")}` : "";
+    const lag = row?.lag ? `, lag ${row.lag.toLocaleString("en-US")}` : "";
     set(about, isLive(server) ? `${server.status.sessions} ${server.status.sessions === 1 ? "client" : "clients"}${lag}` : "");
   }
   for (const [key, { line, title }] of links) {
@@ -87,7 +87,7 @@ export function picture(status) {
     const traffic = (isLive(one) ? one.rates.links[other.name] ?? 0 : 0) + (isLive(other) ? other.rates.links[one.name] ?? 0 : 0);
     line.setAttribute("class", both ? "link" : "link gone");
     line.setAttribute("stroke-width", both ? Math.min(14, 1 + 2.2 * Math.log10(1 + traffic / 400)).toFixed(1) : 1.5);
-    set(title, `${one.name} and ${other.name}: ${size(traffic)} a second`);
+    set(title, `${one.name} and ${other.name}: ${size(traffic)}/s`);
   }
   launch(status);
 }
@@ -99,10 +99,10 @@ function launch(status) {
   if (calm.matches || document.hidden) return;
   const fresh = state.passing.filter((message) => message.at > launched).slice(0, DOTS - dots.childElementCount);
   launched = Math.max(launched, state.passing[0]?.at ?? 0);
-  fresh.forEach((message, place) => setTimeout(() => fly([message.server, status?.leader, message.home]), place * (900 / fresh.length)));
+  fresh.forEach((message, place) => setTimeout(() => fly([message.server, status?.leader, message.recipientServer]), place * (900 / fresh.length)));
 }
 
-/** A dot goes from the sender's server by the leader to the recipient's. */
+/** Animates a dot from the sender's server through the leader to the recipient's. */
 function fly(way) {
   const stops = way.filter((name, place) => at.has(name) && name !== way[place - 1]).map((name) => at.get(name));
   if (stops.length < 2 || !dots) return;

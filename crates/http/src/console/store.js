@@ -1,27 +1,26 @@
-// What the servers tell, for the views to draw; and how they are asked. Nothing is made of HTML that somebody sent: all text
-// goes in as text.
+// Cluster state for the views, and requests with failover. User data is always inserted as text, never as HTML.
 
-/** A server that said nothing for so long does not answer, in milliseconds. */
-const SILENCE = 3000;
-/** How long an answer may take. The server itself gives up after four seconds. */
-const PATIENCE = 6000;
+/** A server is considered down after this many milliseconds without a status event. */
+const LIVENESS_TIMEOUT_MS = 3000;
+/** Request timeout in milliseconds. The server's own timeout is four seconds. */
+const TIMEOUT_MS = 6000;
 
 export const state = {
   /** By name: { name, address, status, at, feed, rates, history }. */
   servers: new Map(),
-  /** What happened, the newest first: { at, text, serious, server }. */
+  /** The event log, newest first: { at, text, serious, server }. */
   log: [],
-  /** Messages that passed, the newest first. */
+  /** Sampled messages, newest first. */
   passing: [],
-  /** The server that served the page, and where it said that it is reached; the one that is asked now. */
-  home: null,
-  homeAddress: null,
+  /** The server that served the page, its advertised address, and the server that requests currently go to. */
+  originServer: null,
+  originAddress: null,
   current: null,
 };
 
 const listeners = new Set();
 
-/** Calls `listener` about once a second, and whenever something is new. */
+/** Calls `listener` about once a second, and on every change. */
 export function onNews(listener) {
   listeners.add(listener);
   return () => listeners.delete(listener);
@@ -32,7 +31,7 @@ export function news() {
   if (drawing) return;
   drawing = true;
   const draw = () => { drawing = false; for (const listener of [...listeners]) listener(); };
-  // A window that is not seen draws nothing, and no frame comes for it.
+  // Hidden windows get no animation frames.
   if (document.hidden) setTimeout(draw, 250); else requestAnimationFrame(draw);
 }
 
@@ -52,20 +51,20 @@ export function size(bytes) {
 }
 export const rate = (value) => (value == null ? "–" : value < 10 ? String(Math.round(value * 10) / 10) : number(value));
 
-/** Waits until the window is seen. */
+/** Waits until the window is visible. */
 export async function shown() {
   while (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
 }
 
-/* ---- feeds: one from each server, so that the page knows what each says of itself ---- */
+/* ---- Event streams: one per server, so that each reports its own status ---- */
 
 /**
- * What this window listens to. Browsers have six connections to a server, for all windows together: one that nobody sees leaves its
- * own to the others, and goes on where it was.
+ * This window's event streams. Browsers allow six connections per server across all windows, so a hidden window closes its
+ * streams and resumes them when it is shown.
  */
 const feeds = new Set();
 let hidden = document.hidden ? performance.now() : null, unheard = 0;
-/** The time, which stands still while nobody listens: no server is silent then. */
+/** A clock that pauses while the window is hidden, so that servers do not appear to time out meanwhile. */
 const heard = () => (hidden ?? performance.now()) - unheard;
 
 document.addEventListener("visibilitychange", () => {
@@ -75,10 +74,10 @@ document.addEventListener("visibilitychange", () => {
   for (const feed of feeds) feed.open();
 });
 
-/** Where a page or a request for the server at that address goes. */
+/** Returns the origin to use for the server at `address`. */
 export function origin(address) {
-  // The page may have come by another name of the same server.
-  return address === state.homeAddress ? location.origin : `${location.protocol}//${address}`;
+  // The page may have been loaded through another name of the same server.
+  return address === state.originAddress ? location.origin : `${location.protocol}//${address}`;
 }
 
 class Feed {
@@ -95,8 +94,8 @@ class Feed {
     const source = new EventSource(`${this.url}/v1/events?after=${this.seen}`);
     this.source = source;
     source.addEventListener("status", (event) => told(this, JSON.parse(event.data)));
-    source.addEventListener("happening", (event) => happened(this, JSON.parse(event.data)));
-    source.addEventListener("passing", (event) => passed(this, JSON.parse(event.data)));
+    source.addEventListener("event", (event) => onLogEvent(this, JSON.parse(event.data)));
+    source.addEventListener("traffic", (event) => passed(this, JSON.parse(event.data)));
     source.addEventListener("end", () => this.again());
     source.onerror = () => this.again();
   }
@@ -109,7 +108,7 @@ class Feed {
   close() { feeds.delete(this); clearTimeout(this.timer); this.source?.close(); }
 }
 
-/** It is for whoever answers where the page came from, and is never closed: another server may be there one day. */
+/** The stream from the page's own origin. Never closed, because another server may take over that address. */
 const first = new Feed(location.origin);
 
 function leave(server) {
@@ -117,7 +116,7 @@ function leave(server) {
   server.feed = null;
 }
 
-/** Listens to a server where it is now. */
+/** Opens a stream to the server's current address. */
 function listen(server) {
   const url = origin(server.address);
   if (server.feed?.url === url) return;
@@ -125,28 +124,28 @@ function listen(server) {
   server.feed = url === location.origin ? first : new Feed(url);
 }
 
-/* ---- which servers there were, for a page that is loaded again while its own is down ---- */
+/* ---- The server list is stored, so that a reload works while the page's own server is down ---- */
 
 const KNOWN = "servers";
 
 function remember() {
   const servers = [...state.servers.values()].map(({ name, address }) => ({ name, address }));
-  const text = JSON.stringify({ home: state.home, homeAddress: state.homeAddress, servers });
-  try { if (localStorage.getItem(KNOWN) !== text) localStorage.setItem(KNOWN, text); } catch { /* Then it forgets. */ }
+  const text = JSON.stringify({ originServer: state.originServer, originAddress: state.originAddress, servers });
+  try { if (localStorage.getItem(KNOWN) !== text) localStorage.setItem(KNOWN, text); } catch { /* Storage is optional. */ }
 }
 
 function recall() {
   try {
     const known = JSON.parse(localStorage.getItem(KNOWN) ?? "null");
     if (!known) return;
-    state.home = known.home;
-    state.homeAddress = known.homeAddress ?? known.servers.find((server) => server.name === known.home)?.address;
+    state.originServer = known.originServer;
+    state.originAddress = known.originAddress ?? known.servers.find((server) => server.name === known.originServer)?.address;
     for (const { name, address } of known.servers) {
       const server = { name, address, history: [] };
       state.servers.set(name, server);
       listen(server);
     }
-  } catch { /* What is not understood is not known. */ }
+  } catch { /* Ignore an unreadable list. */ }
 }
 
 recall();
@@ -154,10 +153,10 @@ recall();
 function told(feed, status) {
   const name = status.server;
   if (feed === first) {
-    state.home = name;
-    state.homeAddress = status.servers.find((row) => row.name === name)?.address ?? state.homeAddress;
+    state.originServer = name;
+    state.originAddress = status.servers.find((row) => row.name === name)?.address ?? state.originAddress;
   }
-  // One that is out of touch does not know who has come, moved or gone. But what was known before may be of another cluster.
+  // A server without a leader may have a stale member list. Use it only if the stored list seems to be of another cluster.
   if (status.leader || (!state.servers.has(name) && ![...state.servers.values()].some(isLive))) {
     for (const { name, address } of status.servers) {
       const known = state.servers.get(name);
@@ -167,11 +166,11 @@ function told(feed, status) {
       if (!status.servers.some((row) => row.name === known) && known !== name) { leave(server); state.servers.delete(known); }
     }
   }
-  if (state.home) state.servers.forEach(listen);
+  if (state.originServer) state.servers.forEach(listen);
   const server = state.servers.get(name);
   if (server && server.feed === feed) {
     server.rates = rates(server.status, status);
-    // A disk is looked at now and then.
+    // Only some status events include the disk.
     if (!status.disk && server.status) status.disk = server.status.disk;
     server.status = status;
     server.at = heard();
@@ -183,7 +182,7 @@ function told(feed, status) {
   news();
 }
 
-/** What was done each second since the status before. */
+/** Returns per-second rates between two status events. */
 function rates(before, now) {
   const spent = before ? (now.counts.uptime_ms - before.counts.uptime_ms) / 1000 : 0;
   if (spent <= 0) return { accepted: 0, delivered: 0, received: 0, sent: 0, links: {} };
@@ -204,13 +203,13 @@ function rates(before, now) {
 
 function nameOf(feed) {
   for (const server of state.servers.values()) if (server.feed === feed) return server.name;
-  return state.home ?? "";
+  return state.originServer ?? "";
 }
 
-function happened(feed, happening) {
-  feed.seen = happening.number;
-  const entry = { at: happening.unix_ms, text: happening.text, serious: happening.serious, kind: happening.kind, server: nameOf(feed) };
-  // An election is told by all who see it: once is enough.
+function onLogEvent(feed, logged) {
+  feed.seen = logged.id;
+  const entry = { at: logged.unix_ms, text: logged.text, serious: logged.serious, kind: logged.kind, server: nameOf(feed) };
+  // Every server reports the same election; keep one entry.
   const same = state.log.find((known) => known.text === entry.text && Math.abs(known.at - entry.at) < 5000);
   if (same) return;
   state.log.push(entry);
@@ -221,36 +220,36 @@ function happened(feed, happening) {
 
 function passed(feed, list) {
   const server = nameOf(feed);
-  for (const message of list) state.passing.unshift({ ...message, server, at: performance.now() });
+  for (const message of list) state.passing.unshift({ ...message, recipientServer: message.server, server, at: performance.now() });
   state.passing.length = Math.min(state.passing.length, 40);
   news();
 }
 
-/** Whether a server said something lately. */
-export const isLive = (server) => server.at != null && heard() - server.at < SILENCE;
+/** Whether a server sent a status event recently. */
+export const isLive = (server) => server.at != null && heard() - server.at < LIVENESS_TIMEOUT_MS;
 
-/** Stays with a server as long as it lives and serves; then goes on at another one. */
+/** Keeps the current server while it is up and ready, and otherwise fails over. */
 export function choose() {
-  const serves = (server) => server && isLive(server) && server.status.serves;
+  const serves = (server) => server && isLive(server) && server.status.ready;
   if (serves(state.servers.get(state.current))) return;
-  const order = [state.servers.get(state.home), ...state.servers.values()];
+  const order = [state.servers.get(state.originServer), ...state.servers.values()];
   const next = order.find(serves);
   state.current = next ? next.name : null;
 }
 
-/* ---- asking ---- */
+/* ---- Requests ---- */
 
-export class Refused extends Error {
+export class Rejected extends Error {
   constructor(problem) { super(problem.detail); this.problem = problem; }
 }
 
 /**
- * Asks the current server, and others in its place while it cannot answer. `safe` says that the same may be asked again
- * although nobody knows what became of it. An error is in `doubt` if it may have been carried out before, and nobody said so.
+ * Sends a request to the current server, failing over to the others. `safe` means that the request is idempotent and may be
+ * retried after an unknown outcome. An error has `doubt` set if an attempt may have taken effect.
  */
-export async function ask(method, path, body, safe = method === "GET") {
+export async function request(method, path, body, safe = method === "GET") {
   const tried = new Set();
-  let doubt = false, why = "no server can answer now";
+  let doubt = false, why = "no server is available";
   for (;;) {
     choose();
     const server = [state.servers.get(state.current), ...state.servers.values()].find((known) => known && isLive(known) && !tried.has(known.name));
@@ -264,7 +263,7 @@ export async function ask(method, path, body, safe = method === "GET") {
         method,
         headers: body === undefined ? {} : { "Content-Type": "application/json" },
         body: body === undefined ? undefined : JSON.stringify(body),
-        signal: AbortSignal.timeout(PATIENCE),
+        signal: AbortSignal.timeout(TIMEOUT_MS),
       });
       if (response.ok) return response.status === 204 ? null : await response.json();
       const problem = await response.json();
@@ -273,16 +272,16 @@ export async function ask(method, path, body, safe = method === "GET") {
         why = problem.detail;
         throw Object.assign(new Error(why), { lives: true });
       }
-      throw new Refused(problem);
+      throw new Rejected(problem);
     } catch (error) {
-      if (error instanceof Refused || !safe) throw Object.assign(error, { doubt });
-      // One that says "not now" is there all the same: its disk may be full, and it shows what waits.
+      if (error instanceof Rejected || !safe) throw Object.assign(error, { doubt });
+      // A server that responds with 503 is still up: with a full disk, for example, it can still serve reads.
       if (server && !error.lives) server.at = null;
     }
   }
 }
 
-/** Follows an inbox, at another server when the one that tells dies. */
+/** Streams an inbox, failing over when its server goes down. */
 export class Inbox {
   constructor(client, handlers) {
     this.client = client;
@@ -311,8 +310,8 @@ export class Inbox {
     });
     source.addEventListener("message", (event) => {
       const message = JSON.parse(event.data);
-      if (message.position === undefined || message.position <= this.after) return;
-      this.after = message.position;
+      if (message.offset === undefined || message.offset <= this.after) return;
+      this.after = message.offset;
       this.handlers.message(message);
     });
     const again = () => { source.close(); clearTimeout(this.timer); this.timer = setTimeout(() => this.open(), 700); };
@@ -323,10 +322,10 @@ export class Inbox {
     });
     source.onerror = again;
   }
-  /** Listens no more until `go`, and then goes on where it was. */
+  /** Pauses the stream until `go` resumes it. */
   hold() { this.held = true; this.open(); }
   go() { this.held = false; this.open(); }
-  /** The name is somebody else's inbox from now on, whose positions begin anew. */
+  /** The registration has ended. Offsets restart if the name is registered again. */
   ended() { this.after = 0; this.registration = null; this.handlers.ended(); }
   close() { feeds.delete(this); clearInterval(this.watch); clearTimeout(this.timer); this.source?.close(); }
 }

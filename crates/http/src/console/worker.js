@@ -1,12 +1,12 @@
-// Keeps the console's files, so that the page can be loaded again although the server that it came from is down: it goes on at
-// another one then. What the server gives is always preferred, and nothing but these files is kept.
-const KEPT = "console";
+// Caches the console's files, so that the page can be reloaded and fail over while its own server is down.
+// The server's copy is always preferred, and nothing else is cached.
+const CACHE_NAME = "console";
 const FILES = ["/", "/console/style.css", "/console/main.js", "/console/store.js", "/console/cluster.js", "/console/picture.js",
-  "/console/channels.js", "/console/clients.js", "/console/client.js", "/console/icon.svg"];
-/** How long the server has for its answer, in milliseconds, if there is another one. */
-const PATIENCE = 2000;
+  "/console/topics.js", "/console/clients.js", "/console/client.js", "/console/icon.svg"];
+/** How long to wait for the server before using a cached file, in milliseconds. */
+const TIMEOUT_MS = 2000;
 
-addEventListener("install", (event) => event.waitUntil(caches.open(KEPT).then((kept) => kept.addAll(FILES)).then(() => skipWaiting())));
+addEventListener("install", (event) => event.waitUntil(caches.open(CACHE_NAME).then((cache) => cache.addAll(FILES)).then(() => skipWaiting())));
 addEventListener("activate", (event) => event.waitUntil(clients.claim()));
 
 addEventListener("fetch", (event) => {
@@ -16,13 +16,13 @@ addEventListener("fetch", (event) => {
 });
 
 async function answer(request, path) {
-  const kept = await caches.open(KEPT);
-  const before = await kept.match(path);
+  const cache = await caches.open(CACHE_NAME);
+  const before = await cache.match(path);
   try {
-    const response = await fetch(request, before ? { signal: AbortSignal.timeout(PATIENCE) } : {});
-    // One that has too many connections says so, and another one may have room.
+    const response = await fetch(request, before ? { signal: AbortSignal.timeout(TIMEOUT_MS) } : {});
+    // A server at its connection limit responds with 503. The cached page can use another server.
     if (!response.ok) return before ?? response;
-    await kept.put(path, response.clone());
+    await cache.put(path, response.clone());
     return response;
   } catch (error) {
     if (before) return before;
