@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
-"""Instructions and system calls that a message costs three servers together: figures for which nothing is timed.
+"""Counts the instructions and system calls per message across three servers. Nothing is timed.
 
     cargo build --release
-    benches/counts.py           or another build, with RESTANTE_BINARY=target/debug/restante
+    benches/counts.py           (set RESTANTE_BINARY to measure another build)
 
-The servers run once under valgrind's callgrind, which counts the instructions outside the kernel, and once under
-strace. How many messages share a log entry still depends on who runs when, so the figures of one build differ a little
-from run to run.
+The servers run once under valgrind's callgrind, which counts user-space instructions, and once under strace.
+Batching depends on scheduling, so the figures vary slightly between runs.
 
-Needs Python 3, valgrind and strace. Prints an object of JSON for each figure.
+Needs Python 3, valgrind and strace. Prints one JSON object per figure.
 """
 
 import json
@@ -19,14 +18,14 @@ from cluster import Cluster, result_of
 
 CALLGRIND = ["valgrind", "--tool=callgrind", "--read-inline-info=no"]
 STRACE = ["strace", "--daemonize", "-ff", "--raw=all", "--output=strace"]
-# Everything is some fifty times slower there: what is done by the clock is to be as seldom as otherwise.
-SLOW = ["--threads", "1", "--heartbeat", "1s", "--election-timeout", "3s..4s", "--disk-patience", "60s",
-        "--checkpoint-log", "4GiB"]
+# These tools slow the servers down about fifty times. Stretch the timers so that periodic work does not dominate.
+SLOW_TIMERS = ["--threads", "1", "--heartbeat", "1s", "--election-timeout", "3s..4s", "--disk-stall-timeout", "60s",
+               "--checkpoint-interval-bytes", "4GiB"]
 WORKLOADS = [["w2", "--singles", 500], ["w1", "--messages", 50_000, "--seconds", 600]]
 
 
 def instructions(cluster):
-    """Of all servers so far. Each dump has those since the one before."""
+    """Instructions executed by all servers so far. Each dump covers the time since the previous one."""
     for process in cluster.processes.values():
         subprocess.run(["vgdb", f"--pid={process.pid}", "dump"], check=True, capture_output=True)
     lines = (line for dump in cluster.directory.glob("callgrind.out.*.*") for line in dump.read_text().splitlines())
@@ -34,7 +33,7 @@ def instructions(cluster):
 
 
 def system_calls(cluster):
-    """Of all servers so far."""
+    """System calls made by all servers so far."""
     return sum(trace.read_bytes().count(b"\n") for trace in cluster.directory.glob("strace.*"))
 
 
@@ -43,7 +42,7 @@ def main():
         print(__doc__, file=sys.stderr)
         return 2
     for tool, count in (CALLGRIND, instructions), (STRACE, system_calls):
-        with Cluster(settings=SLOW, under=tool) as cluster:
+        with Cluster(settings=SLOW_TIMERS, wrapper=tool) as cluster:
             for workload in WORKLOADS:
                 before = count(cluster)
                 messages = result_of(cluster.bench(*workload, "--silence", "30s"))["delivered"]

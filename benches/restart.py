@@ -1,17 +1,17 @@
 #!/usr/bin/env python3
-"""How long a cluster with a large state takes to come back, and a server to catch up.
+"""Measures restart and catch-up times of a cluster with a large backlog.
 
     cargo build --release
-    benches/restart.py [MESSAGES] [BYTES]        1,000,000 messages of 1,024 bytes if nothing is said
+    benches/restart.py [MESSAGES] [BYTES]        (default: 1,000,000 messages of 1,024 bytes)
 
-Three servers on this machine, and one inbox that is filled. Then, each with its time:
+Starts three local servers, fills one inbox, and then times:
 
-    all killed      SIGKILL to all, started again at once: until one leads, and until a send has its receipt
-    one killed      SIGKILL to one, started again: until it has applied everything
-    one lost        the same with an empty disk: until it votes again and has applied everything
-    drained         until the inbox is empty
+    all killed      after SIGKILL and restart of all servers, until there is a leader and until a send succeeds
+    one killed      after SIGKILL and restart of a follower, until it has caught up
+    one lost        the same with an empty disk, until it is a voter again and has caught up
+    drained         consuming the whole inbox
 
-Needs Python 3 and nothing else. Prints an object of JSON for each.
+Needs only Python 3. Prints one JSON object per measurement.
 """
 
 import json
@@ -19,20 +19,20 @@ import shutil
 import sys
 import time
 
-from cluster import Cluster, leads
+from cluster import Cluster, has_leader
 
 
-def is_even(name):
-    """Whether a server votes and has applied what the others have."""
-    def so(status):
+def has_caught_up(name):
+    """Returns a status condition: server `name` is a follower and has applied as much as any other."""
+    def condition(status):
         rows = {row["name"]: row for row in status.get("servers", [])}
         row = rows.get(name, {})
         most = max((other.get("applied_index") or 0 for other in rows.values()), default=0)
         return row.get("answers") is True and row.get("role") == "follower" and most > 0 and row.get("applied_index") == most
-    return so
+    return condition
 
 
-def tell(what, **values):
+def report(what, **values):
     print(json.dumps({"what": what, **{key: round(value, 3) for key, value in values.items()}}), flush=True)
 
 
@@ -48,31 +48,31 @@ def main():
         with open(lines, "w") as file:
             for number in range(messages):
                 file.write(f"{number:0{size}}\n")
-        begun = time.monotonic()
+        start = time.monotonic()
         cluster.run("send", "--from", "sender", "--to", "recipient", "--lines", "--file", str(lines), check=True)
-        tell("filled", seconds=time.monotonic() - begun, per_s=messages / (time.monotonic() - begun))
+        report("filled", seconds=time.monotonic() - start, per_s=messages / (time.monotonic() - start))
         lines.unlink()
 
         cluster.kill(*cluster.names)
-        begun = time.monotonic()
+        start = time.monotonic()
         cluster.start(*cluster.names)
-        led = cluster.until("a leader", leads)
+        led = cluster.until("a leader", has_leader)
         while cluster.run("send", "--from", "sender", "--to", "sender", "still here").returncode:
             pass
-        tell("all killed", leader_s=led, receipt_s=time.monotonic() - begun)
+        report("all killed", leader_s=led, publish_ack_s=time.monotonic() - start)
 
         follower = next(row["name"] for row in cluster.status()["servers"] if row["role"] == "follower")
         cluster.kill(follower)
         cluster.start(follower)
-        tell("one killed", caught_up_s=cluster.until("it to catch up", is_even(follower)))
+        report("one killed", caught_up_s=cluster.until("the follower to catch up", has_caught_up(follower)))
         cluster.kill(follower)
         shutil.rmtree(cluster.data(follower))
         cluster.start(follower)
-        tell("one lost", caught_up_s=cluster.until("it to catch up", is_even(follower)))
+        report("one lost", caught_up_s=cluster.until("the follower to catch up", has_caught_up(follower)))
 
-        begun = time.monotonic()
-        cluster.run("listen", "recipient", "--count", str(messages), check=True)
-        tell("drained", seconds=time.monotonic() - begun, per_s=messages / (time.monotonic() - begun))
+        start = time.monotonic()
+        cluster.run("consume", "recipient", "--count", str(messages), check=True)
+        report("drained", seconds=time.monotonic() - start, per_s=messages / (time.monotonic() - start))
     return 0
 
 

@@ -1,4 +1,4 @@
-//! Wire and log formats. Pure encoding and decoding, without I/O.
+//! The wire, log and backup formats of Restante. Pure encoding and decoding, without I/O.
 //!
 //! * [`types`]: names, ids, offsets and error codes.
 //! * [`frame`]: length-prefixed framing, with sizes checked before allocating.
@@ -8,6 +8,9 @@
 //! * [`client`]: requests and replies between a client and a server.
 //! * [`peer`]: frames between servers.
 //! * [`sharing`]: recipients, send options, topics and delivery receipts.
+//! * [`limits`]: protocol limits and the defaults of quotas and settings.
+//! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
+//! * [`backup`]: the backup file format.
 
 pub mod backup;
 pub mod batch;

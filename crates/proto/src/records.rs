@@ -116,7 +116,7 @@ impl ChunkRecords {
     /// Verifies and decodes a chunk.
     ///
     /// # Errors
-    /// [`StorageError::BadChunk`] if it is malformed or corrupt.
+    /// [`BadChunk`] if it is malformed or corrupt.
     pub fn read(chunk: &Bytes) -> Result<Self, BadChunk> {
         parse(chunk)
     }

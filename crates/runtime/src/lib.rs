@@ -9,9 +9,9 @@
 
 mod disk;
 mod network;
+mod partial_file;
 mod real;
 mod task;
-mod unfinished;
 mod watch;
 
 use std::cell::Cell;
@@ -22,9 +22,9 @@ use std::time::Duration;
 
 pub use disk::{Disk, File, OpenMode};
 pub use network::{BoxFuture, Connection, Listener, Network};
+pub use partial_file::{FileError, PartialFile};
 pub use real::{RealDisk, RealNetwork};
 pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, spawn};
-pub use unfinished::{FileError, PartialFile};
 pub use watch::{Watch, WatchReceiver, WatchSender, Watched, watch};
 
 /// A reading of the host's monotonic clock. Get one from [`now`].

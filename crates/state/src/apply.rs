@@ -4,11 +4,11 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::effect::{BatchOutcome, Effect};
-use super::limits::{MalformedCommand, TICK_PRODUCERS_MAX, check_command};
+use super::fanout::SendWithOptions;
 use super::messages::{Message, NOT_HELD};
-use super::post::SendWithOptions;
+use super::producers::{PendingReceipt, Producer, SequenceCheck};
 use super::receipts::ReleaseReason;
-use super::streams::{PendingReceipt, Producer, SequenceCheck};
+use super::validate::{MalformedCommand, TICK_PRODUCERS_MAX, check_command};
 use super::{StateMachine, checkpoint};
 use restante_proto::batch::{self, BadEntry, Batch};
 use restante_proto::client::SendFailure;

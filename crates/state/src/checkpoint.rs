@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 pub use restante_proto::records::Change;
 use rustc_hash::FxHashSet;
 
-use super::channels::{Filter, TopicId};
 use super::inbox::Stored;
 use super::messages::Released;
+use super::producers::Producer;
 use super::records::{self, Kind};
 use super::registry::Client;
-use super::streams::Producer;
-use super::{StateMachine, describe};
+use super::topics::{Filter, TopicId};
+use super::{StateMachine, serialize};
 use restante_proto::{MessageId, ProducerId, RegistrationId, Time};
 
 /// Removed objects that may still be in the checkpoint.
@@ -129,7 +129,7 @@ impl StateMachine {
         if self.applied == self.changes.durable_up_to && !self.servers.dirty {
             return out;
         }
-        describe::meta(self, &mut out);
+        serialize::meta(self, &mut out);
         let membership = std::mem::take(&mut self.servers.dirty);
         let mut taken = PendingFlush {
             applied: self.applied,
@@ -142,11 +142,11 @@ impl StateMachine {
         };
         for (replica_id, progress) in &mut self.servers.progress {
             if std::mem::take(&mut progress.dirty) {
-                describe::progress(*replica_id, progress, &mut out);
+                serialize::progress(*replica_id, progress, &mut out);
             }
         }
         if membership {
-            describe::membership(&self.servers, &mut out);
+            serialize::membership(&self.servers, &mut out);
         }
         let remove = |kind: Kind, id: u64| Change::Remove { key: records::key(kind, &[id]) };
         // Messages and slots dominate the changes. Emit them in key order to make the final sort cheap.
@@ -158,10 +158,10 @@ impl StateMachine {
             let message = self.messages.get(key);
             // Only durable contents are evicted, so this one is in memory.
             let content = self.messages.content(message).expect("contents stay in memory until they are durable");
-            describe::message(message, content, &mut out);
+            serialize::message(message, content, &mut out);
         }
         out.append(&mut slots);
-        taken.dirty_keys.iter().for_each(|dirty_key| describe::dirty_key(self, dirty_key, &mut out));
+        taken.dirty_keys.iter().for_each(|dirty_key| serialize::dirty_key(self, dirty_key, &mut out));
         for id in &taken.removed.registrations {
             out.push(remove(Kind::Registration, id.0));
             out.push(remove(Kind::Inbox, id.0));
@@ -235,9 +235,9 @@ impl StateMachine {
                 continue;
             }
             if client.id.index() > durable_up_to {
-                describe::registration(client, out);
+                serialize::registration(client, out);
             }
-            describe::inbox(client, &mut inboxes);
+            serialize::inbox(client, &mut inboxes);
             let inbox = &mut client.inbox;
             let (ack_floor, end) = (inbox.ack_floor().0, inbox.end());
             let stored = inbox.stored;
@@ -249,7 +249,7 @@ impl StateMachine {
             }
             for (offset, slot) in inbox.messages_from(stored.durable_up_to + 1) {
                 let message = self.messages.get(slot);
-                describe::slot(client.id, offset, message.id, &mut slots);
+                serialize::slot(client.id, offset, message.id, &mut slots);
                 // A receipt is newer than its id suggests, so it is always written with its slot.
                 let is_new = message.id.index() > durable_up_to || message.receipt().is_some();
                 let has_one_reference = message.inboxes == 1 && message.retained() == 0;
@@ -291,7 +291,7 @@ impl StateMachine {
         for key in std::mem::take(&mut self.changes.producers) {
             let Some(producer) = self.producers.try_get_mut(key) else { continue };
             if std::mem::take(&mut producer.dirty) {
-                describe::producer(producer, out);
+                serialize::producer(producer, out);
                 taken.producers.push(producer.id);
             }
         }

@@ -7,42 +7,42 @@
 //! An id combines the log index with the ordinal of the creating command within its entry, so ids are never reused.
 
 mod apply;
-mod channels;
+mod capacity;
 mod checkpoint;
-mod describe;
+mod delayed;
 mod effect;
-mod enlist;
 mod expiry;
+mod fanout;
 mod inbox;
-mod kept;
-mod limits;
 mod load;
 mod messages;
-mod post;
 mod presence;
+mod producers;
+mod query;
 mod receipts;
 mod records;
 mod registry;
 mod requests;
-mod restored;
-mod room;
-mod scheduled;
+mod restore;
+mod retention;
+mod serialize;
 mod servers;
 mod slots;
-mod streams;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
-mod view;
+mod topics;
+mod validate;
 
 pub use checkpoint::Change;
-pub use describe::DigestProgress;
 pub use effect::{BatchOutcome, Effect, Response};
-pub use limits::{MalformedCommand, check_command};
 pub use load::LoadError;
+pub use query::{ConsumerKind, ConsumerView, Content, PendingMessage, ProducerView, RegistrationView, Totals};
 pub use records::{BadRecord, RECORDS_VERSION, content_key, content_of};
-pub use restored::{AppliedState, applied_state_key, decode_applied_state, restored_record};
+pub use restore::{AppliedState, applied_state_key, decode_applied_state, restored_record};
+pub use serialize::DigestProgress;
 pub use servers::ServerEntry;
-pub use view::{ConsumerKind, ConsumerView, Content, PendingMessage, ProducerView, RegistrationView, Totals};
+pub use validate::{MalformedCommand, check_command};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,15 +61,15 @@ pub struct StateMachine {
     duplicates: u64,
     servers: servers::Servers,
     registry: registry::Registry,
-    producers: streams::Producers,
+    producers: producers::Producers,
     messages: messages::Messages,
-    topics: channels::Topics,
+    topics: topics::Topics,
     /// Pending messages whose sender requested a delivery receipt.
     tracked: BTreeMap<MessageId, receipts::Tracked>,
     /// Messages with a TTL, by expiry time.
     expiring: BTreeMap<(Time, MessageId), expiry::Expiring>,
     /// Delayed messages, by due time.
-    scheduled: BTreeMap<(Time, MessageId), scheduled::Scheduled>,
+    scheduled: BTreeMap<(Time, MessageId), delayed::Scheduled>,
     /// Retained messages with a time limit, as `(deadline, inbox, offset)`.
     retention_timers: BTreeSet<(Time, RegistrationId, u64)>,
     /// Number of pending messages across all inboxes.

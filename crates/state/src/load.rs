@@ -6,20 +6,20 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::StateMachine;
-use super::channels::{ClientConfig, Clients, Topic};
 use super::checkpoint::Changes;
+use super::delayed::{Destination, Scheduled};
 use super::inbox::{Consumer, Inbox};
-use super::kept::{RetainedMessage, RetainedRecord};
 use super::messages::{Extra, Message, NOT_HELD};
+use super::producers::Producer;
 use super::receipts::Tracked;
 use super::records::{
     self, BadRecord, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, OwnedProducerRecord, ProgressRecord,
     RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
 };
 use super::registry::Client;
-use super::scheduled::{Destination, Scheduled};
+use super::retention::{RetainedMessage, RetainedRecord};
 use super::servers::{Progress, ServerEntry, ServerHistory};
-use super::streams::Producer;
+use super::topics::{ClientConfig, Clients, Topic};
 use restante_proto::sharing::{InboxSettings, is_filter};
 use restante_proto::{BadName, Id, MessageId, Name, ReplicaId, RequestId, Time};
 
@@ -202,7 +202,7 @@ impl Loader {
         let state = &mut self.state;
         let key = state.registry.key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
-        let filter: super::channels::Filter = filter.into();
+        let filter: super::topics::Filter = filter.into();
         config(state, key)?.filters.insert(filter.clone());
         state.topics.subscribe(filter, registration, key);
         Ok(())

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use slab::Slab;
 
-use super::describe::at_or_after;
+use super::serialize::at_or_after;
 use restante_proto::sharing::DeliveryReceipt;
 use restante_proto::{MessageId, Name, ProducerId, Sequence, Time};
 

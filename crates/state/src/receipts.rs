@@ -12,7 +12,7 @@ use super::apply::{CommandContext, EffectSink};
 use super::checkpoint::DirtyKey;
 use super::effect::Effect;
 use super::messages::{Extra, Message, NOT_HELD, Released};
-use super::streams::PendingReceipt;
+use super::producers::PendingReceipt;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::RECEIPTS_RESENT_MAX;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::scheduled::Destination;
-use super::streams::{PackedOutcome, PendingReceipt};
+use super::delayed::Destination;
+use super::producers::{PackedOutcome, PendingReceipt};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, Unreached};
 use restante_proto::{Epoch, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Time};
 

@@ -6,10 +6,10 @@ use std::ops::Bound;
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::channels::ClientConfig;
-use super::describe::at_or_after;
 use super::inbox::Inbox;
-use super::kept::RetainedMessage;
+use super::retention::RetainedMessage;
+use super::serialize::at_or_after;
+use super::topics::ClientConfig;
 use restante_proto::{Name, RegistrationId, RequestId, Time};
 
 /// A registered client.

@@ -4,10 +4,10 @@ use super::StateMachine;
 use super::apply::{CommandContext, EffectSink};
 use super::effect::{Effect, Response};
 use super::inbox::{Consumer, Inbox};
-use super::limits::REASSIGNED_CLIENTS_MAX;
+use super::producers::Producer;
 use super::receipts::ReleaseReason;
 use super::registry::Client;
-use super::streams::Producer;
+use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
 use restante_proto::limits;
@@ -18,21 +18,19 @@ impl StateMachine {
     pub(super) fn apply_request(&mut self, context: CommandContext<'_>, command: Command<'_>, emit: EffectSink<'_>) {
         let Some(request_id) = command.request_id() else { return };
         let response = match command {
-            Command::Register { request_id, name, server: home } => {
-                self.register(context, request_id, name, home, emit)
-            }
+            Command::Register { request_id, name, server } => self.register(context, request_id, name, server, emit),
             Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit),
             Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name),
             Command::CloseProducer { producer, .. } => Ok(self.close_producer_by_id(producer, emit)),
-            Command::Attach { request_id, name, server: home, expected, resumes, prefetch } => {
-                self.attach_session(request_id, name, home, expected, resumes, prefetch, emit)
+            Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
+                self.attach_session(request_id, name, server, expected, resumes, prefetch, emit)
             }
             Command::Detach { registration, epoch, delivered, .. } => self.detach(registration, epoch, delivered, emit),
             Command::Join { server, address, disk } => self.join(context, server, address, disk),
             Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address),
             Command::RemoveServer { request_id, server } => self.remove_server(request_id, server),
-            Command::AssignServer { name, server: home, instead_of, .. } => {
-                self.assign_server(name, home, instead_of, emit)
+            Command::AssignServer { name, server, instead_of, .. } => {
+                self.assign_server(name, server, instead_of, emit)
             }
             Command::AttachSessionless { request_id, name, registration, expected, prefetch } => {
                 self.attach_sessionless(request_id, name, registration, expected, prefetch, emit)

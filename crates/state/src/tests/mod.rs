@@ -1,8 +1,8 @@
 //! Tests of the whole state machine. Each component's own rules are tested in its module.
 
-mod apart;
 mod checkpoints;
 mod rules;
+mod sessionless;
 
 use bytes::{Bytes, BytesMut};
 
@@ -93,7 +93,7 @@ fn batch(origin: Origin, sequence: u64, frames: Bytes, commands: u32) -> Batch {
 }
 
 fn register(request_id: RequestId, name: &str) -> Command<'_> {
-    Command::Register { request_id, name, server: "home" }
+    Command::Register { request_id, name, server: "first" }
 }
 
 fn send(producer: ProducerId, sequence: u64, confirmed: u64, to: &str) -> Command<'_> {
@@ -101,7 +101,7 @@ fn send(producer: ProducerId, sequence: u64, confirmed: u64, to: &str) -> Comman
 }
 
 fn attach(request_id: RequestId, name: &str, expected: u64, prefetch: u32) -> Command<'_> {
-    Command::Attach { request_id, name, server: "home", expected: Epoch(expected), resumes: None, prefetch }
+    Command::Attach { request_id, name, server: "first", expected: Epoch(expected), resumes: None, prefetch }
 }
 
 fn ack(registration: RegistrationId, epoch: u64, up_to: u64, ranges: &[(u64, u64)]) -> Command<'static> {
@@ -114,8 +114,8 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
         Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
         // The `duplicate` flag is covered by the model test.
-        Effect::Sent { origin, producer, sequence: number, result, .. } => {
-            Effect::Sent { origin, producer, sequence: number, result, duplicate: false }
+        Effect::Sent { origin, producer, sequence, result, .. } => {
+            Effect::Sent { origin, producer, sequence, result, duplicate: false }
         }
         Effect::Responded { origin, request_id, response: answer } => {
             Effect::Responded { origin, request_id, response: answer }
@@ -126,8 +126,8 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
         Effect::ProducerClosed { producer } => Effect::ProducerClosed { producer },
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
-        Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome } => {
-            Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome }
+        Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
+            Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome }
         }
         Effect::Presence(event) => Effect::Presence(event),
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },

@@ -249,20 +249,20 @@ fn server_is_notified_when_it_loses_a_consumer() {
         server: Name::new(server).expect("a name"),
     };
     let vanished = |server| Command::ConsumerLost { registration: b, epoch: Epoch(1), server };
-    let told = |fixture: &mut Fixture, command| {
+    let lost = |fixture: &mut Fixture, command| {
         let effects = fixture.run(&[(command, b"")]);
         effects.into_iter().filter(|effect| matches!(effect, Effect::ConsumerLost { .. })).collect::<Vec<_>>()
     };
-    assert_eq!(told(&mut fixture, through("one")), []);
-    assert_eq!(told(&mut fixture, through("one")), [], "the consumer has not moved");
-    assert_eq!(told(&mut fixture, through("other")), [left("one")], "the attach was retried through another server");
-    assert_eq!(told(&mut fixture, vanished("one")), [], "the consumer is no longer on that server");
-    assert_eq!(told(&mut fixture, vanished("other")), [left("other")]);
-    assert_eq!(told(&mut fixture, vanished("other")), [], "the loss was already reported");
+    assert_eq!(lost(&mut fixture, through("one")), []);
+    assert_eq!(lost(&mut fixture, through("one")), [], "the consumer has not moved");
+    assert_eq!(lost(&mut fixture, through("other")), [left("one")], "the attach was retried through another server");
+    assert_eq!(lost(&mut fixture, vanished("one")), [], "the consumer is no longer on that server");
+    assert_eq!(lost(&mut fixture, vanished("other")), [left("other")]);
+    assert_eq!(lost(&mut fixture, vanished("other")), [], "the loss was already reported");
     // A different consumer ends the epoch, which is reported as `Fenced` instead.
     let second =
         Command::Attach { request_id: 2, name: "b", server: "one", expected: Epoch(1), resumes: None, prefetch: 9 };
-    assert_eq!(told(&mut fixture, second), []);
+    assert_eq!(lost(&mut fixture, second), []);
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn a_consumer_resumes_in_its_own_registration_only() {
     let resume = |request_id, expected, of| Command::Attach {
         request_id,
         name: "b",
-        server: "home",
+        server: "first",
         expected: Epoch(expected),
         resumes: Some(of),
         prefetch: 9,

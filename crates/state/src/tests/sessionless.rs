@@ -40,7 +40,7 @@ fn sessionless_consumer_is_exclusive() {
     );
     assert_eq!(fixture.run(&[(ack(b, 1, 4, &[]), b"")]), [], "the session is fenced");
     let view = fixture.state.consumer(b).expect("it is registered");
-    assert_eq!((view.kind, view.attached, &*view.server), (ConsumerKind::Sessionless, true, "home"));
+    assert_eq!((view.kind, view.attached, &*view.server), (ConsumerKind::Sessionless, true, "first"));
     assert!(!fixture.state.list_clients(None, 9).0.iter().any(|row| row.online), "it has no connection");
     // The prefetch windows of both earlier consumers are marked as redelivered.
     assert_eq!(fixture.request(attach(4, "b", 2, 9)), attached(3));
@@ -56,7 +56,7 @@ fn sessionless_consumer_is_exclusive() {
     assert_eq!(fixture.request(other), Response::Rejected(ErrorCode::RegistrationEnded));
     // No server can report a sessionless consumer as lost.
     fixture.request(attach_sessionless(6, 3, 1));
-    assert_eq!(fixture.run(&[(Command::ConsumerLost { registration: b, epoch: Epoch(4), server: "home" }, b"")]), []);
+    assert_eq!(fixture.run(&[(Command::ConsumerLost { registration: b, epoch: Epoch(4), server: "first" }, b"")]), []);
     assert!(fixture.state.consumer(b).is_some_and(|consumer| consumer.attached));
 }
 
@@ -65,12 +65,12 @@ fn sessionless_ack_requires_the_current_epoch() {
     let (mut fixture, b) = with_backlog();
     let rejected = |error_code| Response::Rejected(error_code);
     let effects = fixture.run(&[(ack_sessionless(b, 0, 1), b"")]);
-    let told = Effect::Acked { registration: b, epoch: Epoch(0), up_to: Offset(1) };
-    assert_eq!(effects[0], told, "without a consumer, the current epoch is enough to ack");
+    let acked_effect = Effect::Acked { registration: b, epoch: Epoch(0), up_to: Offset(1) };
+    assert_eq!(effects[0], acked_effect, "without a consumer, the current epoch is enough to ack");
     fixture.request(attach(1, "b", 0, 9));
     assert_eq!(fixture.request(ack_sessionless(b, 0, 4)), rejected(ErrorCode::EpochMismatch { current: Epoch(1) }));
     assert_eq!(fixture.request(ack_sessionless(b, 1, 4)), rejected(ErrorCode::AttachedBySession));
-    fixture.run(&[(Command::ConsumerLost { registration: b, epoch: Epoch(1), server: "home" }, b"")]);
+    fixture.run(&[(Command::ConsumerLost { registration: b, epoch: Epoch(1), server: "first" }, b"")]);
     assert_eq!(
         fixture.request(ack_sessionless(b, 1, 4)),
         rejected(ErrorCode::AttachedBySession),
@@ -96,9 +96,9 @@ fn assign_server_is_compare_and_set() {
     };
     assert_eq!(fixture.request(set("two", None)), Response::ServerAssigned { registration: b });
     let moved = ErrorCode::ServerMismatch { server: Name::new("two").expect("a name") };
-    assert_eq!(fixture.request(set("three", Some("home"))), Response::Rejected(moved));
+    assert_eq!(fixture.request(set("three", Some("first"))), Response::Rejected(moved));
     assert_eq!(
-        fixture.request(set("two", Some("home"))),
+        fixture.request(set("two", Some("first"))),
         Response::ServerAssigned { registration: b },
         "the client is already assigned there"
     );
@@ -106,10 +106,10 @@ fn assign_server_is_compare_and_set() {
     // A connected consumer stays assigned to its session's server, so that it is found when that server fails.
     fixture.request(attach(1, "b", 0, 9));
     fixture.request(set("two", None));
-    assert_eq!(server(&fixture), "home");
-    assert_eq!(fixture.state.consumers_at("home", Id(0), 9).0, [(b, Epoch(1))]);
+    assert_eq!(server(&fixture), "first");
+    assert_eq!(fixture.state.consumers_at("first", Id(0), 9).0, [(b, Epoch(1))]);
     assert!(fixture.state.consumers_at("two", Id(0), 9).0.is_empty());
-    fixture.run(&[(Command::ReassignClients { from: "home", to: vec!["two"], until: Time(9) }, b"")]);
+    fixture.run(&[(Command::ReassignClients { from: "first", to: vec!["two"], until: Time(9) }, b"")]);
     assert_eq!(
         (server(&fixture).as_str(), fixture.state.consumer(b).map(|consumer| consumer.attached)),
         ("two", Some(false))
@@ -125,15 +125,15 @@ fn reassignment_spreads_clients_and_honours_its_deadline() {
     let ids = names.map(|name| fixture.register(name));
     fixture.request(attach(1, "b", 0, 9));
     fixture.time = 100;
-    let moves = |until| Command::ReassignClients { from: "home", to: vec!["home", "one", "two"], until: Time(until) };
+    let moves = |until| Command::ReassignClients { from: "first", to: vec!["first", "one", "two"], until: Time(until) };
     let servers =
         |fixture: &Fixture| names.map(|name| fixture.state.registration(name).expect("there").server.to_string());
     assert_eq!(fixture.run(&[(moves(99), b"")]), [], "the deadline has passed");
-    let alone = Command::ReassignClients { from: "home", to: vec!["home"], until: Time(100) };
+    let alone = Command::ReassignClients { from: "first", to: vec!["first"], until: Time(100) };
     assert_eq!(fixture.run(&[(alone, b"")]), []);
-    assert_eq!(servers(&fixture), ["home"; 4]);
+    assert_eq!(servers(&fixture), ["first"; 4]);
     let left =
-        Effect::ConsumerLost { registration: ids[1], epoch: Epoch(1), server: Name::new("home").expect("a name") };
+        Effect::ConsumerLost { registration: ids[1], epoch: Epoch(1), server: Name::new("first").expect("a name") };
     assert_eq!(fixture.run(&[(moves(100), b"")]), [left], "the consumer on the failed server is lost");
     let moved = servers(&fixture);
     assert!(moved.contains(&"one".to_owned()) && moved.contains(&"two".to_owned()), "{moved:?}");

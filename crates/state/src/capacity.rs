@@ -2,22 +2,22 @@
 
 use super::StateMachine;
 use super::apply::EffectSink;
-use super::limits;
 use super::receipts::ReleaseReason;
+use super::validate;
 use restante_proto::sharing::{InboxSettings, Overflow};
 
 impl StateMachine {
     /// Whether an inbox lacks capacity for a message of `bytes` bytes plus `extra_slots` slots.
     pub(super) fn lacks_capacity(&self, key: u32, bytes: u32, extra_slots: u64) -> bool {
         let inbox = &self.registry.get(key).inbox;
-        limits::inbox_is_full(&self.quotas, inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
+        validate::inbox_is_full(&self.quotas, inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
     }
 
     /// Whether the inbox's policy is drop-oldest and dropping all pending messages would free enough capacity.
     pub(super) fn can_free_capacity(&self, key: u32, bytes: u32, extra_slots: u64) -> bool {
         let inbox = &self.registry.get(key).inbox;
         self.inbox_settings(key).overflow == Overflow::DropOldest
-            && !limits::inbox_is_full(&self.quotas, inbox.reserved + extra_slots, inbox.reserved_bytes, bytes)
+            && !validate::inbox_is_full(&self.quotas, inbox.reserved + extra_slots, inbox.reserved_bytes, bytes)
     }
 
     /// A client's inbox settings, or the defaults.

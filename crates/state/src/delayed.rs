@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::StateMachine;
 use super::apply::EffectSink;
-use super::channels::TopicId;
 use super::checkpoint::DirtyKey;
 use super::effect::Effect;
-use super::post::{Admitted, SendWithOptions};
+use super::fanout::{Admitted, SendWithOptions};
+use super::topics::TopicId;
 use restante_proto::limits::{FANOUT_MAX, SCHEDULED_MAX};
 use restante_proto::sharing::Target;
 use restante_proto::{MessageId, Name, Offset, RegistrationId, SendOutcome, SendRejection, Time};

@@ -6,19 +6,19 @@ use slab::Slab;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::StateMachine;
-use super::channels::{Topic, TopicId};
 use super::checkpoint::{Change, DirtyKey};
-use super::kept::{RetainedMessage, RetainedRecord};
+use super::delayed::Scheduled;
 use super::messages::Message;
+use super::producers::Producer;
 use super::receipts::Tracked;
 use super::records::{
     self, ClientConfigRecord, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, ProducerRecord,
     ProgressRecord, RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
 };
 use super::registry::Client;
-use super::scheduled::Scheduled;
+use super::retention::{RetainedMessage, RetainedRecord};
 use super::servers::{Progress, Servers};
-use super::streams::Producer;
+use super::topics::{Topic, TopicId};
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{MessageId, Offset, RegistrationId, ReplicaId, Time};
 

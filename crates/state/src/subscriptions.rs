@@ -5,9 +5,9 @@
 
 use super::StateMachine;
 use super::apply::CommandContext;
-use super::channels::{ClientConfig, Clients, Topic};
 use super::checkpoint::DirtyKey;
 use super::effect::Response;
+use super::topics::{ClientConfig, Clients, Topic};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
 use restante_proto::{ErrorCode, Name, RequestId};
@@ -116,7 +116,7 @@ impl StateMachine {
                 if config.len() >= SUBSCRIPTIONS_MAX {
                     return Err(ErrorCode::TooManySubscriptions { limit });
                 }
-                let filter: super::channels::Filter = filter.into();
+                let filter: super::topics::Filter = filter.into();
                 config.filters.insert(filter.clone());
                 self.topics.subscribe(filter.clone(), registration, key);
                 self.changes.touch(DirtyKey::Subscription(registration, filter));

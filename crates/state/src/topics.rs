@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::kept::Retained;
+use super::retention::Retained;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{Id, Name, RegistrationId, RequestId};

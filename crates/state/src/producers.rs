@@ -6,7 +6,7 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use slab::Slab;
 
-use super::describe::at_or_after;
+use super::serialize::at_or_after;
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, Unreached};

@@ -5,9 +5,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::StateMachine;
-use super::channels::Topic;
 use super::registry::Client;
 use super::servers::ServerEntry;
+use super::topics::Topic;
 use restante_proto::client::{ClientInfo, Delivery, Subscriber, TopicInfo};
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
