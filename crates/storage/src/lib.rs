@@ -1,13 +1,14 @@
-//! A server's on-disk data.
+//! The on-disk storage of a Restante server.
 //!
 //! * [`directory`]: the data directory, its lock and identity, quarantine and restore markers.
-//! * [`wal`]: the write-ahead log.
-//! * [`checkpoint`]: the state up to some log index.
+//! * [`wal`]: the write-ahead log, which stores Raft entries and votes.
+//! * [`checkpoint`]: the state up to some log index, as key-value records.
+//!
+//! Entries and records are opaque bytes here. All of them are checksummed, so corruption is reported as an error and
+//! never returned as data. All I/O goes through [`restante_runtime::Disk`], which lets the simulator inject faults.
 
 pub mod checkpoint;
 pub mod directory;
-mod quarantine;
-mod seed;
 mod small_file;
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs, reason = "test support, not part of the public API")]
@@ -17,7 +18,6 @@ pub mod wal;
 pub use checkpoint::{
     BLOCK_BYTES, Checkpoint, Chunk, ChunkRecords, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError,
 };
-pub use directory::{DataDirectory, Identity, OpenError};
-pub use seed::{RestoreGuard, RestoreInfo};
+pub use directory::{DataDirectory, Identity, OpenError, RestoreGuard, RestoreInfo};
 pub use wal::{MetaKey, ScrubCursor, Wal, WalEntry, WalError, WalSettings};
 pub use wal::{is_full, salvage};

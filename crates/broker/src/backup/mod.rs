@@ -8,20 +8,20 @@
 //! A server encodes the backup, and the client verifies each block as it downloads it.
 
 mod check;
+mod copy_on_write;
 mod error;
 mod header;
+mod offline;
 mod restore;
-mod survivor;
 #[cfg(test)]
 mod tests;
-mod untouched;
 
 pub use check::{Contents, check};
+pub use copy_on_write::CopyOnWriteDisk;
 pub use error::RestoreError;
 pub(crate) use header::read_header;
+pub use offline::OfflineRecovery;
 use restante_proto::backup as format;
 pub use restante_proto::backup::{Header, InvalidBackup, Summary};
 pub use restante_runtime::{FileError, PartialFile};
 pub use restore::{Restored, restore};
-pub use survivor::OfflineRecovery;
-pub use untouched::CopyOnWriteDisk;

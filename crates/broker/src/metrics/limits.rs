@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn metrics_reference_lists_every_limit() {
-        let page = include_str!("../../../../docs/metrics.md");
+        let page = include_str!("../../../../docs/reference/metrics.md");
         for name in Limit::ALL.map(Limit::name) {
             assert!(page.lines().any(|line| line.starts_with(&format!("| `{name}` |"))), "{name}");
         }

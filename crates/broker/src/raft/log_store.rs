@@ -9,8 +9,8 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
+use super::failure::StorageFailure;
 use super::messages;
-use super::trouble::StorageFailure;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use restante_proto::frame::encode;
 use restante_proto::limits;

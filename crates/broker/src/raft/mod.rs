@@ -4,28 +4,28 @@
 
 mod addresses;
 mod async_runtime;
-mod builder;
+mod checkpoint;
+mod failure;
+mod identity;
 pub mod link;
 mod log_store;
-mod me;
 mod messages;
 mod network;
-mod outline;
 mod serve;
 mod state_machine;
-mod trouble;
+mod summary;
 mod types;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use failure::{FailureCause, StorageFailure};
+pub use identity::LocalServer;
 pub use log_store::LogStore;
-pub use me::LocalServer;
 pub use network::{NetworkFactory, Reachability};
-pub use outline::{EntryContent, EntrySummary, MessageSummary, summarize};
 pub use serve::{AdmissionChecks, LeaderContact, serve_raft, serve_snapshot};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};
-pub use trouble::{FailureCause, StorageFailure};
+pub use summary::{EntryContent, EntrySummary, MessageSummary, summarize};
 pub use types::*;
 
 /// The minimum number of entries purged from the log at once.

@@ -23,10 +23,10 @@ use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use parking_lot::Mutex;
 
 use super::addresses::AddressBook;
+use super::failure::StorageFailure;
+use super::identity::LocalServer;
 use super::link::{Link, LinkError, transfer_time};
-use super::me::LocalServer;
 use super::messages::{self, AppendReply};
-use super::trouble::StorageFailure;
 use super::types::{Member, TypeConfig};
 use restante_proto::frame::Frame;
 use restante_proto::peer::{self, PeerRejection, Purpose};

@@ -18,8 +18,8 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::builder::{CheckpointBuilder, CompactionState, SpaceShortage};
-use super::trouble::StorageFailure;
+use super::checkpoint::{CheckpointBuilder, CompactionState, SpaceShortage};
+use super::failure::StorageFailure;
 use super::types::{EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
 use restante_proto::{Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};

@@ -157,7 +157,7 @@ impl Clone for Wal {
 impl fmt::Debug for Wal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.handle.shared.state.lock();
-        f.debug_struct("Log").field("first", &state.index.first()).field("next", &state.index.next()).finish()
+        f.debug_struct("Wal").field("first", &state.index.first()).field("next", &state.index.next()).finish()
     }
 }
 

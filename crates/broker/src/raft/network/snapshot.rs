@@ -11,10 +11,10 @@ use openraft::network::{NetSnapshot, RPCOption};
 use openraft::raft::SnapshotResponse;
 
 use super::{PeerNetwork, network, unreachable_peer};
+use crate::raft::failure::StorageFailure;
 use crate::raft::link::{Link, decode_payload, transfer_time};
 use crate::raft::messages::SnapshotBegin;
 use crate::raft::state_machine::SnapshotData;
-use crate::raft::trouble::StorageFailure;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use restante_proto::frame;
 use restante_proto::peer::{self, Purpose};

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use super::small_file;
+use crate::small_file;
 use restante_proto::client::QuarantineInfo;
 use restante_runtime::{Disk, OpenMode};
 

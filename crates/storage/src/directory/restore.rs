@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::directory::{DataDirectory, OpenError};
 use super::quarantine;
-use super::small_file::{self, FileKind, ReadError};
+use super::{DataDirectory, OpenError};
+use crate::small_file::{self, FileKind, ReadError};
 use restante_proto::{ClusterId, frame};
 use restante_runtime::Disk;
 

@@ -11,6 +11,9 @@
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```
 
+mod quarantine;
+mod restore;
+
 use std::any::Any;
 use std::fmt;
 use std::io;
@@ -19,9 +22,8 @@ use std::sync::Arc;
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
-use super::quarantine;
-use super::seed::{self, RestoreInfo};
-use super::small_file::{self, FileKind, ReadError};
+pub use self::restore::{RestoreGuard, RestoreInfo};
+use crate::small_file::{self, FileKind, ReadError};
 use restante_proto::client::QuarantineInfo;
 use restante_proto::peer::BootstrapRecord;
 use restante_proto::{ClusterId, Name, ReplicaId, frame};
@@ -42,7 +44,7 @@ const KNOWN_ENTRIES: [&str; 10] = [
     "log",
     "checkpoint",
     "quarantine",
-    seed::FILE,
+    restore::FILE,
     "restored.new",
 ];
 
@@ -249,7 +251,7 @@ impl DataDirectory {
                 ReadError::NewerFormat(found) => OpenError::NewerFormat { file, found, known: kind.format },
             }
         };
-        let restore_info = match seed::read(&*disk).map_err(failed(seed::FILE, seed::KIND))? {
+        let restore_info = match restore::read(&*disk).map_err(failed(restore::FILE, restore::KIND))? {
             None => None,
             Some(Some(restore_info)) => Some(restore_info),
             Some(None) => return Err(OpenError::IncompleteRestore { directory: disk.describe() }),
@@ -365,5 +367,4 @@ impl DataDirectory {
 }
 
 #[cfg(test)]
-#[path = "directory_tests.rs"]
 mod tests;
