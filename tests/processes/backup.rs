@@ -338,7 +338,6 @@ async fn backup_restarts_on_another_server_after_a_crash() {
     let saving = saver.save_backup(disk.clone(), "backup", |bytes| {
         saved_bytes = bytes;
         if bytes > 0 && killed.is_none() {
-            use openraft_rt::watch::WatchReceiver as _;
             let at = server.borrow_watched().as_ref().map(|server| server.name.to_string());
             let number = (0..3).find(|n| Some(cluster.name(*n)) == at).expect("it is attached");
             cluster.kill(number);
@@ -369,7 +368,6 @@ async fn concurrent_backups_are_limited_and_slow_backup_blocks_no_client() {
     let mut backup = slow.backup().await.expect("it begins");
     let first = within("its first part", backup.next()).await.expect("a part").expect("a part");
     assert!(first.starts_with(b"RSTBKUP\n"));
-    use openraft_rt::watch::WatchReceiver as _;
     let server = slow.server().borrow_watched().clone().expect("it is attached");
     let other = client(std::slice::from_ref(&server.address), Some(server.name.clone())).await;
     let rejected = other.backup().await.expect_err("one is enough");

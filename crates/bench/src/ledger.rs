@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::content::Id;
+use super::payload::Id;
 
 /// The messages that one recipient received. Each sender numbers its messages from 0, so a counter and a normally empty
 /// set of gaps per sender are enough.

@@ -9,11 +9,11 @@
 //! server.
 
 mod clock;
-mod content;
 mod latency;
 mod ledger;
 mod meter;
 mod pacer;
+mod payload;
 pub mod report;
 mod traffic;
 mod workloads;
@@ -34,10 +34,11 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use self::clock::Clock;
-use self::content::PayloadGenerator;
+use self::payload::PayloadGenerator;
 use self::traffic::Gap;
 
 /// The servers under test.
+#[expect(async_fn_in_trait, reason = "the benchmark awaits these futures on its own task, so they need not be `Send`")]
 pub trait Cluster {
     /// An error from controlling the servers or from a client.
     type Error: From<client::Error> + From<client::BackupError>;

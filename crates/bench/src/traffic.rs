@@ -17,9 +17,9 @@ use tokio::sync::{Notify, oneshot};
 
 use super::Progress;
 use super::clock::Clock;
-use super::content::{Id, PayloadGenerator};
 use super::latency::Latency;
 use super::ledger::Ledger;
+use super::payload::{Id, PayloadGenerator};
 
 /// Maximum deliveries processed per clock read and ack.
 const BATCH_SIZE: usize = 256;

@@ -186,7 +186,7 @@ pub async fn run(
             futures::future::Either::Left((ended, _)) => ended,
             futures::future::Either::Right(((), _)) => {
                 tracing::info!("stopping");
-                let _ = openraft_rt::watch::WatchSender::send(&stop, true);
+                let _ = stop.send(true);
                 if let Some(node) = server.node() {
                     node.stop().await;
                 }
@@ -197,7 +197,7 @@ pub async fn run(
         }
     };
     drop(accepting);
-    let _ = openraft_rt::watch::WatchSender::send(&closing, true);
+    let _ = closing.send(true);
     match &stopped {
         Ok(()) => tracing::info!("stopped"),
         Err(error) => tracing::error!(%error, "stopped"),

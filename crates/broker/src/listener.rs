@@ -49,7 +49,7 @@ pub(super) async fn accept(server: Arc<Server>, mut port: Box<dyn Listener>) {
                     tokio::select! {
                         biased;
                         // The server has stopped.
-                        _ = openraft_rt::watch::WatchReceiver::changed(&mut closed) => {}
+                        _ = closed.changed() => {}
                         ended = serve(&server, connection, over_limit) => if let Err(error) = ended {
                             tracing::debug!(%peer, %error, "connection closed with an error");
                         }
@@ -227,7 +227,7 @@ async fn serve_forward(node: &Arc<super::node::Node>, mut link: Link) -> io::Res
     loop {
         let rejection = tokio::select! {
             biased;
-            _ = openraft_rt::watch::WatchReceiver::changed(&mut lost) => Some("leadership was lost with entries in flight"),
+            _ = lost.changed() => Some("leadership was lost with entries in flight"),
             () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
             frame = link.reader.next() => {
                 let Some(frame) = frame? else { return Ok(()) };

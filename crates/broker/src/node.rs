@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
+use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot::error::RecvError;
@@ -34,7 +35,7 @@ use restante_proto::limits;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord, BootstrapReply, Hello, PeerRejection};
 use restante_proto::{ErrorCode, Name, Origin, ReplicaId, RequestId};
 use restante_runtime as runtime;
-use restante_runtime::{Disk, Event, Host, Instant, WatchReceiver};
+use restante_runtime::{Disk, Event, Host, Instant};
 use restante_state::Response;
 use restante_storage::{DataDirectory, Identity, Wal};
 
@@ -547,7 +548,7 @@ impl Node {
 }
 
 /// Waits for Raft's metrics to change, rate-limited because they change several times per entry.
-async fn next_state(states: &mut WatchReceiver<openraft::RaftMetrics<TypeConfig>>) {
+async fn next_state(states: &mut RaftWatchReceiver<openraft::RaftMetrics<TypeConfig>>) {
     runtime::sleep(HEALTH_CHECK_DELAY).await;
     // An error means that Raft has stopped, which the last metrics also show.
     let _ = states.changed().await;
@@ -556,12 +557,12 @@ async fn next_state(states: &mut WatchReceiver<openraft::RaftMetrics<TypeConfig>
 /// Watches the leader and term. It uses the server metrics, because the full metrics change several times per entry and
 /// are published later.
 pub(super) struct LeaderWatch {
-    metrics: WatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>,
+    metrics: RaftWatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>,
     seen: (Option<ReplicaId>, u64),
 }
 
 impl LeaderWatch {
-    fn read(metrics: &WatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>) -> (Option<ReplicaId>, u64) {
+    fn read(metrics: &RaftWatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>) -> (Option<ReplicaId>, u64) {
         let metrics = metrics.borrow_watched();
         (metrics.current_leader, metrics.vote.leader_id.term)
     }

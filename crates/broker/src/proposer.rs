@@ -57,7 +57,7 @@ impl Proposer {
     pub fn lost(&self) -> WatchReceiver<u64> {
         let mut losses = self.losses.clone();
         // Ignore earlier losses.
-        drop(openraft_rt::watch::WatchReceiver::borrow_and_update(&mut losses));
+        drop(losses.borrow_and_update());
         losses
     }
 }
@@ -218,7 +218,7 @@ async fn next(left_over: &mut Option<Batch>, queue: &mut mpsc::Receiver<Batch>) 
 /// spinning.
 async fn discard_queued(node: &Node, losses: &mut u64, queue: &mut mpsc::Receiver<Batch>) {
     *losses += 1;
-    let _ = openraft_rt::watch::WatchSender::send(&node.proposer.lost, *losses);
+    let _ = node.proposer.lost.send(*losses);
     while queue.try_recv().is_ok() {}
     runtime::sleep(LOSS_BACKOFF).await;
     node.registry.rewind();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Error;
+use crate::error::Error;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
 use restante_proto::sharing::DeliveryReceipt;

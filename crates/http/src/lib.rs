@@ -24,7 +24,6 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
-use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use tracing::Instrument as _;
 

@@ -25,7 +25,7 @@ pub use network::{BoxFuture, Connection, Listener, Network};
 pub use partial_file::{FileError, PartialFile};
 pub use real::{RealDisk, RealNetwork};
 pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, spawn};
-pub use watch::{Watch, WatchReceiver, WatchSender, Watched, watch};
+pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
 
 /// A reading of the host's monotonic clock. Get one from [`now`].
 pub type Instant = tokio::time::Instant;

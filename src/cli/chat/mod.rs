@@ -255,7 +255,6 @@ impl ChatSession<'_> {
     }
 
     fn on_server_change(&mut self, server: &mut WatchReceiver<Option<ServerAddress>>) -> Result<(), Failure> {
-        use openraft_rt::watch::WatchReceiver as _;
         let now = server.borrow_and_update().clone();
         match (&self.last_server, now) {
             (None, Some(now)) => self.last_server = Some(now),
@@ -302,7 +301,6 @@ async fn next_publish_ack(flying: &mut VecDeque<(Name, PublishAckFuture)>) -> (N
 }
 
 async fn server_changed(server: &mut WatchReceiver<Option<ServerAddress>>) {
-    use openraft_rt::watch::WatchReceiver as _;
     if server.changed().await.is_err() {
         // The client has shut down. The consumer reports that, so this branch stays pending.
         std::future::pending::<()>().await;

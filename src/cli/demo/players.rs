@@ -230,7 +230,6 @@ async fn watch_server(
     mut server: WatchReceiver<Option<restante_proto::ServerAddress>>,
     events: mpsc::UnboundedSender<Event>,
 ) {
-    use openraft_rt::watch::WatchReceiver as _;
     loop {
         let now = server.borrow_and_update().as_ref().map(|server| server.name.clone());
         if events.send(Event::Attached(player, now)).is_err() || server.changed().await.is_err() {

@@ -277,7 +277,6 @@ pub struct Summary {
 }
 
 async fn send(plan: Arc<Plan>, control: Arc<Control>, me: u64, client: Client, producer: Producer) -> SenderJournal {
-    use openraft_rt::watch::WatchReceiver as _;
     let (acks, pending) = mpsc::unbounded_channel();
     let settling = tokio::spawn(settle(control.clone(), pending));
     let mut server = client.server();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
-use restante_runtime::{self as runtime, Watch};
+use restante_runtime as runtime;
 
 /// The [`AsyncRuntime`] in openraft's type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,8 @@ impl AsyncRuntime for RaftRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = runtime::RuntimeRng;
     type Mpsc = TokioMpsc;
-    type Watch = Watch;
+    // Unlike tokio's watch channel, this one wakes receivers in a deterministic order.
+    type Watch = openraft_rt_sim::SimWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::pace::BandwidthEstimate;
+use super::bandwidth::BandwidthEstimate;
 use super::servers::Servers;
 use super::{Error, Output, Session};
-use crate::ClientSettings;
+use crate::settings::ClientSettings;
 use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, ErrorCode, Name, ServerAddress, frame};
 

@@ -6,19 +6,19 @@
 //! Operations that are unanswered when a connection is lost are resent in order on the next one. This is safe because
 //! sends have sequence numbers, requests have request ids, and acks and confirmations are monotonic.
 
-mod inbox;
+mod bandwidth;
+mod consumer;
+mod consumers;
 mod link;
-mod pace;
+mod producer;
+mod producers;
 mod ranges;
-mod reading;
+mod receipts;
 mod reopening;
 mod requests;
-mod sending;
 mod servers;
-mod stream;
 #[cfg(test)]
 mod tests;
-mod tracking;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,15 +27,16 @@ use bytes::BytesMut;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use self::consumers::Consumers;
+pub use self::consumers::Next;
 use self::link::Link;
-use self::reading::Consumers;
-pub use self::reading::Next;
+use self::producers::Producers;
+pub use self::producers::SendAttempt;
 pub use self::requests::{AdminRequest, ClientChange, Query, TopicRequest};
 use self::requests::{RequestKind, Requests};
-use self::sending::Producers;
-pub use self::sending::SendAttempt;
-use super::message::{Delivery, PublishAck, Registration};
-use super::{AbortReason, ClientSettings, Error, ReceiptError, SendError};
+use crate::error::{AbortReason, Error, ReceiptError, SendError};
+use crate::message::{Delivery, PublishAck, Registration};
+use crate::settings::ClientSettings;
 use restante_proto::client::{
     ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, Subscriber, TopicInfo,
 };
@@ -298,7 +299,7 @@ impl Session {
                 )?;
             }
             Reply::Retained { request_id, messages, more, .. } => {
-                let retained = Response::Retained { messages: reading::unpack_all(messages, contents)?, more };
+                let retained = Response::Retained { messages: consumers::unpack_all(messages, contents)?, more };
                 self.respond_to(
                     request_id,
                     |kind| matches!(kind, RequestKind::Query(Query::Retained { .. })),

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
+use super::producer::{ProducerState, State};
 use super::requests::RequestKind;
-use super::stream::{ProducerState, State};
 use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
-use crate::ReceiptError;
+use crate::error::ReceiptError;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence, frame};

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::http::request::Parts;
-use openraft_rt::watch::WatchReceiver as _;
 use serde::Serialize;
 
 use super::model::{Inbox, Message};

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use openraft_rt::watch::WatchReceiver as _;
 
 use super::events::{KEEPALIVE_INTERVAL, RETRY_FIELD, last_event_id, push_permit, write_event};
 use super::model::{Presence, PresenceUpdate};

@@ -11,7 +11,6 @@ use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
 use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
 use hyper_util::rt::TokioIo;
-use openraft_rt::watch::WatchReceiver as _;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

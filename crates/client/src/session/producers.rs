@@ -7,12 +7,13 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
+use super::producer::{ProducerState, Slot, State};
 use super::requests::RequestKind;
-use super::stream::{ProducerState, Slot, State};
 use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token};
-use crate::{Message, Recipients};
+use crate::message::Message;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
+use restante_proto::sharing::Recipients;
 use restante_proto::sharing::SendOptions;
 use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, Sequence, frame};
 

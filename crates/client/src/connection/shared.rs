@@ -16,26 +16,28 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slab::Slab;
 
-use super::room::Waitlist;
-use super::session::{Output, Response, Session, Token};
-use super::{DeliveryOutcome, Error, PublishAck, ReceiptError, SendError};
+use super::waitlist::Waitlist;
+use crate::error::{Error, ReceiptError, SendError};
+use crate::message::PublishAck;
+use crate::session::{Output, Response, Session, Token};
 use restante_proto::Sequence;
+use restante_proto::sharing::DeliveryOutcome;
 use restante_runtime::Instant;
 
 /// The locked state, and the clock that the session runs on.
-pub(super) struct Shared {
+pub(crate) struct Shared {
     state: Mutex<State>,
     started: Instant,
     clock: fn() -> Instant,
 }
 
-pub(super) struct State {
-    pub(super) session: Session,
-    pub(super) publish_acks: Tickets<Result<PublishAck, SendError>>,
-    pub(super) receipts: Tickets<Result<DeliveryOutcome, ReceiptError>>,
+pub(crate) struct State {
+    pub(crate) session: Session,
+    pub(crate) publish_acks: Tickets<Result<PublishAck, SendError>>,
+    pub(crate) receipts: Tickets<Result<DeliveryOutcome, ReceiptError>>,
     responses: Tickets<Result<Response, Error>>,
     /// Sends blocked by backpressure.
-    pub(super) waitlist: Waitlist,
+    pub(crate) waitlist: Waitlist,
     /// Wakers of consumers waiting for a message, by consumer key.
     arrivals: BTreeMap<usize, Waker>,
     /// Session outputs that need I/O, queued for the driver.
@@ -47,18 +49,18 @@ pub(super) struct State {
     /// The session has work for the driver.
     driver_notified: bool,
     /// All application handles have been dropped.
-    pub(super) abandoned: bool,
+    pub(crate) abandoned: bool,
 }
 
 /// Something for [`restante_runtime::runtime::observe`].
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Observation {
+pub(crate) enum Observation {
     PublishAck { sequence: Sequence, accepted: Option<u64> },
     Acked { consumer: usize, up_to: u64 },
 }
 
 impl Shared {
-    pub(super) fn new(session: Session, clock: fn() -> Instant) -> Self {
+    pub(crate) fn new(session: Session, clock: fn() -> Instant) -> Self {
         let state = State {
             session,
             publish_acks: Tickets::default(),
@@ -76,17 +78,17 @@ impl Shared {
     }
 
     /// The session's time: the duration since it was created.
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         (self.clock)().saturating_duration_since(self.started)
     }
 
     /// Converts session time to an instant of the runtime's clock.
-    pub(super) fn instant(&self, at: Duration) -> Instant {
+    pub(crate) fn instant(&self, at: Duration) -> Instant {
         self.started + at
     }
 
     /// Runs `work` under the lock and dispatches the session's outputs. Tasks are woken after the lock is released.
-    pub(super) fn with<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
+    pub(crate) fn with<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
         let now = self.now();
         let mut wakers = Vec::new();
         let result = {
@@ -102,12 +104,12 @@ impl Shared {
     }
 
     /// Runs `work` on the waitlist without dispatching outputs.
-    pub(super) fn with_waitlist<R>(&self, work: impl FnOnce(&mut Waitlist) -> R) -> R {
+    pub(crate) fn with_waitlist<R>(&self, work: impl FnOnce(&mut Waitlist) -> R) -> R {
         work(&mut self.state.lock().waitlist)
     }
 
     /// Like [`Shared::with`], and also notifies the driver.
-    pub(super) fn with_and_notify<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
+    pub(crate) fn with_and_notify<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
         self.with(|state, now| {
             state.driver_notified = true;
             work(state, now)
@@ -115,7 +117,7 @@ impl Shared {
     }
 
     /// Submits a request and returns the future for its response.
-    pub(super) fn request(self: &Arc<Self>, work: impl FnOnce(&mut Session, Duration, Token)) -> ResponseFuture {
+    pub(crate) fn request(self: &Arc<Self>, work: impl FnOnce(&mut Session, Duration, Token)) -> ResponseFuture {
         let token = self.with_and_notify(|state, now| {
             let token = state.responses.add();
             work(&mut state.session, now, token);
@@ -125,7 +127,7 @@ impl Shared {
     }
 
     /// Ticks the session and takes the actions and observations queued for the driver.
-    pub(super) fn take_actions(&self) -> (VecDeque<Output>, Vec<Observation>) {
+    pub(crate) fn take_actions(&self) -> (VecDeque<Output>, Vec<Observation>) {
         self.with(|state, now| {
             state.driver_notified = false;
             if state.abandoned {
@@ -138,7 +140,7 @@ impl Shared {
     }
 
     /// Returns whether the driver has work, and registers its waker if not.
-    pub(super) fn poll_notified(&self, context: &Context<'_>) -> bool {
+    pub(crate) fn poll_notified(&self, context: &Context<'_>) -> bool {
         let mut state = self.state.lock();
         if !state.driver_notified {
             state.driver = Some(context.waker().clone());
@@ -192,14 +194,14 @@ impl State {
         self.driver_notified = true;
     }
 
-    pub(super) fn wait_for_arrival(&mut self, consumer: usize, waker: &Waker) {
+    pub(crate) fn wait_for_arrival(&mut self, consumer: usize, waker: &Waker) {
         self.arrivals.insert(consumer, waker.clone());
     }
 }
 
 /// A slab of one-shot slots, indexed by token.
 #[derive(Debug)]
-pub(super) struct Tickets<T>(Slab<Ticket<T>>);
+pub(crate) struct Tickets<T>(Slab<Ticket<T>>);
 
 #[derive(Debug)]
 enum Ticket<T> {
@@ -217,11 +219,11 @@ impl<T> Default for Tickets<T> {
 
 impl<T> Tickets<T> {
     /// The token that the next [`Tickets::add`] returns.
-    pub(super) fn next(&self) -> Token {
+    pub(crate) fn next(&self) -> Token {
         self.0.vacant_key()
     }
 
-    pub(super) fn add(&mut self) -> Token {
+    pub(crate) fn add(&mut self) -> Token {
         self.0.insert(Ticket::Waiting(None))
     }
 
@@ -242,7 +244,7 @@ impl<T> Tickets<T> {
         }
     }
 
-    pub(super) fn poll(&mut self, token: Token, context: &Context<'_>) -> Poll<T> {
+    pub(crate) fn poll(&mut self, token: Token, context: &Context<'_>) -> Poll<T> {
         match self.0.get_mut(token) {
             Some(Ticket::Waiting(waker)) => {
                 if !waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
@@ -258,7 +260,7 @@ impl<T> Tickets<T> {
     }
 
     /// Releases the slot of a dropped future, returning its value if it has arrived.
-    pub(super) fn abandon(&mut self, token: Token) -> Option<T> {
+    pub(crate) fn abandon(&mut self, token: Token) -> Option<T> {
         match self.0.get_mut(token) {
             Some(ticket @ Ticket::Waiting(_)) => {
                 *ticket = Ticket::Dropped;
@@ -273,7 +275,7 @@ impl<T> Tickets<T> {
 }
 
 /// The future for a request's response.
-pub(super) struct ResponseFuture {
+pub(crate) struct ResponseFuture {
     shared: Arc<Shared>,
     /// `None` once the future has completed.
     token: Option<Token>,
@@ -311,7 +313,7 @@ impl Drop for ResponseFuture {
 }
 
 /// Shared by all application handles. Dropping it closes the client.
-pub(super) struct Handle(pub(super) Arc<Shared>);
+pub(crate) struct Handle(pub(crate) Arc<Shared>);
 
 impl Drop for Handle {
     fn drop(&mut self) {

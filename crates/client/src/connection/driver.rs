@@ -9,11 +9,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use openraft_rt::watch::WatchSender as _;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::session::Output;
 use super::shared::{Observation, Shared};
+use crate::session::Output;
 use restante_proto::ServerAddress;
 use restante_proto::frame;
 use restante_proto::limits;
@@ -64,7 +63,7 @@ struct Wakeup {
 }
 
 /// Drives a client's session until it finishes.
-pub(super) async fn drive(shared: Arc<Shared>, host: Host, server: WatchSender<Option<ServerAddress>>) {
+pub(crate) async fn drive(shared: Arc<Shared>, host: Host, server: WatchSender<Option<ServerAddress>>) {
     let mut driver = Driver {
         shared,
         host,

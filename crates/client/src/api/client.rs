@@ -5,9 +5,14 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::session::{AdminRequest, Query, Response, Session};
-use super::shared::{Handle, ResponseFuture, Shared};
-use super::{ClientSettings, Consumer, Error, Producer, Registration, driver};
+use super::consumer::Consumer;
+use super::producer::Producer;
+use crate::connection::driver;
+use crate::connection::shared::{Handle, ResponseFuture, Shared};
+use crate::error::Error;
+use crate::message::Registration;
+use crate::session::{AdminRequest, Query, Response, Session};
+use crate::settings::ClientSettings;
 use restante_proto::client::{ClientInfo, Status, StatusDetail};
 use restante_proto::limits;
 use restante_proto::{ErrorCode, Name, ServerAddress};
@@ -306,7 +311,6 @@ impl Client {
     /// Sends that are still unacked by then may be lost; to be certain, first await their publish acks or
     /// [`Producer::close`].
     pub async fn close(self) {
-        use openraft_rt::watch::WatchReceiver as _;
         self.handle.0.with_and_notify(|state, now| state.session.close(now));
         let mut server = self.server.clone();
         // The driver drops its end of the channel after sending `Goodbye`. The session enforces `close_timeout`; this

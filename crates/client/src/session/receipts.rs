@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::stream::State;
+use super::producer::State;
 use super::{Output, Session, Token};
-use crate::{Error, ReceiptError, SendError};
+use crate::error::{Error, ReceiptError, SendError};
 use restante_proto::command::Command;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{ProducerId, Sequence};

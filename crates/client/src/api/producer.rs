@@ -6,10 +6,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::room::SendWaiter;
-use super::session::{SendAttempt, Token};
-use super::shared::Shared;
-use super::{Client, DeliveryOutcome, Error, Message, PublishAck, ReceiptError, Recipients, SendError};
+use super::client::Client;
+use crate::connection::shared::Shared;
+use crate::connection::waitlist::SendWaiter;
+use crate::error::{Error, ReceiptError, SendError};
+use crate::message::{Message, PublishAck};
+use crate::session::{SendAttempt, Token};
+use restante_proto::sharing::{DeliveryOutcome, Recipients};
 use restante_proto::{Name, Sequence};
 use restante_runtime as runtime;
 use restante_runtime::Event;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::Token;
-use super::tracking::ReceiptTracker;
-use crate::Error;
+use super::receipts::ReceiptTracker;
+use crate::error::Error;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence};
 

@@ -1,12 +1,13 @@
 //! End-to-end tests of the client against an in-memory cluster over loopback.
 
+mod cluster;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openraft_rt::watch::WatchReceiver as _;
 
-use super::fake::Cluster;
+use self::cluster::Cluster;
 use super::*;
 use restante_proto::{ClusterId, ErrorCode, Name, Offset, SendRejection};
 use restante_runtime as runtime;
@@ -86,7 +87,7 @@ async fn messages_arrive_in_order_with_headers() {
         consumer.ack_up_to(delivery.offset);
     }
     within(consumer.flush()).await.unwrap();
-    assert_eq!(cluster.office.lock().inboxes["bob"].floor, 100);
+    assert_eq!(cluster.consumer("bob").acked.0, 100);
     let rejected = within(producer.send(&name("unknown"), "x").await.unwrap()).await;
     assert_eq!(rejected, Err(SendError::Rejected(SendRejection::NoSuchClient)));
     let names: Vec<String> = client.clients().await.unwrap().into_iter().map(|row| row.name.to_string()).collect();
@@ -102,8 +103,8 @@ async fn pipelined_sends_survive_dropped_connections_and_a_killed_server() {
     let mut consumer = client.consume(&bob, 500).await.unwrap();
     let producer = client.open_producer(&alice).await.unwrap();
     // The first two servers each apply a send and drop the connection before acking it. The third is killed later.
-    cluster.servers[0].orders.lock().cut_after = Some(2500);
-    cluster.servers[1].orders.lock().cut_after = Some(4000);
+    cluster.servers[0].faults.lock().cut_after = Some(2500);
+    cluster.servers[1].faults.lock().cut_after = Some(4000);
     let payloads = numbered_payloads(20_000);
     let sender = runtime::spawn({
         let (bob, payloads) = (bob.clone(), payloads.clone());
@@ -123,16 +124,17 @@ async fn pipelined_sends_survive_dropped_connections_and_a_killed_server() {
         }
     }
     assert_eq!(got, payloads);
-    let receipts = sender.await.unwrap();
-    for (n, receipt) in (1..).zip(&receipts) {
-        assert_eq!(receipt.as_ref().map(|r| (r.sequence.0, r.offset.0)), Ok((n, n)));
+    let acks = sender.await.unwrap();
+    for (n, ack) in (1..).zip(&acks) {
+        assert_eq!(ack.as_ref().map(|r| (r.sequence.0, r.offset.0)), Ok((n, n)));
     }
     within(consumer.close()).await.unwrap();
-    let state = cluster.office.lock();
-    assert!(state.repeats > 0, "some sends were retried");
-    assert_eq!((state.inboxes["bob"].floor, state.inboxes["bob"].detached_at), (20_000, Some(20_000)));
-    assert!(state.inboxes["bob"].epoch >= 3, "the consumer reattached after each failover");
-    assert!(state.acks < 10_000, "acks are coalesced: {}", state.acks);
+    let view = cluster.consumer("bob");
+    let replica = cluster.replica.lock();
+    assert!(replica.machine.duplicates() > 0, "some sends were retried");
+    assert_eq!((view.acked.0, replica.detached_at.map(|offset| offset.0)), (20_000, Some(20_000)));
+    assert!(view.epoch.0 >= 3, "the consumer reattached after each failover");
+    assert!(replica.acks < 10_000, "acks are coalesced: {}", replica.acks);
 }
 
 #[tokio::test]
@@ -142,8 +144,8 @@ async fn client_follows_redirect() {
     let (alice, bob) = pair(&client).await;
     let producer = client.open_producer(&alice).await.unwrap();
     attached(&client, "a").await;
-    cluster.servers[0].orders.lock().moves = true;
-    cluster.stir();
+    cluster.servers[0].faults.lock().redirect = true;
+    cluster.wake();
     attached(&client, "b").await;
     within(within(producer.send(&bob, "x")).await.unwrap()).await.unwrap();
     assert_eq!(cluster.payloads("bob"), ["x"]);
@@ -157,9 +159,9 @@ async fn client_fails_over_from_silent_server() {
     let client = start(quick).await;
     let (alice, bob) = pair(&client).await;
     let producer = client.open_producer(&alice).await.unwrap();
-    cluster.servers[0].orders.lock().mute = true;
-    let receipt = producer.send(&bob, "x").await.unwrap();
-    within(receipt).await.unwrap();
+    cluster.servers[0].faults.lock().mute = true;
+    let ack = producer.send(&bob, "x").await.unwrap();
+    within(ack).await.unwrap();
     attached(&client, "b").await;
 }
 
@@ -187,7 +189,7 @@ async fn new_consumer_fences_the_old_one() {
     assert_eq!(error, Error::Fenced { name: bob, epoch: restante_proto::Epoch(1), by: Some(restante_proto::Epoch(2)) });
     assert!(within(old.next()).await.is_none());
     within(old.close()).await.unwrap();
-    assert_eq!(cluster.office.lock().inboxes["bob"].epoch, 2, "the fenced consumer does not reattach");
+    assert_eq!(cluster.consumer("bob").epoch.0, 2, "the fenced consumer does not reattach");
 }
 
 #[tokio::test]
@@ -198,7 +200,7 @@ async fn consumer_replaced_during_failover_is_fenced() {
     let two = start(only_b).await;
     let (_, bob) = pair(&one).await;
     let mut old = one.consume(&bob, 10).await.unwrap();
-    cluster.servers[0].orders.lock().mute = true;
+    cluster.servers[0].faults.lock().mute = true;
     let _new = two.consume(&bob, 10).await.unwrap();
     cluster.kill(0);
     let error = within(old.next()).await.unwrap().unwrap_err();
@@ -241,7 +243,7 @@ async fn full_disk_delays_sends_without_loss() {
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
     let producer = client.open_producer(&alice).await.unwrap();
-    cluster.office.lock().full_for = 3;
+    cluster.replica.lock().disk_full_for = 3;
     let pending = send_all(&producer, &bob, &numbered_payloads(9)).await;
     assert!(within(join_all(pending)).await.iter().all(Result::is_ok));
     assert_eq!(cluster.payloads("bob"), numbered_payloads(9));
@@ -255,7 +257,7 @@ async fn send_timeout_reports_unknown_with_last_error() {
     let client = start(short_timeout).await;
     let (alice, bob) = pair(&client).await;
     let producer = client.open_producer(&alice).await.unwrap();
-    cluster.office.lock().full_for = usize::MAX;
+    cluster.replica.lock().disk_full_for = usize::MAX;
     let error = within(producer.send(&bob, "x").await.unwrap()).await.unwrap_err();
     let SendError::Unknown(AbortReason::TimedOut { last_error, .. }) = &error else { panic!("{error}") };
     assert!(last_error.contains("disk is full"), "{last_error}");
@@ -270,22 +272,20 @@ async fn send_waits_for_capacity() {
     let client = start(small).await;
     let (alice, bob) = pair(&client).await;
     let producer = client.open_producer(&alice).await.unwrap();
-    cluster.servers[0].orders.lock().mute = true;
+    cluster.servers[0].faults.lock().mute = true;
     let mut pending = send_all(&producer, &bob, &numbered_payloads(3)).await;
     let mut fourth = Box::pin(producer.send(&bob, "4"));
     assert!(futures::poll!(fourth.as_mut()).is_pending(), "max_in_flight is reached");
-    cluster.servers[0].orders.lock().mute = false;
-    cluster.stir();
+    cluster.servers[0].faults.lock().mute = false;
+    cluster.wake();
     pending.push(within(fourth).await.unwrap());
     assert!(within(join_all(pending)).await.iter().all(Result::is_ok));
-    cluster.servers[0].orders.lock().mute = true;
+    cluster.servers[0].faults.lock().mute = true;
     let big = producer.send(&bob, vec![b'5'; 90_000]).await.unwrap();
-    let other = client.handle.0.clone();
     let mut more = Box::pin(producer.send(&bob, vec![b'6'; 20_000]));
     assert!(futures::poll!(more.as_mut()).is_pending(), "max_pending_bytes is reached");
-    drop(other);
-    cluster.servers[0].orders.lock().mute = false;
-    cluster.stir();
+    cluster.servers[0].faults.lock().mute = false;
+    cluster.wake();
     within(big).await.unwrap();
     within(within(more).await.unwrap()).await.unwrap();
     let large = producer.send(&bob, vec![0; restante_proto::limits::PAYLOAD_BYTES_MAX + 1]).await.unwrap_err();
@@ -311,11 +311,11 @@ async fn flush_covers_out_of_order_acks() {
     }
     // The 300 ack ranges do not fit into one command.
     within(consumer.flush()).await.unwrap();
-    let left: Vec<u64> = cluster.office.lock().inboxes["bob"].messages.keys().copied().collect();
+    let left: Vec<u64> = cluster.payloads("bob").iter().map(|payload| payload.parse().unwrap()).collect();
     assert_eq!(left, (1..600).step_by(2).collect::<Vec<u64>>());
     consumer.ack_up_to(Offset(u64::MAX));
     within(consumer.flush()).await.unwrap();
-    assert_eq!(cluster.office.lock().inboxes["bob"].floor, 600, "acks are clamped to the received offset");
+    assert_eq!(cluster.consumer("bob").acked.0, 600, "acks are clamped to the received offset");
 }
 
 #[tokio::test]
@@ -335,8 +335,9 @@ async fn close_waits_for_acks_and_detaches_consumers() {
     assert!(within(consumer.next()).await.is_none());
     assert_eq!(producer.send(&bob, "x").await.unwrap_err(), Error::Closed);
     assert_eq!(client.clients().await.unwrap_err(), Error::Closed);
-    let state = cluster.office.lock();
-    assert_eq!((state.inboxes["bob"].floor, state.inboxes["bob"].detached_at), (4, Some(5)));
+    let view = cluster.consumer("bob");
+    let replica = cluster.replica.lock();
+    assert_eq!((view.acked.0, replica.detached_at.map(|offset| offset.0)), (4, Some(5)));
 }
 
 #[tokio::test]
@@ -345,10 +346,10 @@ async fn dropping_last_handle_closes_client_after_pending_acks() {
     let client = start(settings(&cluster)).await;
     let (alice, bob) = pair(&client).await;
     let producer = client.open_producer(&alice).await.unwrap();
-    let receipt = producer.send(&bob, "x").await.unwrap();
+    let ack = producer.send(&bob, "x").await.unwrap();
     let mut server = client.server();
     drop((client, producer));
-    within(receipt).await.unwrap();
+    within(ack).await.unwrap();
     within(async { while server.changed().await.is_ok() {} }).await;
 }
 
@@ -356,17 +357,17 @@ async fn dropping_last_handle_closes_client_after_pending_acks() {
 fn client_ends_with_its_runtime() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let first = runtime();
-    let (client, receipt) = first.block_on(async {
+    let (client, ack) = first.block_on(async {
         let cluster = Cluster::new(1).await;
         let client = start(settings(&cluster)).await;
         let (alice, bob) = pair(&client).await;
         let producer = client.open_producer(&alice).await.unwrap();
-        let receipt = producer.send(&bob, "x").await.unwrap();
-        (client, receipt)
+        let ack = producer.send(&bob, "x").await.unwrap();
+        (client, ack)
     });
     drop(first);
     runtime().block_on(async {
-        assert_eq!(within(receipt).await, Err(SendError::NotSent(AbortReason::Closed)));
+        assert_eq!(within(ack).await, Err(SendError::NotSent(AbortReason::Closed)));
         assert_eq!(within(client.clients()).await.unwrap_err(), Error::Closed);
     });
 }
@@ -379,7 +380,7 @@ async fn requester_replaces_a_lost_producer() {
     let (alice, bob) = pair(&client).await;
     let mut requester = Requester::open(&client, &alice).await.unwrap();
     let deadline = Duration::from_millis(100);
-    cluster.servers[0].orders.lock().mute = true;
+    cluster.servers[0].faults.lock().mute = true;
     let unknown = requester.request(&bob, "1", deadline).await.unwrap_err();
     assert!(matches!(unknown, RequestError::Send(SendError::Unknown(_))), "{unknown}");
     cluster.expire_producers();
@@ -415,7 +416,7 @@ async fn unreachable_error_lists_addresses_and_cause() {
 async fn server_of_another_cluster_ends_the_client() {
     let cluster = Cluster::new(2).await;
     let client = start(settings(&cluster)).await;
-    cluster.servers[1].orders.lock().cluster = Some(ClusterId(8));
+    cluster.servers[1].faults.lock().cluster = Some(ClusterId(8));
     let pending = Box::pin(client.register(&cluster.servers[0].address.name));
     within(pending).await.unwrap();
     cluster.kill(0);
@@ -432,8 +433,8 @@ async fn preferred_server_is_used_once_without_flapping() {
     preferring.preferred_server = Some(name("c"));
     let client = start(preferring.clone()).await;
     assert_eq!(client.register(&name("x")).await.unwrap().server, name("c"));
-    cluster.servers[2].orders.lock().moves = true;
-    cluster.stir();
+    cluster.servers[2].faults.lock().redirect = true;
+    cluster.wake();
     attached(&client, "a").await;
     preferring.preferred_server = Some(name("zz"));
     let error = within(Client::start(preferring, host())).await.unwrap_err();

@@ -7,7 +7,8 @@ use bytes::BytesMut;
 
 use super::Token;
 use super::ranges::Ranges;
-use crate::{Delivery, Error};
+use crate::error::Error;
+use crate::message::Delivery;
 use restante_proto::command::Command;
 use restante_proto::limits;
 use restante_proto::{Epoch, Name, Offset, RegistrationId};

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::Error;
-use super::session::SendAttempt;
 use super::shared::{Shared, State};
+use crate::error::Error;
+use crate::session::SendAttempt;
 
 /// Blocked sends, ordered by ticket number.
 #[derive(Debug, Default)]
-pub(super) struct Waitlist {
+pub(crate) struct Waitlist {
     /// All waiters, by ticket.
     waiting: BTreeMap<u64, Waiter>,
     /// The same tickets, indexed by producer.
@@ -102,7 +102,7 @@ impl Waitlist {
 
 /// One send's entry in the [`Waitlist`]. FIFO order stops a busy sender from starving the others. Dropping the entry
 /// removes it from the queue.
-pub(super) struct SendWaiter<'a> {
+pub(crate) struct SendWaiter<'a> {
     shared: &'a Shared,
     ticket: Option<u64>,
     /// This send has already yielded once to woken waiters ahead of it.
@@ -166,8 +166,8 @@ mod tests {
     use std::task::Wake;
 
     use super::*;
-    use crate::ClientSettings;
     use crate::session::Session;
+    use crate::settings::ClientSettings;
 
     /// A waker that counts its wakeups.
     struct Woken(AtomicUsize);

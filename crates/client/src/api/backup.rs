@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::session::Response;
-use super::{Client, Error};
+use super::client::Client;
+use crate::error::Error;
+use crate::session::Response;
 use restante_proto::backup::InvalidBackup;
 use restante_proto::backup::{Header, Parser, Part, Summary};
 use restante_proto::{ErrorCode, RequestId};
@@ -63,7 +64,7 @@ impl Client {
                 header: None,
                 summary: None,
             }),
-            other => super::api::unexpected(&other),
+            other => super::client::unexpected(&other),
         }
     }
 
@@ -145,7 +146,7 @@ impl Backup {
                     }
                     return Ok(Some(bytes));
                 }
-                other => return super::api::unexpected(&other),
+                other => return super::client::unexpected(&other),
             }
         }
         Ok(None)

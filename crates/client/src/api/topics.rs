@@ -1,9 +1,10 @@
 //! Topics and subscriptions.
 
-use super::api::{Client, unexpected};
-use super::session::{ClientChange, Response, TopicRequest};
-use super::{Error, Subscriber, TopicInfo};
+use super::client::{Client, unexpected};
+use crate::error::Error;
+use crate::session::{ClientChange, Response, TopicRequest};
 use restante_proto::Name;
+use restante_proto::client::{Subscriber, TopicInfo};
 use restante_proto::sharing::is_filter;
 
 /// Number of topics or subscribers fetched per request.

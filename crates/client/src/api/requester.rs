@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::{AbortReason, Client, Consumer, Delivery, Error, Message, Producer, Registration, SendError};
+use super::client::Client;
+use super::consumer::Consumer;
+use super::producer::Producer;
+use crate::error::{AbortReason, Error, SendError};
+use crate::message::{Delivery, Message, Registration};
 use restante_proto::Name;
 use restante_proto::command::reply_name;
 pub use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};

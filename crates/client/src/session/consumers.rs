@@ -7,10 +7,10 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::inbox::{ACK_LINGER, ConsumerState, Flush, State};
+use super::consumer::{ACK_LINGER, ConsumerState, Flush, State};
 use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Output, Response, Session, TRANSMIT_BYTES, Token};
-use crate::Delivery;
+use crate::message::Delivery;
 use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::command::{Command, decode_content};
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, client, frame};

@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
-use super::api::unexpected;
-use super::session::{Query, Response};
-use super::shared::ResponseFuture;
-use super::{Client, ClientInfo, Error};
+use super::client::Client;
+use super::client::unexpected;
+use crate::connection::shared::ResponseFuture;
+use crate::error::Error;
+use crate::session::{Query, Response};
+use restante_proto::client::ClientInfo;
 use restante_proto::client::{self as wire, PresenceEvent};
 use restante_proto::{Name, RegistrationId};
 use restante_runtime::BoxFuture;
 
 /// A change in a client's presence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PresenceUpdate {
+pub enum PresenceChange {
     /// The client registered. Also reported initially for every existing client.
     Registered(ClientInfo),
     /// A consumer attached to the client's inbox.
@@ -53,7 +55,7 @@ pub struct Presence {
     /// The log index up to which changes are known, or `None` before the first listing.
     since: Option<u64>,
     known: BTreeMap<RegistrationId, ClientInfo>,
-    changes: VecDeque<PresenceUpdate>,
+    changes: VecDeque<PresenceChange>,
     /// The outstanding long poll. It survives cancellation of `next`, because the server limits concurrent polls.
     pending: Option<ResponseFuture>,
     /// The running listing of all clients and the log index it covers. It survives cancellation of `next`, so that a
@@ -88,7 +90,7 @@ impl Presence {
     ///
     /// # Errors
     /// A timeout. Calling this again resumes where it left off.
-    pub async fn next(&mut self) -> Result<PresenceUpdate, Error> {
+    pub async fn next(&mut self) -> Result<PresenceChange, Error> {
         loop {
             if let Some(change) = self.changes.pop_front() {
                 return Ok(change);
@@ -127,11 +129,11 @@ impl Presence {
 fn apply_event(
     known: &mut BTreeMap<RegistrationId, ClientInfo>,
     event: PresenceEvent,
-    reported: &mut VecDeque<PresenceUpdate>,
+    reported: &mut VecDeque<PresenceChange>,
 ) {
     let PresenceEvent { change, client: row, .. } = event;
     if change == wire::PresenceChange::Deregistered {
-        reported.extend(known.remove(&row.registration).map(|_| PresenceUpdate::Deregistered(row)));
+        reported.extend(known.remove(&row.registration).map(|_| PresenceChange::Deregistered(row)));
         return;
     }
     // The listing showed this registration as ended, so the event is stale.
@@ -143,41 +145,41 @@ fn apply_event(
         return;
     }
     let Some(before) = known.insert(row.registration, row.clone()) else {
-        reported.push_back(PresenceUpdate::Registered(row.clone()));
+        reported.push_back(PresenceChange::Registered(row.clone()));
         if row.online {
-            reported.push_back(PresenceUpdate::Online(row));
+            reported.push_back(PresenceChange::Online(row));
         }
         return;
     };
     if before.online && !row.online {
-        reported.push_back(PresenceUpdate::Offline(row.clone()));
+        reported.push_back(PresenceChange::Offline(row.clone()));
     }
     if before.server != row.server {
-        reported.push_back(PresenceUpdate::Reassigned { client: row.clone(), from: before.server });
+        reported.push_back(PresenceChange::Reassigned { client: row.clone(), from: before.server });
     }
     if !before.online && row.online {
-        reported.push_back(PresenceUpdate::Online(row));
+        reported.push_back(PresenceChange::Online(row));
     }
 }
 
-fn changes(known: &mut BTreeMap<RegistrationId, ClientInfo>, rows: Vec<ClientInfo>) -> VecDeque<PresenceUpdate> {
+fn changes(known: &mut BTreeMap<RegistrationId, ClientInfo>, rows: Vec<ClientInfo>) -> VecDeque<PresenceChange> {
     let mut changes = VecDeque::new();
     let mut before = std::mem::take(known);
     for row in rows {
         match before.remove(&row.registration) {
             None => {
-                changes.push_back(PresenceUpdate::Registered(row.clone()));
+                changes.push_back(PresenceChange::Registered(row.clone()));
                 if row.online {
-                    changes.push_back(PresenceUpdate::Online(row.clone()));
+                    changes.push_back(PresenceChange::Online(row.clone()));
                 }
             }
             Some(was) => {
                 if was.server != row.server {
-                    changes.push_back(PresenceUpdate::Reassigned { client: row.clone(), from: was.server });
+                    changes.push_back(PresenceChange::Reassigned { client: row.clone(), from: was.server });
                 }
                 match (was.online, row.online) {
-                    (false, true) => changes.push_back(PresenceUpdate::Online(row.clone())),
-                    (true, false) => changes.push_back(PresenceUpdate::Offline(row.clone())),
+                    (false, true) => changes.push_back(PresenceChange::Online(row.clone())),
+                    (true, false) => changes.push_back(PresenceChange::Offline(row.clone())),
                     _ => {}
                 }
             }
@@ -185,7 +187,7 @@ fn changes(known: &mut BTreeMap<RegistrationId, ClientInfo>, rows: Vec<ClientInf
         known.insert(row.registration, row);
     }
     // Report deregistrations first, since the same name may have been registered again.
-    before.into_values().rev().for_each(|row| changes.push_front(PresenceUpdate::Deregistered(row)));
+    before.into_values().rev().for_each(|row| changes.push_front(PresenceChange::Deregistered(row)));
     changes
 }
 
@@ -215,9 +217,9 @@ mod tests {
         assert_eq!(
             reported,
             [
-                PresenceUpdate::Registered(alice.clone()),
-                PresenceUpdate::Registered(bob.clone()),
-                PresenceUpdate::Online(bob.clone())
+                PresenceChange::Registered(alice.clone()),
+                PresenceChange::Registered(bob.clone()),
+                PresenceChange::Online(bob.clone())
             ]
         );
         assert!(changes(&mut known, vec![alice.clone(), bob.clone()]).is_empty());
@@ -227,9 +229,9 @@ mod tests {
         assert_eq!(
             reported,
             [
-                PresenceUpdate::Online(here.clone()),
-                PresenceUpdate::Reassigned { client: moved.clone(), from },
-                PresenceUpdate::Offline(moved.clone())
+                PresenceChange::Online(here.clone()),
+                PresenceChange::Reassigned { client: moved.clone(), from },
+                PresenceChange::Offline(moved.clone())
             ]
         );
         let event = |change, client: &ClientInfo| PresenceEvent { index: 1, change, client: client.clone() };
@@ -242,18 +244,18 @@ mod tests {
         apply_event(&mut known, event(wire::PresenceChange::Registered, &carol), &mut reported);
         apply_event(&mut known, event(wire::PresenceChange::Deregistered, &carol), &mut reported);
         apply_event(&mut known, event(wire::PresenceChange::Deregistered, &row("dave", 8, "a", false)), &mut reported);
-        assert_eq!(reported, [PresenceUpdate::Registered(carol.clone()), PresenceUpdate::Deregistered(carol)]);
+        assert_eq!(reported, [PresenceChange::Registered(carol.clone()), PresenceChange::Deregistered(carol)]);
         reported.clear();
         // Events for a registration that the listing showed as ended are ignored.
         apply_event(&mut known, event(wire::PresenceChange::Online, &row("dave", 8, "a", true)), &mut reported);
         assert!(reported.is_empty());
         apply_event(&mut known, event(wire::PresenceChange::Offline, &alice), &mut reported);
         apply_event(&mut known, event(wire::PresenceChange::Online, &here), &mut reported);
-        assert_eq!(reported, [PresenceUpdate::Offline(alice.clone()), PresenceUpdate::Online(here.clone())]);
+        assert_eq!(reported, [PresenceChange::Offline(alice.clone()), PresenceChange::Online(here.clone())]);
         let reregistered = row("bob", 3, "b", false);
         let reported = changes(&mut known, vec![reregistered.clone()]);
         assert_eq!(reported.len(), 3);
-        assert_eq!(reported[2], PresenceUpdate::Registered(reregistered));
-        assert_eq!(reported[1], PresenceUpdate::Deregistered(moved));
+        assert_eq!(reported[2], PresenceChange::Registered(reregistered));
+        assert_eq!(reported[1], PresenceChange::Deregistered(moved));
     }
 }

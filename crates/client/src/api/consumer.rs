@@ -5,8 +5,10 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use super::session::Next;
-use super::{Client, Delivery, Error};
+use super::client::Client;
+use crate::error::Error;
+use crate::message::Delivery;
+use crate::session::Next;
 use restante_proto::{Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::Event;

@@ -1,9 +1,11 @@
 //! Inbox settings and retained messages.
 
-use super::api::{Client, unexpected};
-use super::session::{ClientChange, Query, Response};
-use super::{Delivery, Error, InboxSettings};
+use super::client::{Client, unexpected};
+use crate::error::Error;
+use crate::message::Delivery;
+use crate::session::{ClientChange, Query, Response};
 use restante_proto::limits;
+use restante_proto::sharing::InboxSettings;
 use restante_proto::{Name, Offset};
 
 impl Client {

@@ -1,0 +1,18 @@
+//! The handles that applications use.
+
+mod backup;
+mod client;
+mod consumer;
+mod inbox;
+mod presence;
+mod producer;
+mod requester;
+mod topics;
+
+pub use self::backup::{Backup, BackupError};
+pub use self::client::Client;
+pub use self::consumer::Consumer;
+pub use self::inbox::RetainedPage;
+pub use self::presence::{Presence, PresenceChange};
+pub use self::producer::{Producer, PublishAckFuture, ReceiptFuture, TrackedSend};
+pub use self::requester::{CORRELATION_ID, DEADLINE_MS, REPLY_TO, RequestError, Requester};

@@ -1,0 +1,5 @@
+//! Runs a session on a socket and connects it to the application's futures.
+
+pub(crate) mod driver;
+pub(crate) mod shared;
+pub(crate) mod waitlist;

@@ -1,0 +1,332 @@
+//! Loopback servers that share one real [`StateMachine`], without Raft or disks, and inject faults on request.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::command::{self, Command};
+use restante_proto::{
+    CLIENT_MAGIC, ClusterId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, ServerAddress, Time,
+    frame, limits,
+};
+use restante_runtime::{Connection, JoinHandle, Network, RealNetwork, WatchSender, watch};
+use restante_state::{ConsumerView, Content, Effect, PendingMessage, Response, StateMachine};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const CLUSTER: ClusterId = ClusterId(7);
+
+/// The state that all servers share, with counters for assertions.
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) machine: StateMachine,
+    producers: Vec<ProducerId>,
+    /// The number of sends to fail with `DiskFull` before accepting any.
+    pub(super) disk_full_for: usize,
+    /// The number of `Ack` commands received.
+    pub(super) acks: usize,
+    /// The offset reported by the latest `Detach`.
+    pub(super) detached_at: Option<Offset>,
+}
+
+impl Replica {
+    /// Applies a command as a log entry of its own, and returns the replies for its sender.
+    fn apply(&mut self, command: &Command<'_>, content: &[u8]) -> Vec<Reply> {
+        let mut frames = BytesMut::new();
+        command.put(&mut frames, content);
+        let index = self.machine.applied() + 1;
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let header = BatchHeader { origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
+        let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
+        let mut replies = Vec::new();
+        self.machine.apply_entry(index, &entry, &mut |effect| replies.extend(reply_for(effect))).unwrap();
+        replies
+    }
+}
+
+fn reply_for(effect: Effect<'_>) -> Option<Reply> {
+    Some(match effect {
+        Effect::Sent { producer, sequence, result: Ok(outcome), .. } => {
+            Reply::PublishAcks { producer, first: sequence, outcomes: vec![outcome] }
+        }
+        Effect::Sent { producer, sequence, result: Err(reason), .. } => {
+            Reply::SendFailed { producer, sequence, reason }
+        }
+        Effect::Acked { registration, epoch, up_to } => Reply::Acked { registration, epoch, up_to },
+        Effect::Responded { request_id, response, .. } => match response {
+            Response::Registered { registration } => Reply::Registered { request_id, registration },
+            Response::Deregistered => Reply::Deregistered { request_id },
+            Response::ProducerOpened { producer, registration } => {
+                Reply::ProducerOpened { request_id, producer, registration }
+            }
+            Response::ProducerClosed => Reply::ProducerClosed { request_id },
+            Response::Attached { registration, epoch, acked } => {
+                Reply::Attached { request_id, registration, epoch, acked }
+            }
+            Response::Detached => Reply::Detached { request_id },
+            Response::Rejected(error_code) => Reply::Rejected { request_id: Some(request_id), error_code },
+            _ => Reply::Done { request_id },
+        },
+        Effect::Skipped { reason, .. } => panic!("the client sent a malformed command: {reason}"),
+        _ => return None,
+    })
+}
+
+fn content(message: &PendingMessage) -> &Bytes {
+    let Content::Memory(content) = &message.content else { panic!("nothing is checkpointed") };
+    content
+}
+
+/// The faults of one server.
+#[derive(Debug, Default)]
+pub(super) struct Faults {
+    /// Processes nothing, but keeps its connections open.
+    pub(super) mute: bool,
+    /// After this many sends, applies one more and drops the connection without acking it.
+    pub(super) cut_after: Option<usize>,
+    /// Redirects all clients.
+    pub(super) redirect: bool,
+    /// Claims to belong to this cluster.
+    pub(super) cluster: Option<ClusterId>,
+}
+
+pub(super) struct Server {
+    pub(super) address: ServerAddress,
+    pub(super) faults: Arc<Mutex<Faults>>,
+    tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
+}
+
+pub(super) struct Cluster {
+    pub(super) replica: Arc<Mutex<Replica>>,
+    pub(super) servers: Vec<Server>,
+    changed: WatchSender<()>,
+}
+
+impl Cluster {
+    /// Starts servers `a`, `b`, `c` and so on, on free ports.
+    pub(super) async fn new(count: u8) -> Self {
+        let mut listeners = Vec::new();
+        let mut addresses = Vec::new();
+        for letter in (b'a'..).take(count.into()) {
+            let listener = RealNetwork.listen("127.0.0.1:0").await.unwrap();
+            let name = Name::new(&char::from(letter).to_string()).unwrap();
+            addresses.push(ServerAddress { name, address: listener.address() });
+            listeners.push(listener);
+        }
+        let mut cluster = Self { replica: Arc::default(), servers: Vec::new(), changed: watch(()).0 };
+        for (mut listener, address) in listeners.into_iter().zip(addresses.clone()) {
+            let server = Server { address, faults: Arc::default(), tasks: Arc::default() };
+            let handler = Handler {
+                replica: Arc::clone(&cluster.replica),
+                faults: Arc::clone(&server.faults),
+                changed: cluster.changed.clone(),
+                name: server.address.name.clone(),
+                servers: addresses.clone(),
+                consumers: Vec::new(),
+                out: BytesMut::new(),
+                closed: false,
+            };
+            let tasks = Arc::clone(&server.tasks);
+            let accepting = restante_runtime::spawn(async move {
+                while let Ok(connection) = listener.accept().await {
+                    tasks.lock().push(restante_runtime::spawn(handler.clone().serve(connection)));
+                }
+            });
+            server.tasks.lock().push(accepting);
+            cluster.servers.push(server);
+        }
+        cluster
+    }
+
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.servers.iter().map(|server| server.address.address.clone()).collect()
+    }
+
+    /// Closes a server's port and connections.
+    pub(super) fn kill(&self, server: usize) {
+        self.servers[server].tasks.lock().drain(..).for_each(|task| task.abort());
+    }
+
+    /// Makes all connections notice changed faults.
+    pub(super) fn wake(&self) {
+        self.changed.send_if_modified(|()| true);
+    }
+
+    /// Closes all producers without telling their clients, as an idle timeout would.
+    pub(super) fn expire_producers(&self) {
+        let mut replica = self.replica.lock();
+        for producer in std::mem::take(&mut replica.producers) {
+            replica.apply(&Command::CloseProducer { request_id: 1, producer }, &[]);
+        }
+    }
+
+    pub(super) fn consumer(&self, name: &str) -> ConsumerView {
+        let machine = &self.replica.lock().machine;
+        machine.consumer(machine.registration(name).unwrap().registration).unwrap()
+    }
+
+    /// The unacked payloads in an inbox, in order.
+    pub(super) fn payloads(&self, name: &str) -> Vec<String> {
+        let machine = &self.replica.lock().machine;
+        let backlog =
+            machine.backlog(machine.registration(name).unwrap().registration, Offset(0), usize::MAX, usize::MAX);
+        let payload = |message| command::decode_content(content(message)).unwrap().1;
+        backlog.iter().map(|message| String::from_utf8(payload(message).to_vec()).unwrap()).collect()
+    }
+}
+
+/// Serves one connection.
+#[derive(Clone)]
+struct Handler {
+    replica: Arc<Mutex<Replica>>,
+    faults: Arc<Mutex<Faults>>,
+    changed: WatchSender<()>,
+    name: Name,
+    servers: Vec<ServerAddress>,
+    /// The attached consumers, each with the last offset delivered to it.
+    consumers: Vec<(RegistrationId, Epoch, Offset)>,
+    out: BytesMut,
+    closed: bool,
+}
+
+impl Handler {
+    async fn serve(mut self, connection: Connection) {
+        let Connection { mut reader, mut writer, .. } = connection;
+        let mut changes = self.changed.subscribe();
+        let mut magic = [0; 4];
+        if reader.read_exact(&mut magic).await.is_err() {
+            return;
+        }
+        assert_eq!(magic, CLIENT_MAGIC);
+        let mut inbound = BytesMut::new();
+        loop {
+            tokio::select! {
+                biased;
+                read = reader.read_buf(&mut inbound) => if !matches!(read, Ok(1..)) { return },
+                _ = changes.changed() => {}
+            }
+            if self.faults.lock().mute {
+                continue;
+            }
+            while !self.closed
+                && let Some(frame) = frame::split(&mut inbound, limits::CLIENT_FRAME_BYTES_MAX).unwrap()
+            {
+                if frame.kind == REQUEST_KIND {
+                    self.on_request(frame::take(&frame.payload).unwrap().0);
+                } else {
+                    let (command, content) = Command::decode(&frame.payload).unwrap();
+                    self.on_command(&command, &content);
+                }
+            }
+            if self.faults.lock().redirect {
+                self.reply(&Reply::Redirect { reason: ErrorCode::Stopping });
+            }
+            self.deliver();
+            if self.closed || writer.write_all(&self.out.split()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn reply(&mut self, reply: &Reply) {
+        frame::put(&mut self.out, REPLY_KIND, reply, &[]);
+    }
+
+    fn on_request(&mut self, request: Request) {
+        let reply = match request {
+            Request::Hello { cluster, .. } => {
+                let actual = self.faults.lock().cluster.unwrap_or(CLUSTER);
+                match cluster {
+                    Some(expected) if expected != actual => {
+                        Reply::Rejected { request_id: None, error_code: ErrorCode::WrongCluster { actual, expected } }
+                    }
+                    _ => Reply::Welcome {
+                        cluster: Some(actual),
+                        server: self.name.clone(),
+                        servers: self.servers.clone(),
+                    },
+                }
+            }
+            Request::Ping(id) => Reply::Pong(id),
+            Request::ListClients { request_id, after, .. } => {
+                // One client per page, to exercise paging.
+                let (clients, more) = self.replica.lock().machine.list_clients(after.as_ref(), 1);
+                Reply::Clients { request_id, clients, more }
+            }
+            Request::Inbox { request_id, client } => match self.replica.lock().machine.registration(&client) {
+                Some(view) => Reply::Inbox {
+                    request_id,
+                    registration: view.registration,
+                    settings: Default::default(),
+                    retained: 0,
+                },
+                None => Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered },
+            },
+            Request::Status { request_id, .. } => {
+                Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::Malformed("unsupported".into()) }
+            }
+            Request::Flush => return,
+            Request::Goodbye => return self.closed = true,
+            other => panic!("unsupported request: {other:?}"),
+        };
+        self.reply(&reply);
+    }
+
+    fn on_command(&mut self, command: &Command<'_>, content: &[u8]) {
+        let replica = Arc::clone(&self.replica);
+        let mut replica = replica.lock();
+        match *command {
+            Command::Send { producer, sequence, .. } if replica.disk_full_for > 0 => {
+                replica.disk_full_for -= 1;
+                let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
+                return self.reply(&Reply::SendFailed { producer, sequence, reason });
+            }
+            Command::Send { .. } => {
+                let mut faults = self.faults.lock();
+                self.closed = faults.cut_after == Some(0);
+                faults.cut_after = faults.cut_after.and_then(|left| left.checked_sub(1));
+            }
+            Command::Ack { .. } => replica.acks += 1,
+            Command::Detach { registration, delivered, .. } => {
+                replica.detached_at = delivered;
+                self.consumers.retain(|consumer| consumer.0 != registration);
+            }
+            _ => {}
+        }
+        for reply in replica.apply(command, content) {
+            match reply {
+                Reply::ProducerOpened { producer, .. } => replica.producers.push(producer),
+                Reply::Attached { registration, epoch, acked, .. } => self.consumers.push((registration, epoch, acked)),
+                _ => {}
+            }
+            self.reply(&reply);
+        }
+        self.changed.send_if_modified(|()| true);
+    }
+
+    /// Fences consumers with an old epoch, and delivers to the others up to their prefetch.
+    fn deliver(&mut self) {
+        let machine = &self.replica.lock().machine;
+        self.consumers.retain_mut(|&mut (registration, epoch, ref mut delivered)| {
+            let view = machine.consumer(registration);
+            let Some(view) = view.as_ref().filter(|view| view.epoch == epoch) else {
+                let fenced = Reply::Fenced { registration, epoch, by: view.map(|view| view.epoch) };
+                frame::put(&mut self.out, REPLY_KIND, &fenced, &[]);
+                return false;
+            };
+            let (mut deliveries, mut contents) = (Vec::new(), Vec::new());
+            for message in machine.backlog(registration, Offset(0), view.prefetch as usize, usize::MAX) {
+                if message.delivery.offset > *delivered {
+                    *delivered = message.delivery.offset;
+                    contents.extend_from_slice(content(&message));
+                    deliveries.push(message.delivery);
+                }
+            }
+            if !deliveries.is_empty() {
+                frame::put(&mut self.out, REPLY_KIND, &Reply::Deliver { registration, epoch, deliveries }, &contents);
+            }
+            true
+        });
+    }
+}
