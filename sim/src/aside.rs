@@ -14,39 +14,38 @@ use crate::random::SeededRng;
 
 /// A runtime with inline blocking work, a seeded RNG and a clock that advances only when every task is waiting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Aside;
+pub struct OfflineWorld;
 
 #[derive(Debug)]
 struct State {
-    random: SeededRng,
+    rng: SeededRng,
     /// The event kind that `capture_event` is waiting for.
-    wanted: Option<&'static str>,
-    told: Option<Event>,
+    awaited_kind: Option<&'static str>,
+    captured: Option<Event>,
 }
 
 thread_local! {
-    static CHECKPOINT_DIR: RefCell<Option<State>> = const { RefCell::new(None) };
+    static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
 }
 
-impl Aside {
+impl OfflineWorld {
     /// Runs `future` to completion, detached from this thread's simulation. `seed` determines its random numbers.
     ///
     /// # Panics
     /// If `future` panics or the tokio runtime cannot be created.
     pub fn run<F: Future>(seed: u64, future: F) -> F::Output {
         /// Clears the thread-local state, even after a panic.
-        struct Closed;
-        impl Drop for Closed {
+        struct ClearOnDrop;
+        impl Drop for ClearOnDrop {
             fn drop(&mut self) {
-                CHECKPOINT_DIR.take();
+                STATE.take();
             }
         }
         context::outside(|| {
-            CHECKPOINT_DIR.set(Some(State { random: SeededRng::seed_from_u64(seed), wanted: None, told: None }));
-            let _over = Closed;
+            STATE.set(Some(State { rng: SeededRng::seed_from_u64(seed), awaited_kind: None, captured: None }));
+            let _guard = ClearOnDrop;
             let _runtime = runtime::install(&Self);
-            let runtime =
-                tokio::runtime::CheckpointBuilder::new_current_thread().enable_time().start_paused(true).build();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             match runtime {
                 Ok(runtime) => runtime.block_on(future),
                 Err(error) => panic!("cannot create a tokio runtime: {error}"),
@@ -57,26 +56,26 @@ impl Aside {
     /// Runs `future` and returns the first event of `kind` that it emits.
     ///
     /// Later events are never constructed, because an apply event computes a digest of the whole state.
-    pub async fn listen<F: Future>(kind: &'static str, future: F) -> (F::Output, Option<Event>) {
-        with(|state| state.wanted = Some(kind));
+    pub async fn capture_event<F: Future>(kind: &'static str, future: F) -> (F::Output, Option<Event>) {
+        with(|state| state.awaited_kind = Some(kind));
         let output = future.await;
-        let told = with(|state| {
-            state.wanted = None;
-            state.told.take()
+        let captured = with(|state| {
+            state.awaited_kind = None;
+            state.captured.take()
         });
-        (output, told)
+        (output, captured)
     }
 }
 
 fn with<R>(f: impl FnOnce(&mut State) -> R) -> R {
-    CHECKPOINT_DIR.with_borrow_mut(|state| match state {
+    STATE.with_borrow_mut(|state| match state {
         Some(state) => f(state),
         None => panic!("OfflineWorld was used outside of OfflineWorld::run"),
     })
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the runtime implementation")]
-impl runtime::Runtime for Aside {
+impl runtime::Runtime for OfflineWorld {
     fn spawn(&self, task: BoxFuture<'static, AnyOutput>) -> tokio::task::JoinHandle<AnyOutput> {
         tokio::spawn(task)
     }
@@ -86,11 +85,11 @@ impl runtime::Runtime for Aside {
     }
 
     fn random_u64(&self) -> u64 {
-        with(|state| state.random.next_u64())
+        with(|state| state.rng.next_u64())
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
-        with(|state| state.random.fill_bytes(bytes));
+        with(|state| state.rng.fill_bytes(bytes));
     }
 
     fn unix_millis(&self) -> u64 {
@@ -98,18 +97,18 @@ impl runtime::Runtime for Aside {
     }
 
     fn observe(&self, event: &mut dyn FnMut() -> Event) {
-        if with(|state| state.wanted.is_none()) {
+        if with(|state| state.awaited_kind.is_none()) {
             return;
         }
         let event = event();
         with(|state| {
-            if state.wanted == Some(event.kind) {
-                (state.wanted, state.told) = (None, Some(event));
+            if state.awaited_kind == Some(event.kind) {
+                (state.awaited_kind, state.captured) = (None, Some(event));
             }
         });
     }
 
     fn probe(&self, _: &'static str) {
-        ambush::came_by();
+        ambush::on_probe();
     }
 }

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Deduplicated, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_state::PresenceUpdate;
+use restante_state::Change;
 use restante_storage::{Checkpoint, StorageError};
 
 use restante_storage::testing::FaultDisk;
@@ -20,27 +20,27 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 const PATH: &str = "checkpoint/state.redb";
 const CACHE_BYTES: usize = 1 << 20;
-const PAGE_SIZE: usize = 4096;
+const PAGE: usize = 4096;
 
 /// An edit to the file. Page numbers wrap around the file length; `Header` targets redb's header.
 #[derive(Debug, Arbitrary)]
 enum Edit {
     Header { at: u16, flip: u8 },
     Byte { page: u16, at: u16, flip: u8 },
-    MetricsPage { page: u16, value: u8 },
+    Page { page: u16, value: u8 },
     Copy { from: u16, to: u16 },
     Overwrite { page: u16, at: u16, bytes: Vec<u8> },
-    Cut { page: u16, at: u16 },
+    Truncate { page: u16, at: u16 },
     Grow { by: u16 },
-    Whole(Vec<u8>),
+    Replace(Vec<u8>),
 }
 
 /// Interprets `data` as edits to a valid checkpoint file, then opens, reads and writes it.
 pub fn checkpoint(data: &[u8]) {
-    contain_redb();
+    ignore_redb_panics();
     let mut input = Unstructured::new(data);
     let Ok(clean) = input.arbitrary::<bool>() else { return };
-    let (files, flushes) = written(clean);
+    let (files, flushes) = sample_files(clean);
     let mut files = files.clone();
     if let Some(bytes) = files.get_mut(PATH) {
         while !input.is_empty() {
@@ -60,20 +60,20 @@ pub fn checkpoint(data: &[u8]) {
     };
     // A flush may still hit damage in pages that were not read, but a successful flush must be readable.
     let (key, value) = (b"new".to_vec(), Bytes::from_static(b"value"));
-    let put = PresenceUpdate::Put { key: key.clone(), head: Vec::new(), content: value.clone() };
+    let put = Change::Put { key: key.clone(), head: Vec::new(), content: value.clone() };
     if checkpoint.flush(&[put], b"later").is_err() {
         return;
     }
     drop(checkpoint);
-    let Ok(again) = open(&disk.kill()).and_then(|checkpoint| contents(&checkpoint)) else { return };
+    let Ok(reopened) = open(&disk.kill()).and_then(|checkpoint| contents(&checkpoint)) else { return };
     let mut expected = good.0;
     expected.insert(key, value);
-    assert!(again == (expected, Some(Bytes::from_static(b"later"))), "flushed data is missing after reopening");
+    assert!(reopened == (expected, Some(Bytes::from_static(b"later"))), "flushed data is missing after reopening");
 }
 
 fn apply(file: &mut Vec<u8>, edit: Edit) {
-    let pages = (file.len() / PAGE_SIZE).max(1);
-    let start = |page: u16| usize::from(page) % pages * PAGE_SIZE;
+    let pages = (file.len() / PAGE).max(1);
+    let start = |page: u16| usize::from(page) % pages * PAGE;
     match edit {
         Edit::Header { at, flip } => {
             if let Some(byte) = file.get_mut(usize::from(at) % 512) {
@@ -81,29 +81,29 @@ fn apply(file: &mut Vec<u8>, edit: Edit) {
             }
         }
         Edit::Byte { page, at, flip } => {
-            if let Some(byte) = file.get_mut(start(page) + usize::from(at) % PAGE_SIZE) {
+            if let Some(byte) = file.get_mut(start(page) + usize::from(at) % PAGE) {
                 *byte ^= flip;
             }
         }
-        Edit::MetricsPage { page, value } => {
-            if let Some(page) = file.get_mut(start(page)..start(page) + PAGE_SIZE) {
+        Edit::Page { page, value } => {
+            if let Some(page) = file.get_mut(start(page)..start(page) + PAGE) {
                 page.fill(value);
             }
         }
         Edit::Copy { from, to } => {
-            if start(from).max(start(to)) + PAGE_SIZE <= file.len() {
-                file.copy_within(start(from)..start(from) + PAGE_SIZE, start(to));
+            if start(from).max(start(to)) + PAGE <= file.len() {
+                file.copy_within(start(from)..start(from) + PAGE, start(to));
             }
         }
         Edit::Overwrite { page, at, bytes } => {
-            let at = start(page) + usize::from(at) % PAGE_SIZE;
-            if let Some(place) = file.get_mut(at..at + bytes.len()) {
-                place.copy_from_slice(&bytes);
+            let at = start(page) + usize::from(at) % PAGE;
+            if let Some(target) = file.get_mut(at..at + bytes.len()) {
+                target.copy_from_slice(&bytes);
             }
         }
-        Edit::Cut { page, at } => file.truncate(start(page) + usize::from(at) % PAGE_SIZE),
+        Edit::Truncate { page, at } => file.truncate(start(page) + usize::from(at) % PAGE),
         Edit::Grow { by } => file.resize(file.len() + usize::from(by), 0),
-        Edit::Whole(bytes) => *file = bytes,
+        Edit::Replace(bytes) => *file = bytes,
     }
 }
 
@@ -124,7 +124,7 @@ pub fn contents(checkpoint: &Checkpoint) -> Result<Contents, StorageError> {
 
 /// Returns the files of a checkpoint and its contents after each flush. `clean` selects a closed file over one left by
 /// a killed process.
-fn written(clean: bool) -> &'static (Files, Vec<Contents>) {
+fn sample_files(clean: bool) -> &'static (Files, Vec<Contents>) {
     static WRITTEN: OnceLock<[(Files, Vec<Contents>); 2]> = OnceLock::new();
     let both = WRITTEN.get_or_init(|| {
         [false, true].map(|clean| {
@@ -132,14 +132,14 @@ fn written(clean: bool) -> &'static (Files, Vec<Contents>) {
             let checkpoint = open(&disk).expect("an empty disk");
             let mut flushes = Vec::new();
             for flush in 0..4u64 {
-                let put = |i: u64| PresenceUpdate::Put {
+                let put = |i: u64| Change::Put {
                     key: (i * 7 % 40).to_be_bytes().to_vec(),
                     head: vec![flush as u8; 3],
                     content: vec![i as u8; (i * 97 % 600) as usize].into(),
                 };
-                let mut changes: Vec<PresenceUpdate> = (flush * 10..flush * 10 + 20).map(put).collect();
+                let mut changes: Vec<Change> = (flush * 10..flush * 10 + 20).map(put).collect();
                 changes.sort_by(|a, b| a.key().cmp(b.key()));
-                changes.push(PresenceUpdate::Remove { key: (flush * 3).to_be_bytes().to_vec() });
+                changes.push(Change::Remove { key: (flush * 3).to_be_bytes().to_vec() });
                 checkpoint.flush(&changes, &flush.to_le_bytes()).expect("a disk in memory");
                 flushes.push(contents(&checkpoint).expect("flushed contents are readable"));
             }
@@ -155,13 +155,13 @@ fn written(clean: bool) -> &'static (Files, Vec<Contents>) {
 }
 
 /// Hides redb's panics from libFuzzer's hook, which would abort before the checkpoint converts them to errors.
-pub fn contain_redb() {
-    static ONCE: Deduplicated = Deduplicated::new();
+pub fn ignore_redb_panics() {
+    static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if !panic.location().is_some_and(|location| location.file().contains("/redb-")) {
-                before(panic);
+                previous_hook(panic);
             }
         }));
     });

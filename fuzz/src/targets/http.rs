@@ -20,29 +20,29 @@ fn target(line: &str) {
     let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
     let Ok(route) = Route::parse(method, path, query) else { return };
     match &route {
-        Route::Inbox { name, look } => {
-            assert!(look.wait <= limits::HTTP_WAIT_MAX);
+        Route::Inbox { name, look: peek } => {
+            assert!(peek.wait <= limits::HTTP_WAIT_MAX);
             let plain = format!("/inbox/{name}");
             assert_eq!(Route::parse(method, &plain, query).as_ref(), Ok(&route), "a name needs no encoding");
         }
-        Route::Send { number, .. } => assert!(number.0 > 0, "sequences start at 1"),
+        Route::Send { number: sequence, .. } => assert!(sequence.0 > 0, "sequences start at 1"),
         _ => {}
     }
 }
 
 fn fields(body: &[u8]) {
-    let Ok(fields) = Fields::read(body) else { return };
+    let Ok(fields) = Fields::parse(body) else { return };
     for name in [fields.client(), fields.sender(), fields.receiver()].into_iter().flatten() {
         assert!(Name::is_valid(&name));
     }
     if let Ok(message) = fields.message() {
         assert!(message.len() <= limits::PAYLOAD_BYTES_MAX);
     }
-    let _ = (fields.home(), fields.new_home(), fields.nonce());
+    let _ = (fields.target_server(), fields.new_target_server(), fields.request_id());
     for field in ["registration", "epoch", "up_to", "confirmed", "delivered", "prefetch"] {
-        assert_eq!(fields.needed(field).ok(), fields.whole(field).ok().flatten());
+        assert_eq!(fields.required_integer(field).ok(), fields.integer(field).ok().flatten());
     }
-    let up_to = Offset(fields.whole("up_to").ok().flatten().unwrap_or(0));
+    let up_to = Offset(fields.integer("up_to").ok().flatten().unwrap_or(0));
     if let Ok(ranges) = fields.ranges(up_to) {
         assert!(ranges.len() <= limits::ACK_RANGES_MAX);
         let all: Vec<u64> = ranges.iter().flat_map(|(from, to)| [from.0, to.0]).collect();

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_storage::{Log, MetaKey, WalEntry, WalSettings};
+use restante_storage::{MetaKey, Wal, WalEntry, WalSettings};
 
 use restante_storage::testing::{FaultDisk, TestRuntime};
 
@@ -17,7 +17,7 @@ enum Edit {
     Byte { file: u8, at: u16, value: u8 },
     Sector { file: u8, sector: u8, value: u8 },
     Copy { file: u8, from: u8, to: u8 },
-    Cut { file: u8, at: u16 },
+    Truncate { file: u8, at: u16 },
     Remove { file: u8 },
     Swap { file: u8, with: u8 },
     Overwrite { file: u8, at: u16, bytes: Vec<u8> },
@@ -33,7 +33,7 @@ fn settings() -> WalSettings {
 /// Interprets `data` as edits to a valid WAL, then opens it.
 pub fn log(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    let mut files = written().clone();
+    let mut files = sample_files().clone();
     while !input.is_empty() {
         let Ok(edit) = input.arbitrary::<Edit>() else { break };
         apply(&mut files, edit);
@@ -67,11 +67,11 @@ fn apply(files: &mut Files, edit: Edit) {
                 bytes.copy_within(from..from + SECTOR, to);
             }
         }),
-        Edit::Cut { file, at } => change(file, &mut |bytes| bytes.truncate(at.into())),
+        Edit::Truncate { file, at } => change(file, &mut |bytes| bytes.truncate(at.into())),
         Edit::Overwrite { file, at, bytes: new } => change(file, &mut |bytes| {
             let at = usize::from(at);
-            if let Some(place) = bytes.get_mut(at..at + new.len()) {
-                place.copy_from_slice(&new);
+            if let Some(target) = bytes.get_mut(at..at + new.len()) {
+                target.copy_from_slice(&new);
             }
         }),
         Edit::Remove { file } => drop(files.remove(&path(file))),
@@ -90,7 +90,7 @@ fn apply(files: &mut Files, edit: Edit) {
 fn open_and_read(files: &Files) {
     let disk = FaultDisk::with(files);
     run(async {
-        let Ok(log) = Log::open(Arc::new(disk.clone()), settings()).await else { return };
+        let Ok(log) = Wal::open(Arc::new(disk.clone()), settings()).await else { return };
         // Reads may report damage; successful reads must return contiguous indexes.
         if let Ok(entries) = log.read(0..u64::MAX, u64::MAX).await {
             let first = log.first_index().unwrap_or(0);
@@ -98,11 +98,11 @@ fn open_and_read(files: &Files) {
         }
         let next = log.last().map_or(log.purged_below().max(1), |last| last + 1);
         log.append(vec![entry(next, 40)], Box::new(|_| {}));
-        log.put(MetaKey::Promote, Bytes::from_static(b"vote")).await.expect("an opened WAL accepts a vote");
+        log.put(MetaKey::Vote, Bytes::from_static(b"vote")).await.expect("an opened WAL accepts a vote");
         drop(log);
-        let again = Log::open(Arc::new(disk.kill()), settings()).await.expect("a recovered WAL opens again");
-        assert_eq!(again.last(), Some(next));
-        assert_eq!(again.get(MetaKey::Promote).as_deref(), Some(&b"vote"[..]));
+        let reopened = Wal::open(Arc::new(disk.kill()), settings()).await.expect("a recovered WAL opens again");
+        assert_eq!(reopened.last(), Some(next));
+        assert_eq!(reopened.get(MetaKey::Vote).as_deref(), Some(&b"vote"[..]));
     });
 }
 
@@ -111,16 +111,16 @@ fn entry(index: u64, bytes: usize) -> WalEntry {
 }
 
 /// Returns the files of a WAL with several segments, a purge, a truncation and votes.
-fn written() -> &'static Files {
+fn sample_files() -> &'static Files {
     static WRITTEN: OnceLock<Files> = OnceLock::new();
     WRITTEN.get_or_init(|| {
         let disk = FaultDisk::new();
         run(async {
-            let log = Log::open(Arc::new(disk.clone()), settings()).await.expect("an empty disk");
+            let log = Wal::open(Arc::new(disk.clone()), settings()).await.expect("an empty disk");
             for index in 1..=40u64 {
                 let index = if index > 30 { index - 1 } else { index };
                 log.append(vec![entry(index, index as usize * 53 % 1500)], Box::new(|_| {}));
-                log.put(MetaKey::Promote, Bytes::copy_from_slice(&index.to_le_bytes())).await.expect("memory");
+                log.put(MetaKey::Vote, Bytes::copy_from_slice(&index.to_le_bytes())).await.expect("memory");
                 match index {
                     20 => log.purge(9).await.expect("memory"),
                     30 => log.truncate_after(29).await.expect("memory"),
@@ -134,6 +134,6 @@ fn written() -> &'static Files {
 
 fn run(work: impl Future<Output = ()>) {
     TestRuntime::install(1);
-    let runtime = tokio::runtime::CheckpointBuilder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(work);
 }

@@ -21,7 +21,7 @@ pub use self::log::log;
 pub use self::model::model;
 pub use self::peer::peer;
 pub use self::plan::plan;
-pub use self::post_office::post_office;
+pub use self::post_office::state_machine;
 pub use self::records::records;
 pub use self::session::session;
 pub use self::snapshot::snapshot;
@@ -34,7 +34,7 @@ pub type Target = (&'static str, fn(&[u8]));
 pub const TARGETS: [Target; 12] = [
     ("wire", wire),
     ("peer", peer),
-    ("post_office", post_office),
+    ("post_office", state_machine),
     ("model", model),
     ("records", records),
     ("checkpoint", checkpoint),

@@ -9,14 +9,14 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time};
-use restante_state::{PresenceUpdate, StateMachine};
+use restante_state::{Change, StateMachine};
 
 /// One input step. Names, ids and sequences come from small ranges so that commands interact.
 #[derive(Debug, Arbitrary)]
 enum Step {
     Send {
-        stream: SmallId,
-        number: u8,
+        producer: SmallId,
+        sequence: u8,
         confirmed: u8,
         to: u8,
         content: Vec<u8>,
@@ -28,37 +28,37 @@ enum Step {
         ranges: Vec<(u8, u8)>,
     },
     Confirm {
-        stream: SmallId,
+        producer: SmallId,
         confirmed: u64,
     },
     Register {
-        nonce: u8,
+        request_id: u8,
         name: u8,
-        home: u8,
+        server: u8,
     },
     Deregister {
-        nonce: u8,
+        request_id: u8,
         name: u8,
         registration: Option<SmallId>,
     },
     OpenProducer {
-        nonce: u8,
+        request_id: u8,
         name: u8,
     },
     CloseProducer {
-        nonce: u8,
-        stream: SmallId,
+        request_id: u8,
+        producer: SmallId,
     },
     Attach {
-        nonce: u8,
+        request_id: u8,
         name: u8,
-        home: u8,
+        server: u8,
         expected: u8,
         resumes: Option<SmallId>,
         window: u32,
     },
     Detach {
-        nonce: u8,
+        request_id: u8,
         registration: SmallId,
         epoch: u8,
         delivered: Option<u64>,
@@ -71,7 +71,7 @@ enum Step {
     SetQuotas {
         messages: u8,
         bytes: u16,
-        streams: u8,
+        producers: u8,
         window: u8,
         clients: u8,
         idle: u16,
@@ -80,45 +80,45 @@ enum Step {
     ConsumerLost {
         registration: SmallId,
         epoch: u8,
-        home: u8,
+        server: u8,
     },
     AddServer {
-        nonce: u8,
+        request_id: u8,
         server: u8,
         address: u8,
     },
     RemoveServer {
-        nonce: u8,
+        request_id: u8,
         server: u8,
     },
     SetDrained {
-        nonce: u8,
+        request_id: u8,
         server: u8,
         drained: bool,
     },
     SendWithOptions {
-        stream: SmallId,
-        number: u8,
+        producer: SmallId,
+        sequence: u8,
         confirmed: u8,
         to: Vec<u8>,
-        whom: u8,
+        target: u8,
         receipt: bool,
-        expires: u8,
+        ttl: u8,
         content: Vec<u8>,
     },
     CollectReceipts {
-        stream: SmallId,
+        producer: SmallId,
         up_to: u64,
     },
     CreateTopic {
-        nonce: u8,
-        channel: u8,
+        request_id: u8,
+        topic: u8,
     },
     DeleteTopic {
-        channel: u8,
+        topic: u8,
     },
     UpdateClient {
-        nonce: u8,
+        request_id: u8,
         name: u8,
         registration: Option<SmallId>,
         changes: u8,
@@ -135,12 +135,12 @@ enum Step {
     },
     /// Ends the current entry.
     NextEntry {
-        later: u32,
+        elapsed: u32,
     },
     /// Ends the current entry, then applies these bytes as an entry.
     RawEntry(Vec<u8>),
     /// Reloads the third state machine from its checkpoint.
-    Recovery {
+    Restart {
         flush_is_lost: bool,
     },
 }
@@ -162,9 +162,9 @@ impl SmallId {
 }
 
 /// Decodes `data` as a history and applies it.
-pub fn post_office(data: &[u8]) {
+pub fn state_machine(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    let mut run = ReadRun::default();
+    let mut run = Run::default();
     while !input.is_empty() {
         let Ok(step) = input.arbitrary::<Step>() else { break };
         run.step(step);
@@ -174,7 +174,7 @@ pub fn post_office(data: &[u8]) {
     run.compare();
 }
 
-struct ReadRun {
+struct Run {
     plain: [StateMachine; 2],
     restarting: StateMachine,
     disk: BTreeMap<Vec<u8>, Bytes>,
@@ -185,7 +185,7 @@ struct ReadRun {
     sequences: BTreeMap<u8, u64>,
 }
 
-impl Default for ReadRun {
+impl Default for Run {
     fn default() -> Self {
         Self {
             plain: [StateMachine::new(), StateMachine::new()],
@@ -200,7 +200,7 @@ impl Default for ReadRun {
     }
 }
 
-impl ReadRun {
+impl Run {
     fn step(&mut self, step: Step) {
         let names: Vec<String> =
             (0..8).map(|n| format!("name{n}")).chain(["no name".to_owned(), String::new()]).collect();
@@ -210,164 +210,186 @@ impl ReadRun {
             self.commands += 1;
         };
         match step {
-            Step::Send { stream, number, confirmed, to, content } => {
+            Step::Send { producer, sequence: number, confirmed, to, content } => {
                 let (number, confirmed) = (Sequence(number.into()), Sequence(confirmed.into()));
-                put(Command::Send { stream: stream.id(), number, confirmed, to: name(to) }, &content);
+                put(Command::Send { producer: producer.id(), sequence: number, confirmed, to: name(to) }, &content);
             }
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
                 let (epoch, up_to) = (Epoch(epoch.into()), Offset(up_to.into()));
                 put(Command::Ack { registration: registration.id(), epoch, up_to, ranges }, b"");
             }
-            Step::Confirm { stream, confirmed } => {
-                put(Command::Confirm { stream: stream.id(), confirmed: Sequence(confirmed) }, b"");
+            Step::Confirm { producer, confirmed } => {
+                put(Command::Confirm { producer: producer.id(), confirmed: Sequence(confirmed) }, b"");
             }
-            Step::Register { nonce, name: n, home } => {
-                put(Command::Register { nonce: nonce.into(), name: name(n), home: name(home) }, b"");
+            Step::Register { request_id, name: n, server: assigned_server } => {
+                put(
+                    Command::Register { request_id: request_id.into(), name: name(n), server: name(assigned_server) },
+                    b"",
+                );
             }
-            Step::Deregister { nonce, name: n, registration } => {
+            Step::Deregister { request_id, name: n, registration } => {
                 let registration = registration.map(SmallId::id);
-                put(Command::Deregister { nonce: nonce.into(), name: name(n), registration }, b"");
+                put(Command::Deregister { request_id: request_id.into(), name: name(n), registration }, b"");
             }
-            Step::OpenProducer { nonce, name: n } => {
-                put(Command::OpenProducer { nonce: nonce.into(), name: name(n) }, b"")
+            Step::OpenProducer { request_id, name: n } => {
+                put(Command::OpenProducer { request_id: request_id.into(), name: name(n) }, b"")
             }
-            Step::CloseProducer { nonce, stream } => {
-                put(Command::CloseProducer { nonce: nonce.into(), stream: stream.id() }, b"");
+            Step::CloseProducer { request_id, producer } => {
+                put(Command::CloseProducer { request_id: request_id.into(), producer: producer.id() }, b"");
             }
-            Step::Attach { nonce, name: n, home, expected, resumes, window } => {
-                let (nonce, expected, resumes) = (nonce.into(), Epoch(expected.into()), resumes.map(SmallId::id));
-                put(Command::Attach { nonce, name: name(n), home: name(home), expected, resumes, window }, b"");
+            Step::Attach { request_id, name: n, server: assigned_server, expected, resumes, window } => {
+                let (request_id, expected, resumes) =
+                    (request_id.into(), Epoch(expected.into()), resumes.map(SmallId::id));
+                put(
+                    Command::Attach {
+                        request_id,
+                        name: name(n),
+                        server: name(assigned_server),
+                        expected,
+                        resumes,
+                        prefetch: window,
+                    },
+                    b"",
+                );
             }
-            Step::Detach { nonce, registration, epoch, delivered } => {
+            Step::Detach { request_id, registration, epoch, delivered } => {
                 let (epoch, delivered) = (Epoch(epoch.into()), delivered.map(Offset));
-                put(Command::Detach { nonce: nonce.into(), registration: registration.id(), epoch, delivered }, b"");
+                put(
+                    Command::Detach {
+                        request_id: request_id.into(),
+                        registration: registration.id(),
+                        epoch,
+                        delivered,
+                    },
+                    b"",
+                );
             }
             Step::Join { server, address, disk } => {
                 put(Command::Join { server: name(server), address: &address, disk: disk.into() }, b"");
             }
-            Step::SetQuotas { messages, bytes, streams, window, clients, idle } => put(
+            Step::SetQuotas { messages, bytes, producers, window, clients, idle } => put(
                 Command::SetQuotas(Quotas {
                     inbox_messages: messages.into(),
                     inbox_bytes: bytes.into(),
-                    streams_per_client: streams.into(),
-                    stream_window: window.into(),
+                    producers_per_client: producers.into(),
+                    producer_max_in_flight: window.into(),
                     clients: clients.into(),
-                    stream_idle_ms: idle.into(),
+                    producer_idle_ms: idle.into(),
                 }),
                 b"",
             ),
-            Step::SendWithOptions { stream, number, confirmed, to, whom, receipt, expires, content } => {
+            Step::SendWithOptions { producer, sequence: number, confirmed, to, target, receipt, ttl, content } => {
                 let (number, confirmed) = (Sequence(number.into()), Sequence(confirmed.into()));
                 let first = to.first().copied().unwrap_or_default();
-                let to = match whom % 4 {
+                let to = match target % 4 {
                     0 => Target::Client(name(first)),
                     1 => Target::Clients(to.iter().map(|n| name(*n)).collect()),
                     2 => Target::Topic(TOPICS[usize::from(first) % TOPICS.len()]),
-                    _ => Target::ListClientsFuture,
+                    _ => Target::Broadcast,
                 };
                 put(
                     Command::SendWithOptions {
-                        stream: stream.id(),
-                        number,
+                        producer: producer.id(),
+                        sequence: number,
                         confirmed,
                         to,
-                        terms: SendOptions { receipt, expires_ms: expires.into(), delay_ms: u64::from(whom / 4) },
+                        options: SendOptions { receipt, ttl_ms: ttl.into(), delay_ms: u64::from(target / 4) },
                     },
                     &content,
                 );
             }
-            Step::CollectReceipts { stream, up_to } => {
-                put(Command::CollectReceipts { stream: stream.id(), up_to }, b"");
+            Step::CollectReceipts { producer, up_to } => {
+                put(Command::CollectReceipts { producer: producer.id(), up_to }, b"");
             }
-            Step::CreateTopic { nonce, channel } => {
-                let channel = TOPICS[usize::from(channel) % TOPICS.len()];
-                put(Command::CreateTopic { nonce: nonce.into(), channel }, b"");
+            Step::CreateTopic { request_id, topic } => {
+                let topic = TOPICS[usize::from(topic) % TOPICS.len()];
+                put(Command::CreateTopic { request_id: request_id.into(), topic }, b"");
             }
-            Step::DeleteTopic { channel } => {
-                let channel = TOPICS[usize::from(channel) % TOPICS.len()];
-                put(Command::DeleteTopic { nonce: 1, channel }, b"");
+            Step::DeleteTopic { topic } => {
+                let topic = TOPICS[usize::from(topic) % TOPICS.len()];
+                put(Command::DeleteTopic { request_id: 1, topic }, b"");
             }
-            Step::UpdateClient { nonce, name: n, registration, changes, change, what } => {
+            Step::UpdateClient { request_id, name: n, registration, changes, change, what } => {
                 let expected = registration.map_or(0, |id| id.id().0) + u64::from(changes);
-                let channel = TOPICS[usize::from(what) % TOPICS.len()];
-                let pattern = FILTERS[usize::from(what) % FILTERS.len()];
+                let topic = TOPICS[usize::from(what) % TOPICS.len()];
+                let filter = FILTERS[usize::from(what) % FILTERS.len()];
                 let settings = InboxSettings {
                     overflow: if what % 2 == 0 { Overflow::DropOldest } else { Overflow::Reject },
-                    keep_messages: u32::from(what / 2 % 8),
-                    keep_ms: u64::from(what / 16),
+                    retain_messages: u32::from(what / 2 % 8),
+                    retain_ms: u64::from(what / 16),
                 };
                 let change = match change % 5 {
-                    0 => ClientUpdate::Join(channel),
-                    1 => ClientUpdate::Redirected(channel),
-                    2 => ClientUpdate::SubscribeFilter(pattern),
-                    3 => ClientUpdate::UnsubscribeFilter(pattern),
+                    0 => ClientUpdate::Subscribe(topic),
+                    1 => ClientUpdate::Unsubscribe(topic),
+                    2 => ClientUpdate::SubscribeFilter(filter),
+                    3 => ClientUpdate::UnsubscribeFilter(filter),
                     _ => ClientUpdate::SetInbox(settings),
                 };
-                put(Command::UpdateClient { nonce: nonce.into(), name: name(n), expected, change }, b"");
+                put(Command::UpdateClient { request_id: request_id.into(), name: name(n), expected, change }, b"");
             }
             Step::Tick => put(Command::Tick, b""),
-            Step::ConsumerLost { registration, epoch, home } => {
+            Step::ConsumerLost { registration, epoch, server: assigned_server } => {
                 let (registration, epoch) = (registration.id(), Epoch(epoch.into()));
-                put(Command::ConsumerLost { registration, epoch, home: name(home) }, b"");
+                put(Command::ConsumerLost { registration, epoch, server: name(assigned_server) }, b"");
             }
-            Step::AddServer { nonce, server, address } => {
+            Step::AddServer { request_id, server, address } => {
                 let address = format!("host{}:1", address % 3);
-                put(Command::AddServer { nonce: nonce.into(), server: name(server), address: &address }, b"");
+                put(Command::AddServer { request_id: request_id.into(), server: name(server), address: &address }, b"");
             }
-            Step::RemoveServer { nonce, server } => {
-                put(Command::RemoveServer { nonce: nonce.into(), server: name(server) }, b"");
+            Step::RemoveServer { request_id, server } => {
+                put(Command::RemoveServer { request_id: request_id.into(), server: name(server) }, b"");
             }
-            Step::SetDrained { nonce, server, drained } => {
-                put(Command::SetDrained { nonce: nonce.into(), server: name(server), drained }, b"");
+            Step::SetDrained { request_id, server, drained } => {
+                put(Command::SetDrained { request_id: request_id.into(), server: name(server), drained }, b"");
             }
             Step::Bytes(bytes) => self.frames.extend_from_slice(&bytes),
             Step::NextBatch { origin, sequence, commands } => self.end_batch(origin % 4, sequence, commands),
-            Step::NextEntry { later } => self.end_entry(later),
+            Step::NextEntry { elapsed } => self.end_entry(elapsed),
             Step::RawEntry(bytes) => {
                 self.end_entry(0);
                 self.apply(&bytes.into());
             }
-            Step::Recovery { flush_is_lost } => self.restart(flush_is_lost),
+            Step::Restart { flush_is_lost } => self.restart(flush_is_lost),
         }
     }
 
     /// Ends the batch, usually with its origin's next sequence.
-    fn end_batch(&mut self, origin: u8, odd: u8, commands: Option<u32>) {
+    fn end_batch(&mut self, origin: u8, selector: u8, commands: Option<u32>) {
         let next = self.sequences.entry(origin).or_default();
-        let sequence = if odd < 200 { *next + 1 } else { u64::from(odd - 200) };
+        let sequence = if selector < 200 { *next + 1 } else { u64::from(selector - 200) };
         *next = (*next).max(sequence);
         let frames = self.frames.split().freeze();
         let commands = commands.unwrap_or(self.commands);
         self.commands = 0;
-        let origin = Origin { incarnation: u64::from(origin / 2) + 1, boot: u64::from(origin % 2) + 1 };
+        let origin = Origin { replica_id: u64::from(origin / 2) + 1, boot: u64::from(origin % 2) + 1 };
         let header = BatchHeader { origin, sequence, bytes: frames.len() as u32, commands };
         self.batches.push(Batch { header, frames });
     }
 
-    fn end_entry(&mut self, later: u32) {
+    fn end_entry(&mut self, elapsed: u32) {
         if !self.frames.is_empty() {
             self.end_batch(0, 0, None);
         }
-        self.time += u64::from(later);
+        self.time += u64::from(elapsed);
         let entry = encode_entry(Time(self.time), &std::mem::take(&mut self.batches));
         self.apply(&entry);
     }
 
     fn apply(&mut self, entry: &Bytes) {
         let index = self.plain[0].applied() + 1;
-        let mut told: Vec<String> = Vec::new();
-        for office in self.plain.iter_mut().chain([&mut self.restarting]) {
+        let mut effect_logs: Vec<String> = Vec::new();
+        for state in self.plain.iter_mut().chain([&mut self.restarting]) {
             let mut effects = String::new();
-            let applied = office.apply_entry(index, entry, &mut |effect| effects.push_str(&format!("{effect:?}\n")));
-            told.push(format!("{effects}{applied:?}"));
+            let applied = state.apply_entry(index, entry, &mut |effect| effects.push_str(&format!("{effect:?}\n")));
+            effect_logs.push(format!("{effects}{applied:?}"));
             if applied.is_err() {
                 // A malformed entry must not advance the applied index.
-                assert_eq!(office.applied(), index - 1);
+                assert_eq!(state.applied(), index - 1);
             }
         }
-        assert_eq!(told[0], told[1], "two replicas produced different effects");
-        assert_eq!(told[0], told[2], "the reloaded replica produced different effects");
+        assert_eq!(effect_logs[0], effect_logs[1], "two replicas produced different effects");
+        assert_eq!(effect_logs[0], effect_logs[2], "the reloaded replica produced different effects");
     }
 
     fn restart(&mut self, flush_is_lost: bool) {
@@ -377,11 +399,11 @@ impl ReadRun {
         }
         for change in changes {
             match change {
-                PresenceUpdate::Put { key, head, content } => {
+                Change::Put { key, head, content } => {
                     self.disk.insert(key, [&head[..], &content].concat().into());
                 }
-                PresenceUpdate::Remove { key } => drop(self.disk.remove(&key)),
-                PresenceUpdate::RemoveRange { from, to } => self.disk.retain(|key, _| *key < from || *key >= to),
+                Change::Remove { key } => drop(self.disk.remove(&key)),
+                Change::RemoveRange { from, to } => self.disk.retain(|key, _| *key < from || *key >= to),
             }
         }
         self.restarting.changes_durable();

@@ -10,7 +10,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Origin, Sequence, Time};
-use restante_state::{PresenceUpdate, StateMachine};
+use restante_state::{Change, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 
@@ -26,7 +26,7 @@ enum Edit {
         at: u8,
         bytes: Vec<u8>,
     },
-    Cut {
+    Truncate {
         record: u8,
         at: u8,
     },
@@ -58,34 +58,34 @@ enum Edit {
 /// Interprets `data` as edits to the records of a valid state.
 pub fn records(data: &[u8]) {
     let mut input = Unstructured::new(data);
-    let mut records = written().clone();
+    let mut records = sample_records().clone();
     while !input.is_empty() {
         let Ok(edit) = input.arbitrary::<Edit>() else { break };
         apply(&mut records, edit);
     }
-    let Ok(mut office) = load(&records) else { return };
+    let Ok(mut state) = load(&records) else { return };
     assert_eq!(
-        office.digest(),
+        state.digest(),
         load(&records).expect("the first load succeeded").digest(),
         "loading is not deterministic"
     );
     // Real log indexes and times never come close to overflowing.
-    if office.applied() > 1 << 40 || office.time().0 > 1 << 40 {
+    if state.applied() > 1 << 40 || state.time().0 > 1 << 40 {
         return;
     }
-    let index = office.applied() + 1;
-    let time = office.time().0 + 1;
-    let mut told = 0;
-    let entry = entry(time, office.last_sequence(ORIGIN).wrapping_add(1), &commands(index));
-    office.apply_entry(index, &entry, &mut |_| told += 1).expect("a valid entry");
-    assert!(told > 0);
-    store(&mut records, office.take_changes());
-    office.changes_durable();
-    let again = load(&records).expect("a stored state loads");
-    assert_eq!(again.digest(), office.digest(), "the state changed in a store and load");
+    let index = state.applied() + 1;
+    let time = state.time().0 + 1;
+    let mut effect_count = 0;
+    let entry = entry(time, state.last_sequence(ORIGIN).wrapping_add(1), &commands(index));
+    state.apply_entry(index, &entry, &mut |_| effect_count += 1).expect("a valid entry");
+    assert!(effect_count > 0);
+    store(&mut records, state.take_changes());
+    state.changes_durable();
+    let reloaded = load(&records).expect("a stored state loads");
+    assert_eq!(reloaded.digest(), state.digest(), "the state changed in a store and load");
 }
 
-const ORIGIN: Origin = Origin { incarnation: 1, boot: 1 };
+const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 
 fn load(records: &Records) -> Result<StateMachine, impl std::fmt::Debug> {
     StateMachine::load(records.iter().map(|(key, value)| (key.clone(), value.clone())))
@@ -109,7 +109,7 @@ fn apply(records: &mut Records, edit: Edit) {
             let at = usize::from(at).min(bytes.len());
             bytes.splice(at..at, more.iter().copied());
         }),
-        Edit::Cut { record, at } => change(record, &|bytes| bytes.truncate(at.into())),
+        Edit::Truncate { record, at } => change(record, &|bytes| bytes.truncate(at.into())),
         Edit::Remove { record } => {
             if let Some(key) = key(records, record) {
                 records.remove(&key);
@@ -139,14 +139,14 @@ fn apply(records: &mut Records, edit: Edit) {
     }
 }
 
-fn store(records: &mut Records, changes: Vec<PresenceUpdate>) {
+fn store(records: &mut Records, changes: Vec<Change>) {
     for change in changes {
         match change {
-            PresenceUpdate::Put { key, head, content } => {
+            Change::Put { key, head, content } => {
                 records.insert(key, [&head[..], &content].concat().into());
             }
-            PresenceUpdate::Remove { key } => drop(records.remove(&key)),
-            PresenceUpdate::RemoveRange { from, to } => records.retain(|key, _| *key < from || *key >= to),
+            Change::Remove { key } => drop(records.remove(&key)),
+            Change::RemoveRange { from, to } => records.retain(|key, _| *key < from || *key >= to),
         }
     }
 }
@@ -161,65 +161,73 @@ fn entry(time: u64, sequence: u64, commands: &[(Command<'_>, &[u8])]) -> Bytes {
 
 /// Returns commands that create every kind of record. `index` is the entry's index, from which ids are derived.
 fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
-    let nonce = u128::from(index) << 8;
-    let stream = Id::at(index, 2);
-    let send =
-        |number: u64, to| Command::Send { stream, number: Sequence(number), confirmed: Sequence(number / 3), to };
-    let post = |number: u64, to, receipt| Command::SendWithOptions {
-        stream,
-        number: Sequence(number),
-        confirmed: Sequence(number / 3),
+    let request_id = u128::from(index) << 8;
+    let producer = Id::at(index, 2);
+    let send = |sequence: u64, to| Command::Send {
+        producer,
+        sequence: Sequence(sequence),
+        confirmed: Sequence(sequence / 3),
         to,
-        terms: SendOptions { receipt, expires_ms: number % 2 * 50, delay_ms: number / 10 * 1000 },
     };
-    let enlist =
-        |name, registration: Id, nonce, change| Command::UpdateClient { nonce, name, expected: registration.0, change };
+    let send_with_options = |sequence: u64, to, receipt| Command::SendWithOptions {
+        producer,
+        sequence: Sequence(sequence),
+        confirmed: Sequence(sequence / 3),
+        to,
+        options: SendOptions { receipt, ttl_ms: sequence % 2 * 50, delay_ms: sequence / 10 * 1000 },
+    };
+    let update_client = |name, registration: Id, request_id, change| Command::UpdateClient {
+        request_id,
+        name,
+        expected: registration.0,
+        change,
+    };
     let (registration, epoch) = (Id::at(index, 1), Epoch(1));
-    let attach = Command::Attach { nonce, name: "b", home: "s", expected: Epoch(0), resumes: None, window: 3 };
-    let acknowledge = Command::Ack { registration, epoch, up_to: Offset(1), ranges: vec![(Offset(3), Offset(3))] };
-    let keeping = InboxSettings { overflow: Overflow::DropOldest, keep_messages: 2, keep_ms: 5000 };
+    let attach = Command::Attach { request_id, name: "b", server: "s", expected: Epoch(0), resumes: None, prefetch: 3 };
+    let ack = Command::Ack { registration, epoch, up_to: Offset(1), ranges: vec![(Offset(3), Offset(3))] };
+    let retention = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000 };
     vec![
-        (Command::Register { nonce, name: "a", home: "s" }, b""),
-        (Command::Register { nonce, name: "b", home: "s" }, b""),
-        (Command::OpenProducer { nonce, name: "a" }, b""),
+        (Command::Register { request_id, name: "a", server: "s" }, b""),
+        (Command::Register { request_id, name: "b", server: "s" }, b""),
+        (Command::OpenProducer { request_id, name: "a" }, b""),
         (attach, b""),
         (send(1, "b"), b"one"),
         (send(2, "b"), b"two"),
         (send(3, "b"), b"three"),
         (send(4, "absent"), b""),
         (send(5, "a"), b"four"),
-        (acknowledge, b""),
-        (Command::AddServer { nonce, server: "s", address: "x:1" }, b""),
-        (Command::AddServer { nonce, server: "t", address: "x:2" }, b""),
+        (ack, b""),
+        (Command::AddServer { request_id, server: "s", address: "x:1" }, b""),
+        (Command::AddServer { request_id, server: "t", address: "x:2" }, b""),
         (Command::Join { server: "s", address: "x:1", disk: 7 }, b""),
-        (Command::Join { server: "t", address: "x:2", disk: nonce + 8 }, b""),
-        (Command::SetDrained { nonce: nonce + 2, server: "s", drained: true }, b""),
-        (Command::RemoveServer { nonce: nonce + 1, server: "t" }, b""),
-        (Command::ConsumerLost { registration, epoch, home: "s" }, b""),
+        (Command::Join { server: "t", address: "x:2", disk: request_id + 8 }, b""),
+        (Command::SetDrained { request_id: request_id + 2, server: "s", drained: true }, b""),
+        (Command::RemoveServer { request_id: request_id + 1, server: "t" }, b""),
+        (Command::ConsumerLost { registration, epoch, server: "s" }, b""),
         (Command::Tick, b""),
-        (Command::CreateTopic { nonce, channel: "x.y" }, b""),
-        (enlist("a", Id::at(index, 0), nonce + 1, ClientUpdate::Join("x.y")), b""),
-        (enlist("b", Id::at(index, 1), nonce + 1, ClientUpdate::SubscribeFilter("x.*")), b""),
-        (enlist("b", Id(Id::at(index, 1).0 + 1), nonce + 2, ClientUpdate::SetInbox(keeping)), b""),
-        (post(6, Target::Topic("x.y"), false), b"to many"),
-        (post(7, Target::Client("b"), true), b"with a receipt"),
-        (post(8, Target::Clients(vec!["a", "absent"]), false), b"to none"),
-        (post(9, Target::Client("b"), true), b"with another receipt"),
-        (post(10, Target::Topic("x.y"), true), b"delayed 1"),
-        (post(11, Target::Clients(vec!["a", "b"]), false), b"delayed message 2"),
+        (Command::CreateTopic { request_id, topic: "x.y" }, b""),
+        (update_client("a", Id::at(index, 0), request_id + 1, ClientUpdate::Subscribe("x.y")), b""),
+        (update_client("b", Id::at(index, 1), request_id + 1, ClientUpdate::SubscribeFilter("x.*")), b""),
+        (update_client("b", Id(Id::at(index, 1).0 + 1), request_id + 2, ClientUpdate::SetInbox(retention)), b""),
+        (send_with_options(6, Target::Topic("x.y"), false), b"to many"),
+        (send_with_options(7, Target::Client("b"), true), b"with a receipt"),
+        (send_with_options(8, Target::Clients(vec!["a", "absent"]), false), b"to none"),
+        (send_with_options(9, Target::Client("b"), true), b"with another receipt"),
+        (send_with_options(10, Target::Topic("x.y"), true), b"delayed 1"),
+        (send_with_options(11, Target::Clients(vec!["a", "b"]), false), b"delayed message 2"),
         (Command::Ack { registration, epoch, up_to: Offset(4), ranges: vec![] }, b""),
         (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![] }, b""),
     ]
 }
 
 /// Returns the records of a small state that contains every record kind.
-fn written() -> &'static Records {
+fn sample_records() -> &'static Records {
     static WRITTEN: OnceLock<Records> = OnceLock::new();
     WRITTEN.get_or_init(|| {
-        let mut office = StateMachine::new();
-        office.apply_entry(1, &entry(1000, 1, &commands(1)), &mut |_| {}).expect("a valid entry");
+        let mut state = StateMachine::new();
+        state.apply_entry(1, &entry(1000, 1, &commands(1)), &mut |_| {}).expect("a valid entry");
         let mut records = Records::new();
-        store(&mut records, office.take_changes());
+        store(&mut records, state.take_changes());
         records
     })
 }

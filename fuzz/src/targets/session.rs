@@ -19,7 +19,7 @@ use restante_client::session::{AdminRequest, Next, Output, Response, SendAttempt
 use restante_client::{ClientSettings, Message};
 
 const STEPS_MAX: usize = 400;
-const IN_FLIGHT: u32 = 3;
+const PREFETCH: u32 = 3;
 
 #[derive(Debug, Arbitrary)]
 enum Step {
@@ -35,7 +35,7 @@ enum Step {
     },
     CloseProducer(u8),
     Send {
-        stream: u8,
+        producer: u8,
         bytes: u8,
     },
     Attach {
@@ -53,9 +53,9 @@ enum Step {
         name: u8,
         exactly: Option<u8>,
     },
-    Clients,
+    ListClients,
     Status,
-    Admin(u8),
+    Operate(u8),
     Close,
     Reply(ArbitraryReply),
     /// A reply frame with a raw payload.
@@ -67,48 +67,48 @@ enum Step {
 }
 
 /// The session under test and the state needed to check it.
-struct ReadRun {
+struct Run {
     session: Session,
     now: Duration,
     /// The session requested a connection that is not established yet.
-    wanted: bool,
+    connect_requested: bool,
     next_token: usize,
     /// Tokens of requests and sends that have not completed.
     waiting: BTreeSet<usize>,
-    streams: Vec<usize>,
-    inboxes: Vec<usize>,
-    nonces: Vec<RequestId>,
+    producers: Vec<usize>,
+    consumers: Vec<usize>,
+    request_ids: Vec<RequestId>,
     /// The (sequence, offset) pairs that the server acked, across all producers.
-    said: BTreeSet<(u64, u64)>,
+    acked_by_server: BTreeSet<(u64, u64)>,
     /// The (producer, sequence) pairs that got a final response and need no resend.
     settled: BTreeSet<(u64, u64)>,
     /// The last sequence sent by each producer on this connection.
-    last: BTreeMap<u64, u64>,
+    last_sent: BTreeMap<u64, u64>,
     /// The last offset delivered by each consumer.
-    taken: BTreeMap<usize, u64>,
-    fresh: bool,
+    last_delivered: BTreeMap<usize, u64>,
+    expects_magic: bool,
 }
 
 /// Decodes `data` as a series of events and applies them to a session.
 pub fn session(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut settings = ClientSettings::new(["0:1", "1:1", "2:1"]);
-    settings.stream_window = 5;
-    settings.pending_bytes = 4000;
-    let mut run = ReadRun {
+    settings.max_in_flight = 5;
+    settings.max_pending_bytes = 4000;
+    let mut run = Run {
         session: Session::new(settings, [3; 32]),
         now: Duration::ZERO,
-        wanted: false,
+        connect_requested: false,
         next_token: 0,
         waiting: BTreeSet::new(),
-        streams: Vec::new(),
-        inboxes: Vec::new(),
-        nonces: Vec::new(),
-        said: BTreeSet::new(),
+        producers: Vec::new(),
+        consumers: Vec::new(),
+        request_ids: Vec::new(),
+        acked_by_server: BTreeSet::new(),
         settled: BTreeSet::new(),
-        last: BTreeMap::new(),
-        taken: BTreeMap::new(),
-        fresh: false,
+        last_sent: BTreeMap::new(),
+        last_delivered: BTreeMap::new(),
+        expects_magic: false,
     };
     run.tick();
     for _ in 0..STEPS_MAX {
@@ -127,7 +127,7 @@ pub fn session(data: &[u8]) {
     assert!(run.waiting.is_empty(), "requests {:?} never completed", run.waiting);
 }
 
-impl ReadRun {
+impl Run {
     fn token(&mut self) -> usize {
         self.next_token += 1;
         self.waiting.insert(self.next_token);
@@ -149,26 +149,26 @@ impl ReadRun {
     fn outputs(&mut self) {
         while let Some(output) = self.session.poll_output() {
             match output {
-                Output::Connect { .. } => self.wanted = true,
-                Output::Disconnect => self.wanted = false,
+                Output::Connect { .. } => self.connect_requested = true,
+                Output::Disconnect => self.connect_requested = false,
                 Output::Response { token, result } => {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited response");
                     match result {
-                        Ok(Response::ProducerOpened(key)) => self.streams.push(key),
+                        Ok(Response::ProducerOpened(key)) => self.producers.push(key),
                         Ok(Response::ConsumerAttached(key)) => {
-                            self.taken.remove(&key);
-                            self.inboxes.push(key);
+                            self.last_delivered.remove(&key);
+                            self.consumers.push(key);
                         }
                         _ => {}
                     }
                 }
-                Output::PublishAck { token, number, result } => {
+                Output::PublishAck { token, sequence, result } => {
                     if let Some(token) = token {
                         assert!(self.waiting.remove(&token), "duplicate or unsolicited publish ack");
                     }
-                    if let Ok(receipt) = result {
-                        let said = self.said.contains(&(number.0, receipt.position.0));
-                        assert!(said, "the server never acked sequence {number} at offset {}", receipt.position);
+                    if let Ok(ack) = result {
+                        let was_acked = self.acked_by_server.contains(&(sequence.0, ack.offset.0));
+                        assert!(was_acked, "the server never acked sequence {sequence} at offset {}", ack.offset);
                     }
                 }
                 Output::DeliveryReceipt { token, .. } => {
@@ -181,10 +181,10 @@ impl ReadRun {
     }
 
     fn connect(&mut self) {
-        if std::mem::take(&mut self.wanted) {
+        if std::mem::take(&mut self.connect_requested) {
             self.session.connected(self.now);
-            self.last.clear();
-            self.fresh = true;
+            self.last_sent.clear();
+            self.expects_magic = true;
         }
     }
 
@@ -198,12 +198,12 @@ impl ReadRun {
             }
             Step::Connected => self.connect(),
             Step::Disconnected => {
-                self.wanted = false;
+                self.connect_requested = false;
                 self.session.disconnected(now, "gone");
             }
             Step::Up => {
                 // Skip the reconnect backoff.
-                if let Some(next) = self.session.next_tick().filter(|_| !self.wanted) {
+                if let Some(next) = self.session.next_tick().filter(|_| !self.connect_requested) {
                     self.now = self.now.max(next);
                     self.tick();
                 }
@@ -219,59 +219,59 @@ impl ReadRun {
             }
             Step::OpenProducer { name: n } => {
                 let token = self.token();
-                self.session.open_stream(now, &name(n), token);
+                self.session.open_producer(now, &name(n), token);
             }
             Step::CloseProducer(n) => {
-                if let Some(key) = pick(&self.streams, n) {
-                    self.streams.retain(|known| *known != key);
+                if let Some(key) = pick(&self.producers, n) {
+                    self.producers.retain(|known| *known != key);
                     let token = self.token();
-                    self.session.close_stream(now, key, Some(token));
+                    self.session.close_producer(now, key, Some(token));
                 }
             }
-            Step::Send { stream, bytes } => {
-                let Some(key) = pick(&self.streams, stream) else { return };
+            Step::Send { producer, bytes } => {
+                let Some(key) = pick(&self.producers, producer) else { return };
                 let token = self.token();
                 let message = Message::from("x".repeat(bytes.into()));
                 match self.session.send(now, key, &name(bytes), &message, token) {
                     SendAttempt::Sent(_) => {}
-                    SendAttempt::Full | SendAttempt::BufferFull | SendAttempt::Failed(_) => {
+                    SendAttempt::InFlightLimit | SendAttempt::BufferFull | SendAttempt::Failed(_) => {
                         drop(self.waiting.remove(&token))
                     }
                 }
             }
             Step::Attach { name: n } => {
                 let token = self.token();
-                self.session.attach(now, &name(n), IN_FLIGHT, token);
+                self.session.attach(now, &name(n), PREFETCH, token);
             }
             Step::Detach(n) => {
-                if let Some(key) = pick(&self.inboxes, n) {
-                    self.inboxes.retain(|known| *known != key);
+                if let Some(key) = pick(&self.consumers, n) {
+                    self.consumers.retain(|known| *known != key);
                     let token = self.token();
                     self.session.detach(key, Some(token));
                 }
             }
             Step::Take(n) => {
-                let Some(key) = pick(&self.inboxes, n) else { return };
+                let Some(key) = pick(&self.consumers, n) else { return };
                 let mut taken = 0;
                 while let Next::Delivery(delivery) = self.session.next_delivery(key) {
                     taken += 1;
-                    let before = self.taken.insert(key, delivery.position.0);
-                    assert!(before.is_none_or(|before| before < delivery.position.0), "message delivered twice");
+                    let before = self.last_delivered.insert(key, delivery.offset.0);
+                    assert!(before.is_none_or(|before| before < delivery.offset.0), "message delivered twice");
                 }
-                assert!(taken <= IN_FLIGHT, "{taken} deliveries exceed the prefetch");
+                assert!(taken <= PREFETCH, "{taken} deliveries exceed the prefetch");
             }
-            Step::Ack(n, position) => {
-                if let Some(key) = pick(&self.inboxes, n) {
-                    self.session.acknowledge(key, Offset(position.into()));
+            Step::Ack(n, offset) => {
+                if let Some(key) = pick(&self.consumers, n) {
+                    self.session.ack_up_to(key, Offset(offset.into()));
                 }
             }
-            Step::AckOne(n, position) => {
-                if let Some(key) = pick(&self.inboxes, n) {
-                    self.session.acknowledge_one(key, Offset(position.into()));
+            Step::AckOne(n, offset) => {
+                if let Some(key) = pick(&self.consumers, n) {
+                    self.session.ack_one(key, Offset(offset.into()));
                 }
             }
             Step::Flush(n) => {
-                if let Some(key) = pick(&self.inboxes, n) {
+                if let Some(key) = pick(&self.consumers, n) {
                     let token = self.token();
                     self.session.flush(now, key, token);
                 }
@@ -284,26 +284,26 @@ impl ReadRun {
                 let token = self.token();
                 self.session.deregister(now, &name(n), exactly.map(id), token);
             }
-            Step::Clients => {
+            Step::ListClients => {
                 let token = self.token();
-                self.session.who(now, None, 10, token);
+                self.session.list_clients(now, None, 10, token);
             }
             Step::Status => {
                 let token = self.token();
                 self.session.status(now, StatusDetail::default(), token);
             }
-            Step::Admin(n) => {
+            Step::Operate(n) => {
                 let token = self.token();
                 let operation = match n % 3 {
                     0 => AdminRequest::Add(address(n / 3)),
                     1 => AdminRequest::Remove { server: name(n / 3), force: n > 99 },
                     _ => AdminRequest::Transfer(name(n / 3)),
                 };
-                self.session.operate(now, operation, token);
+                self.session.admin_request(now, operation, token);
             }
             Step::Close => self.session.close(now),
-            Step::Reply(wild) => {
-                let (reply, contents) = wild.reply(&self.nonces, &self.settled);
+            Step::Reply(generated) => {
+                let (reply, contents) = generated.reply(&self.request_ids, &self.settled);
                 self.reply(&reply, &contents);
             }
             Step::Bytes(payload) => self.frame(&Frame { kind: REPLY_KIND, payload: payload.into() }),
@@ -321,19 +321,19 @@ impl ReadRun {
     fn frame(&mut self, frame: &Frame) {
         if let (REPLY_KIND, Ok((reply, _))) = (frame.kind, frame::take::<Reply>(&frame.payload)) {
             match reply {
-                Reply::PendingAcks { stream, first, outcomes } => {
-                    for (number, outcome) in (first.0..).zip(&outcomes) {
-                        self.settled.insert((stream.0, number));
-                        if let SendOutcome::Accepted(position) = outcome {
-                            self.said.insert((number, position.0));
+                Reply::PublishAcks { producer, first, outcomes } => {
+                    for (sequence, outcome) in (first.0..).zip(&outcomes) {
+                        self.settled.insert((producer.0, sequence));
+                        if let SendOutcome::Accepted(offset) = outcome {
+                            self.acked_by_server.insert((sequence, offset.0));
                         }
                     }
                 }
                 Reply::SendFailed {
-                    stream,
-                    number,
+                    producer,
+                    sequence,
                     reason: SendFailure::ContentMismatch | SendFailure::AlreadyConfirmed,
-                } => drop(self.settled.insert((stream.0, number.0))),
+                } => drop(self.settled.insert((producer.0, sequence.0))),
                 _ => {}
             }
         }
@@ -354,27 +354,27 @@ impl ReadRun {
             assert!(out.len() < 1 << 20, "unbounded output");
         }
         if out.starts_with(&CLIENT_MAGIC) {
-            assert!(std::mem::take(&mut self.fresh), "protocol magic sent twice");
+            assert!(std::mem::take(&mut self.expects_magic), "protocol magic sent twice");
             drop(out.split_to(CLIENT_MAGIC.len()));
         }
         while let Some(frame) = frame::split(&mut out, limits::CLIENT_FRAME_BYTES_MAX).expect("well-formed frames") {
             match frame.kind {
-                command::KIND => self.sent(&frame),
-                REQUEST_KIND => self.requested(frame::take::<Request>(&frame.payload).expect("a request").0),
+                command::KIND => self.check_command(&frame),
+                REQUEST_KIND => self.check_request(frame::take::<Request>(&frame.payload).expect("a request").0),
                 kind => panic!("unexpected frame kind {kind}"),
             }
         }
         assert!(out.is_empty(), "incomplete frame");
     }
 
-    fn sent(&mut self, frame: &Frame) {
+    fn check_command(&mut self, frame: &Frame) {
         let (command, _) = restante_state::check_command(command::KIND, &frame.payload).expect("a good command");
-        self.nonces.extend(command.nonce());
+        self.request_ids.extend(command.request_id());
         match command {
-            Command::Send { stream, number, .. } => {
-                let last = self.last.insert(stream.0, number.0).unwrap_or(0);
-                let missing = (last + 1..number.0).find(|between| !self.settled.contains(&(stream.0, *between)));
-                assert_eq!(missing, None, "sequence {number} of producer {stream} was sent out of order");
+            Command::Send { producer, sequence, .. } => {
+                let last = self.last_sent.insert(producer.0, sequence.0).unwrap_or(0);
+                let missing = (last + 1..sequence.0).find(|between| !self.settled.contains(&(producer.0, *between)));
+                assert_eq!(missing, None, "sequence {sequence} of producer {producer} was sent out of order");
             }
             Command::Join { .. }
             | Command::SetQuotas(_)
@@ -391,21 +391,21 @@ impl ReadRun {
         }
     }
 
-    fn requested(&mut self, request: Request) {
+    fn check_request(&mut self, request: Request) {
         match request {
-            Request::Clients { nonce, .. }
-            | Request::Status { nonce, .. }
-            | Request::AddServer { nonce, .. }
-            | Request::RemoveServer { nonce, .. }
-            | Request::TransferLeadership { nonce, .. }
-            | Request::SetDrained { nonce, .. }
-            | Request::Backup { nonce }
-            | Request::Topics { nonce, .. }
-            | Request::MembershipWatcher { nonce, .. }
-            | Request::RetainedPage { nonce, .. }
-            | Request::Inbox { nonce, .. }
-            | Request::Presence { nonce, .. }
-            | Request::ReadBackup { nonce, .. } => self.nonces.push(nonce),
+            Request::ListClients { request_id, .. }
+            | Request::Status { request_id, .. }
+            | Request::AddServer { request_id, .. }
+            | Request::RemoveServer { request_id, .. }
+            | Request::TransferLeadership { request_id, .. }
+            | Request::SetDrained { request_id, .. }
+            | Request::Backup { request_id }
+            | Request::ListTopics { request_id, .. }
+            | Request::ListSubscribers { request_id, .. }
+            | Request::ListRetained { request_id, .. }
+            | Request::Inbox { request_id, .. }
+            | Request::Presence { request_id, .. }
+            | Request::ReadBackup { request_id, .. } => self.request_ids.push(request_id),
             Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => {}
         }
     }

@@ -6,15 +6,15 @@ use std::sync::OnceLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_state::PresenceUpdate;
+use restante_state::Change;
 use restante_storage::{Checkpoint, SnapshotWriter};
 
-use super::checkpoint::{Contents, contain_redb, contents, open};
+use super::checkpoint::{Contents, contents, ignore_redb_panics, open};
 use restante_storage::testing::FaultDisk;
 
 const CRC_AT: usize = 8;
 const CRC_END: usize = 12;
-const KIND_END: u16 = 1;
+const END: u16 = 1;
 
 #[derive(Debug, Arbitrary)]
 enum Step {
@@ -28,7 +28,7 @@ enum Step {
         n: u8,
         at: u16,
         flip: u8,
-        sealed: bool,
+        valid_checksum: bool,
     },
     Crafted {
         after: Vec<u8>,
@@ -39,35 +39,36 @@ enum Step {
     },
     Raw {
         bytes: Vec<u8>,
-        sealed: bool,
+        valid_checksum: bool,
     },
     Finish,
     /// Abandons the current snapshot.
-    Anew,
+    Restart,
 }
 
-struct ReadRun {
+struct Run {
     disk: FaultDisk,
     checkpoint: Checkpoint,
     /// The checkpoint's expected contents.
-    good: Contents,
+    expected: Contents,
     writer: Option<SnapshotWriter>,
     /// The records that the current writer accepted.
-    given: BTreeMap<Vec<u8>, Bytes>,
+    accepted: BTreeMap<Vec<u8>, Bytes>,
     next: usize,
     finished: u64,
 }
 
 /// Decodes `data` as a series of snapshot chunks and applies them.
 pub fn snapshot(data: &[u8]) {
-    contain_redb();
+    ignore_redb_panics();
     let mut input = Unstructured::new(data);
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).expect("an empty disk");
-    let old = PresenceUpdate::Put { key: b"old".to_vec(), head: Vec::new(), content: Bytes::from_static(b"state") };
+    let old = Change::Put { key: b"old".to_vec(), head: Vec::new(), content: Bytes::from_static(b"state") };
     checkpoint.flush(&[old], b"old").expect("a disk in memory");
     let good = contents(&checkpoint).expect("flushed contents are readable");
-    let mut run = ReadRun { disk, checkpoint, good, writer: None, given: BTreeMap::new(), next: 0, finished: 0 };
+    let mut run =
+        Run { disk, checkpoint, expected: good, writer: None, accepted: BTreeMap::new(), next: 0, finished: 0 };
     for _ in 0..40 {
         if input.is_empty() {
             break;
@@ -75,16 +76,16 @@ pub fn snapshot(data: &[u8]) {
         let Ok(step) = input.arbitrary::<Step>() else { break };
         run.step(step);
     }
-    assert_eq!(contents(&run.checkpoint).expect("whole"), run.good);
-    let ReadRun { disk, checkpoint, writer, good, .. } = run;
+    assert_eq!(contents(&run.checkpoint).expect("whole"), run.expected);
+    let Run { disk, checkpoint, writer, expected: good, .. } = run;
     drop((writer, checkpoint));
-    let again = open(&disk.kill()).expect("the checkpoint reopens");
-    assert_eq!(contents(&again).expect("whole"), good);
+    let reopened = open(&disk.kill()).expect("the checkpoint reopens");
+    assert_eq!(contents(&reopened).expect("whole"), good);
 }
 
-impl ReadRun {
+impl Run {
     fn step(&mut self, step: Step) {
-        let sent = sent();
+        let sent = sample_chunks();
         let nth = |n: u8| &sent[usize::from(n) % sent.len()];
         match step {
             Step::Chunk { n } => self.chunk(nth(n)),
@@ -93,12 +94,12 @@ impl ReadRun {
                 self.next += 1;
                 self.chunk(chunk);
             }
-            Step::Edited { n, at, flip, sealed } => {
+            Step::Edited { n, at, flip, valid_checksum } => {
                 let mut bytes = nth(n).to_vec();
                 let at = usize::from(at) % bytes.len();
                 bytes[at] ^= flip;
-                if sealed {
-                    seal(&mut bytes);
+                if valid_checksum {
+                    fix_checksum(&mut bytes);
                 }
                 self.chunk(&bytes.into());
             }
@@ -106,9 +107,9 @@ impl ReadRun {
                 let after = if follows { self.last_key() } else { after };
                 self.chunk(&craft(&after, &records, end, miscounted));
             }
-            Step::Raw { mut bytes, sealed } => {
-                if sealed {
-                    seal(&mut bytes);
+            Step::Raw { mut bytes, valid_checksum } => {
+                if valid_checksum {
+                    fix_checksum(&mut bytes);
                 }
                 self.chunk(&bytes.into());
             }
@@ -117,21 +118,21 @@ impl ReadRun {
                 self.finished += 1;
                 let meta = Bytes::copy_from_slice(&self.finished.to_le_bytes());
                 if writer.finish(&meta).is_ok() {
-                    self.good = (std::mem::take(&mut self.given), Some(meta));
+                    self.expected = (std::mem::take(&mut self.accepted), Some(meta));
                 }
-                assert_eq!(contents(&self.checkpoint).expect("whole"), self.good);
+                assert_eq!(contents(&self.checkpoint).expect("whole"), self.expected);
             }
-            Step::Anew => self.writer = None,
+            Step::Restart => self.writer = None,
         }
     }
 
     fn last_key(&self) -> Vec<u8> {
-        self.given.last_key_value().map(|(key, _)| key.clone()).unwrap_or_default()
+        self.accepted.last_key_value().map(|(key, _)| key.clone()).unwrap_or_default()
     }
 
     fn chunk(&mut self, chunk: &Bytes) {
         if self.writer.is_none() {
-            self.given.clear();
+            self.accepted.clear();
             self.next = 1;
         }
         let writer = self.writer.get_or_insert_with(|| self.checkpoint.snapshot_writer().expect("a disk in memory"));
@@ -143,15 +144,15 @@ impl ReadRun {
         let (after, records) = read(chunk).expect("an accepted chunk is well-formed");
         assert_eq!(after, self.last_key(), "an out-of-sequence chunk was accepted");
         for (key, value) in records {
-            let first = self.given.is_empty();
+            let first = self.accepted.is_empty();
             assert!(first || key > self.last_key(), "unordered keys were accepted");
-            self.given.insert(key, value);
+            self.accepted.insert(key, value);
         }
     }
 }
 
 /// Recomputes a chunk's checksum.
-fn seal(bytes: &mut [u8]) {
+fn fix_checksum(bytes: &mut [u8]) {
     if bytes.len() >= CRC_END {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..CRC_AT]), &bytes[CRC_END..]);
         bytes[CRC_AT..CRC_END].copy_from_slice(&crc.to_le_bytes());
@@ -161,7 +162,7 @@ fn seal(bytes: &mut [u8]) {
 fn craft(after: &[u8], records: &[(Vec<u8>, Vec<u8>)], end: bool, miscounted: bool) -> Bytes {
     let mut bytes = b"RSTK".to_vec();
     bytes.extend_from_slice(&1u16.to_le_bytes());
-    bytes.extend_from_slice(&(if end { KIND_END } else { 0 }).to_le_bytes());
+    bytes.extend_from_slice(&(if end { END } else { 0 }).to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     let length = |bytes: &mut Vec<u8>, n: usize| bytes.extend_from_slice(&(n as u32).to_le_bytes());
     length(&mut bytes, records.len() + usize::from(miscounted));
@@ -173,15 +174,15 @@ fn craft(after: &[u8], records: &[(Vec<u8>, Vec<u8>)], end: bool, miscounted: bo
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(value);
     }
-    seal(&mut bytes);
+    fix_checksum(&mut bytes);
     bytes.into()
 }
 
 /// The key that precedes a chunk, and the chunk's records.
-type Read = (Vec<u8>, Vec<(Vec<u8>, Bytes)>);
+type DecodedChunk = (Vec<u8>, Vec<(Vec<u8>, Bytes)>);
 
 /// Decodes a chunk independently of the production parser, without verifying it.
-fn read(chunk: &Bytes) -> Option<Read> {
+fn read(chunk: &Bytes) -> Option<DecodedChunk> {
     fn take(rest: &mut Bytes, n: usize) -> Option<Bytes> {
         (rest.len() >= n).then(|| rest.split_to(n))
     }
@@ -200,11 +201,11 @@ fn read(chunk: &Bytes) -> Option<Read> {
 }
 
 /// Returns the chunks of a valid snapshot.
-fn sent() -> &'static [Bytes] {
-    static SENT: OnceLock<Vec<Bytes>> = OnceLock::new();
-    SENT.get_or_init(|| {
+fn sample_chunks() -> &'static [Bytes] {
+    static CHUNKS: OnceLock<Vec<Bytes>> = OnceLock::new();
+    CHUNKS.get_or_init(|| {
         let checkpoint = open(&FaultDisk::new()).expect("an empty disk");
-        let put = |i: u64| PresenceUpdate::Put {
+        let put = |i: u64| Change::Put {
             key: i.to_be_bytes().to_vec(),
             head: b"head".to_vec(),
             content: vec![i as u8; (i * 31 % 70) as usize].into(),

@@ -17,42 +17,42 @@ pub(super) enum ArbitraryReply {
         servers: Vec<u8>,
     },
     Pong(u64),
-    Redirect(WildRefusal),
-    Rejected(Option<u8>, WildRefusal),
+    Redirect(ArbitraryErrorCode),
+    Rejected(Option<u8>, ArbitraryErrorCode),
     Registered(u8, u8),
     Deregistered(u8),
     Opened {
-        nonce: u8,
-        stream: u8,
+        request_id: u8,
+        producer: u8,
         registration: u8,
     },
     Closed(u8),
-    PendingAcks {
-        stream: u8,
+    PublishAcks {
+        producer: u8,
         first: u8,
         outcomes: Vec<u8>,
     },
     /// Acks the next expected sequences, so that sends make progress.
-    NextReceipts {
-        stream: u8,
+    NextPublishAcks {
+        producer: u8,
         count: u8,
     },
     Failed {
-        stream: u8,
-        number: u8,
-        reason: WildFailure,
+        producer: u8,
+        sequence: u8,
+        reason: ArbitraryFailure,
     },
     Attached {
-        nonce: u8,
+        request_id: u8,
         registration: u8,
         epoch: u8,
-        acknowledged: u8,
+        acked: u8,
     },
     Detached(u8),
     Deliver {
         registration: u8,
         epoch: u8,
-        positions: Vec<u8>,
+        offsets: Vec<u8>,
         content_bytes: u8,
         contents: Vec<u8>,
     },
@@ -67,7 +67,7 @@ pub(super) enum ArbitraryReply {
         by: Option<u8>,
     },
     Clients {
-        nonce: u8,
+        request_id: u8,
         clients: Vec<u8>,
         more: bool,
     },
@@ -76,14 +76,14 @@ pub(super) enum ArbitraryReply {
 }
 
 #[derive(Debug, Arbitrary)]
-pub(super) enum WildRefusal {
+pub(super) enum ArbitraryErrorCode {
     NotRegistered,
     RegistrationEnded,
     AlreadyRegistered,
     NoLeader,
     DiskFull,
     Stopping,
-    EpochMismatch(u8),
+    EpochMoved(u8),
     TooManyClients,
     TooManyProducers,
     Version,
@@ -92,21 +92,21 @@ pub(super) enum WildRefusal {
 }
 
 #[derive(Debug, Arbitrary)]
-pub(super) enum WildFailure {
+pub(super) enum ArbitraryFailure {
     Gap(u8),
     ProducerClosed,
-    ContentMismatch,
-    AlreadyConfirmed,
-    TooManyInFlight(u32),
-    Unavailable(WildRefusal),
+    OtherContent,
+    AlreadyAnswered,
+    WindowFull(u32),
+    Unavailable(ArbitraryErrorCode),
 }
 
 impl ArbitraryReply {
     /// Builds the reply and its trailing content bytes. `request_ids` lists the ids the session sent, oldest first.
     /// `settled` holds the (producer, sequence) pairs that already got a response.
-    pub(super) fn reply(self, nonces: &[RequestId], settled: &BTreeSet<(u64, u64)>) -> (Reply, Vec<u8>) {
+    pub(super) fn reply(self, request_ids: &[RequestId], settled: &BTreeSet<(u64, u64)>) -> (Reply, Vec<u8>) {
         // Prefer recent request ids, which are likely still pending.
-        let nonce = |n: u8| nonces.iter().rev().nth(usize::from(n % 6)).copied().unwrap_or_default();
+        let request_id = |n: u8| request_ids.iter().rev().nth(usize::from(n % 6)).copied().unwrap_or_default();
         let names = |names: Vec<u8>| names.into_iter().take(70).map(address).collect::<Vec<_>>();
         let outcome = |n: u8| match n {
             0 => SendOutcome::Rejected(SendRejection::InboxFull),
@@ -121,48 +121,56 @@ impl ArbitraryReply {
                 servers: names(servers),
             },
             Self::Pong(n) => Reply::Pong(n),
-            Self::Redirect(reason) => Reply::Redirect { reason: reason.refusal() },
-            Self::Rejected(n, refusal) => Reply::Rejected { nonce: n.map(nonce), refusal: refusal.refusal() },
-            Self::Registered(n, registration) => Reply::Registered { nonce: nonce(n), registration: id(registration) },
-            Self::Deregistered(n) => Reply::Deregistered { nonce: nonce(n) },
-            Self::Opened { nonce: n, stream, registration } => {
-                Reply::ProducerOpened { nonce: nonce(n), stream: id(stream), registration: id(registration) }
+            Self::Redirect(reason) => Reply::Redirect { reason: reason.error_code() },
+            Self::Rejected(n, error_code) => {
+                Reply::Rejected { request_id: n.map(request_id), error_code: error_code.error_code() }
             }
-            Self::Closed(n) => Reply::ProducerClosed { nonce: nonce(n) },
-            Self::PendingAcks { stream, first, outcomes } => Reply::PendingAcks {
-                stream: id(stream),
+            Self::Registered(n, registration) => {
+                Reply::Registered { request_id: request_id(n), registration: id(registration) }
+            }
+            Self::Deregistered(n) => Reply::Deregistered { request_id: request_id(n) },
+            Self::Opened { request_id: n, producer, registration } => Reply::ProducerOpened {
+                request_id: request_id(n),
+                producer: id(producer),
+                registration: id(registration),
+            },
+            Self::Closed(n) => Reply::ProducerClosed { request_id: request_id(n) },
+            Self::PublishAcks { producer, first, outcomes } => Reply::PublishAcks {
+                producer: id(producer),
                 first: Sequence(first.into()),
                 outcomes: outcomes.into_iter().map(outcome).collect(),
             },
-            Self::NextReceipts { stream, count } => {
-                let stream = id(stream);
-                let next = (1..).find(|number| !settled.contains(&(stream.0, *number))).unwrap_or(1);
-                let positions = (0..u64::from(count % 6)).map(|n| SendOutcome::Accepted(Offset(next + n)));
-                Reply::PendingAcks { stream, first: Sequence(next), outcomes: positions.collect() }
+            Self::NextPublishAcks { producer, count } => {
+                let producer = id(producer);
+                let next = (1..).find(|sequence| !settled.contains(&(producer.0, *sequence))).unwrap_or(1);
+                let offsets = (0..u64::from(count % 6)).map(|n| SendOutcome::Accepted(Offset(next + n)));
+                Reply::PublishAcks { producer, first: Sequence(next), outcomes: offsets.collect() }
             }
-            Self::Failed { stream, number, reason } => {
-                Reply::SendFailed { stream: id(stream), number: Sequence(number.into()), reason: reason.failure() }
-            }
-            Self::Attached { nonce: n, registration, epoch, acknowledged } => Reply::Attached {
-                nonce: nonce(n),
+            Self::Failed { producer, sequence, reason } => Reply::SendFailed {
+                producer: id(producer),
+                sequence: Sequence(sequence.into()),
+                reason: reason.failure(),
+            },
+            Self::Attached { request_id: n, registration, epoch, acked } => Reply::Attached {
+                request_id: request_id(n),
                 registration: id(registration),
                 epoch: Epoch((epoch % 5).into()),
-                acknowledged: Offset(acknowledged.into()),
+                acked: Offset(acked.into()),
             },
-            Self::Detached(n) => Reply::Detached { nonce: nonce(n) },
-            Self::Deliver { registration, epoch, positions, content_bytes, contents: bytes } => {
+            Self::Detached(n) => Reply::Detached { request_id: request_id(n) },
+            Self::Deliver { registration, epoch, offsets, content_bytes, contents: bytes } => {
                 contents = bytes;
-                let deliveries = positions.into_iter().map(|position| client::Delivery {
-                    position: Offset(position.into()),
-                    message: id(position),
-                    from: name(position),
-                    stream: id(1),
-                    number: Sequence(position.into()),
+                let deliveries = offsets.into_iter().map(|offset| client::Delivery {
+                    offset: Offset(offset.into()),
+                    message: id(offset),
+                    from: name(offset),
+                    producer: id(1),
+                    sequence: Sequence(offset.into()),
                     time: Time(0),
-                    redelivered: position % 2 == 0,
+                    redelivered: offset % 2 == 0,
                     content_bytes: (content_bytes % 4).into(),
-                    channel: None,
-                    notice: None,
+                    topic: None,
+                    receipt: None,
                 });
                 let deliveries: Vec<_> = deliveries.collect();
                 if content_bytes < 200 {
@@ -179,20 +187,20 @@ impl ArbitraryReply {
                 epoch: Epoch((epoch % 5).into()),
                 by: by.map(|n| Epoch((n % 5).into())),
             },
-            Self::Clients { nonce: n, clients, more } => {
+            Self::Clients { request_id: n, clients, more } => {
                 let row = |n| ClientInfo {
                     name: name(n),
                     registration: id(n),
-                    home: name(n),
+                    server: name(n),
                     online: more,
                     last_seen: Time(0),
-                    waiting: 0,
-                    waiting_bytes: 0,
-                    streams: 0,
+                    backlog: 0,
+                    backlog_bytes: 0,
+                    producers: 0,
                 };
-                Reply::Clients { nonce: nonce(n), clients: clients.into_iter().map(row).collect(), more }
+                Reply::Clients { request_id: request_id(n), clients: clients.into_iter().map(row).collect(), more }
             }
-            Self::Done(n) => Reply::Done { nonce: nonce(n) },
+            Self::Done(n) => Reply::Done { request_id: request_id(n) },
             Self::Servers(servers) => Reply::Servers { servers: names(servers) },
         };
         (reply, contents)
@@ -211,8 +219,8 @@ pub(super) fn address(n: u8) -> ServerAddress {
     ServerAddress { name: name(n), address: format!("{}:1", n % 6) }
 }
 
-impl WildRefusal {
-    fn refusal(self) -> ErrorCode {
+impl ArbitraryErrorCode {
+    fn error_code(self) -> ErrorCode {
         match self {
             Self::NotRegistered => ErrorCode::NotRegistered,
             Self::RegistrationEnded => ErrorCode::RegistrationEnded,
@@ -220,25 +228,25 @@ impl WildRefusal {
             Self::NoLeader => ErrorCode::NoLeader,
             Self::DiskFull => ErrorCode::DiskFull,
             Self::Stopping => ErrorCode::Stopping,
-            Self::EpochMismatch(current) => ErrorCode::EpochMismatch { current: Epoch(current.into()) },
+            Self::EpochMoved(current) => ErrorCode::EpochMismatch { current: Epoch(current.into()) },
             Self::TooManyClients => ErrorCode::TooManyClients { quota: 1 },
             Self::TooManyProducers => ErrorCode::TooManyProducers { quota: 1 },
-            Self::Version => ErrorCode::Version { speaks: 9, asked: 1 },
+            Self::Version => ErrorCode::Version { supported: 9, requested: 1 },
             Self::WrongCluster => ErrorCode::WrongCluster { actual: ClusterId(9), expected: ClusterId(7) },
             Self::Malformed => ErrorCode::Malformed("because".into()),
         }
     }
 }
 
-impl WildFailure {
+impl ArbitraryFailure {
     fn failure(self) -> SendFailure {
         match self {
             Self::Gap(expected) => SendFailure::Gap { expected: Sequence(expected.into()) },
             Self::ProducerClosed => SendFailure::ProducerClosed,
-            Self::ContentMismatch => SendFailure::ContentMismatch,
-            Self::AlreadyConfirmed => SendFailure::AlreadyConfirmed,
-            Self::TooManyInFlight(window) => SendFailure::TooManyInFlight { window },
-            Self::Unavailable(refusal) => SendFailure::Unavailable(refusal.refusal()),
+            Self::OtherContent => SendFailure::ContentMismatch,
+            Self::AlreadyAnswered => SendFailure::AlreadyConfirmed,
+            Self::WindowFull(window) => SendFailure::TooManyInFlight { max_in_flight: window },
+            Self::Unavailable(error_code) => SendFailure::Unavailable(error_code.error_code()),
         }
     }
 }

@@ -17,8 +17,8 @@ pub fn wire(data: &[u8]) {
     while let Ok(Some(frame)) = frame::split(&mut buffer, limits::CLIENT_FRAME_BYTES_MAX) {
         match frame.kind {
             command::KIND => command(&frame.payload),
-            REQUEST_KIND => comes_back::<Request>(&frame.payload),
-            REPLY_KIND => comes_back::<Reply>(&frame.payload),
+            REQUEST_KIND => assert_round_trip::<Request>(&frame.payload),
+            REPLY_KIND => assert_round_trip::<Reply>(&frame.payload),
             _ => {}
         }
     }
@@ -28,27 +28,27 @@ pub fn wire(data: &[u8]) {
 fn command(payload: &Bytes) {
     let Ok((command, content)) = Command::decode(payload) else { return };
     let checked = check_command(command::KIND, payload);
-    if let Ok((checked, behind)) = &checked {
-        assert_eq!((checked, *behind), (&command, &content[..]));
+    if let Ok((checked, trailing)) = &checked {
+        assert_eq!((checked, *trailing), (&command, &content[..]));
     }
-    let mut again = BytesMut::new();
-    command.put(&mut again, &content);
-    let frame = frame::split_bytes(&mut again.freeze()).expect("a frame").expect("a frame");
+    let mut encoded = BytesMut::new();
+    command.put(&mut encoded, &content);
+    let frame = frame::split_bytes(&mut encoded.freeze()).expect("a frame").expect("a frame");
     assert_eq!(Command::decode(&frame.payload).expect("an encoded command decodes"), (command, content));
 }
 
 fn content(bytes: &Bytes) {
     let Ok((headers, body)) = decode_content(bytes) else { return };
-    let again = encode_content(&headers, &body);
-    assert_eq!(decode_content(&again).expect("encoded content decodes"), (headers, body));
+    let encoded = encode_content(&headers, &body);
+    assert_eq!(decode_content(&encoded).expect("encoded content decodes"), (headers, body));
 }
 
 /// Asserts that `payload`, if it decodes as a `T`, survives another encode and decode.
-pub fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(payload: &[u8]) {
+pub fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(payload: &[u8]) {
     let Ok((value, _)) = frame::take::<T>(payload) else { return };
-    let mut again = BytesMut::new();
-    frame::put_postcard(&mut again, &value);
-    let (decoded, rest) = frame::take::<T>(&again).expect("an encoded value decodes");
+    let mut encoded = BytesMut::new();
+    frame::put_postcard(&mut encoded, &value);
+    let (decoded, rest) = frame::take::<T>(&encoded).expect("an encoded value decodes");
     assert!(rest.is_empty());
     assert_eq!(decoded, value);
 }

@@ -9,161 +9,164 @@ use restante_client::{Client, Presence, PresenceChange, StatusDetail};
 use restante_proto::client::ClientInfo;
 use restante_runtime as runtime;
 
-use super::client::{Rest, SERVICES, again, sleep_in_faults};
+use super::client::{IdleTracker, SERVICE_STAGES, backoff_or_fail, sleep_in_faults};
 use super::{locker, page, wild};
-use crate::history::{Came, ListedClient, ScenarioName};
+use crate::history::{ListedClient, Observation, PresenceChange as ChangeKind};
 use crate::scenario::{ClientContext, Stage};
 
 /// A watcher that receives no event for this long is assumed to have caught up.
-const NEWS: Duration = Duration::from_millis(300);
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 /// How often a watcher's view is compared with the client list before a mismatch counts. The list may change during a
 /// comparison.
-const SERVER_CHECK_TICKS: u32 = 20;
+const COMPARE_ATTEMPTS: u32 = 20;
 
-pub(super) async fn run(mut seat: ClientContext, client: Client, rest: Arc<Rest>) -> Result<(), String> {
+pub(super) async fn run(mut ctx: ClientContext, client: Client, idle: Arc<IdleTracker>) -> Result<(), String> {
     let presence = client.presence();
-    let mut watcher = ClusterWatcher { number: seat.journal.next_question(), presence, believes: BTreeMap::new() };
+    let mut watcher = Watcher { id: ctx.journal.next_request(), presence, expected: BTreeMap::new() };
     loop {
-        let pause = Duration::from_millis(seat.random.random_range(20..1500));
-        sleep_in_faults(&seat.stages, pause).await;
+        let pause = Duration::from_millis(ctx.rng.random_range(20..1500));
+        sleep_in_faults(&ctx.stages, pause).await;
         // Listing clients writes a log entry, and the log must stay idle while the cluster heals.
-        if seat.stages.have_reached(Stage::Core) {
+        if ctx.stages.have_reached(Stage::Core) {
             break;
         }
-        match seat.random.random_range(0..5) {
-            0 => watcher.watch(&mut seat).await?,
-            1 | 2 => list(&seat, &client).await?,
-            _ => look(&seat, &client).await?,
+        match ctx.rng.random_range(0..5) {
+            0 => watcher.watch(&mut ctx).await?,
+            1 | 2 => list_clients(&ctx, &client).await?,
+            _ => query_status(&ctx, &client).await?,
         }
     }
-    for (healing, service) in SERVICES {
-        rest.until(&seat.stages, healing, service).await;
+    for (healing, service) in SERVICE_STAGES {
+        idle.wait_for_service(&ctx.stages, healing, service).await;
         if service == Stage::Service {
-            watcher.compare(&seat, &client).await?;
+            watcher.compare(&ctx, &client).await?;
         }
-        rest.at(service);
+        idle.mark_idle(service);
     }
     Ok(())
 }
 
 /// Builds a view of all clients from presence events.
-struct ClusterWatcher {
+struct Watcher {
     /// Identifies the watcher within the run.
-    number: u64,
+    id: u64,
     presence: Presence,
     /// Name, assigned server and online flag of each registration, according to the events received.
-    believes: BTreeMap<u64, (String, String, bool)>,
+    expected: BTreeMap<u64, (String, String, bool)>,
 }
 
-impl ClusterWatcher {
+impl Watcher {
     /// Processes presence events for a random duration.
-    async fn watch(&mut self, seat: &mut ClientContext) -> Result<(), String> {
-        let until = runtime::now() + Duration::from_millis(seat.random.random_range(1..1500));
+    async fn watch(&mut self, ctx: &mut ClientContext) -> Result<(), String> {
+        let until = runtime::now() + Duration::from_millis(ctx.rng.random_range(1..1500));
         // The watcher's initial listing also writes a log entry, so it stops when the faults end.
-        while !seat.stages.have_reached(Stage::Core)
-            && self.hear(seat, until.saturating_duration_since(runtime::now())).await?
+        while !ctx.stages.have_reached(Stage::Core)
+            && self.next_change(ctx, until.saturating_duration_since(runtime::now())).await?
         {}
         Ok(())
     }
 
     /// Processes the next presence event. Returns `false` if none arrives within `timeout`.
-    async fn hear(&mut self, seat: &ClientContext, patience: Duration) -> Result<bool, String> {
-        let Ok(change) = runtime::timeout(patience, self.presence.next()).await else { return Ok(false) };
-        let (row, how) = match change {
-            Ok(PresenceChange::Registered(row)) => (row, Came::Registered),
-            Ok(PresenceChange::Online(row)) => (row, Came::Online),
-            Ok(PresenceChange::Offline(row)) => (row, Came::Offline),
-            Ok(PresenceChange::Reassigned { row, .. }) => (row, Came::Reassigned),
-            Ok(PresenceChange::Deregistered(row)) => (row, Came::Deregistered),
+    async fn next_change(&mut self, ctx: &ClientContext, timeout: Duration) -> Result<bool, String> {
+        let Ok(change) = runtime::timeout(timeout, self.presence.next()).await else { return Ok(false) };
+        let (row, change_kind) = match change {
+            Ok(PresenceChange::Registered(row)) => (row, ChangeKind::Registered),
+            Ok(PresenceChange::Online(row)) => (row, ChangeKind::Online),
+            Ok(PresenceChange::Offline(row)) => (row, ChangeKind::Offline),
+            Ok(PresenceChange::Reassigned { client: row, .. }) => (row, ChangeKind::Reassigned),
+            Ok(PresenceChange::Deregistered(row)) => (row, ChangeKind::Deregistered),
             Err(error) => {
-                again("watching presence", error).await?;
+                backoff_or_fail("watching presence", error).await?;
                 return Ok(true);
             }
         };
-        if how == Came::Deregistered {
-            self.believes.remove(&row.registration.0);
+        if change_kind == ChangeKind::Deregistered {
+            self.expected.remove(&row.registration.0);
         } else {
-            self.believes.insert(row.registration.0, believed(&row));
+            self.expected.insert(row.registration.0, presence_of(&row));
         }
         let (name, registration) = (row.name.to_string(), row.registration.0);
-        if is_written_down(&name) {
-            seat.journal.write(&seat.process, ScenarioName::Came { watcher: self.number, name, registration, how });
+        if is_journaled(&name) {
+            ctx.journal
+                .write(&ctx.process, Observation::Presence { watcher: self.id, name, registration, how: change_kind });
         }
         Ok(true)
     }
 
     /// Checks that the view matches the client list once no more events arrive.
-    async fn compare(&mut self, seat: &ClientContext, client: &Client) -> Result<(), String> {
-        let mut differs = String::new();
-        for look in 1..=SERVER_CHECK_TICKS {
+    async fn compare(&mut self, ctx: &ClientContext, client: &Client) -> Result<(), String> {
+        let mut difference = String::new();
+        for attempt in 1..=COMPARE_ATTEMPTS {
             // The initial listing may still be running. It is slow with high latency and one client per page, so each
             // attempt waits longer.
-            while self.hear(seat, NEWS * look * look).await? {}
-            match client.who().await {
+            while self.next_change(ctx, QUIET_PERIOD * attempt * attempt).await? {}
+            match client.clients().await {
                 Ok(rows) => {
-                    let is: BTreeMap<_, _> = rows.iter().map(|row| (row.registration.0, believed(row))).collect();
-                    if is == self.believes {
+                    let actual: BTreeMap<_, _> =
+                        rows.iter().map(|row| (row.registration.0, presence_of(row))).collect();
+                    if actual == self.expected {
                         return Ok(());
                     }
-                    let believes = |id| self.believes.get(id).filter(|believed| is.get(id) != Some(believed));
-                    let wrong = is.keys().chain(self.believes.keys()).find(|id| is.get(id) != self.believes.get(id));
-                    differs = wrong.map_or_else(String::new, |id| {
-                        format!("registration {id} is {:?}, but the events imply {:?}", is.get(id), believes(id))
+                    let expected_of = |id| self.expected.get(id).filter(|entry| actual.get(id) != Some(entry));
+                    let wrong =
+                        actual.keys().chain(self.expected.keys()).find(|id| actual.get(id) != self.expected.get(id));
+                    difference = wrong.map_or_else(String::new, |id| {
+                        format!("registration {id} is {:?}, but the events imply {:?}", actual.get(id), expected_of(id))
                     });
                 }
-                Err(error) => again("listing clients", error).await?,
+                Err(error) => backoff_or_fail("listing clients", error).await?,
             }
         }
-        Err(format!("presence events do not add up to the client list: {differs}"))
+        Err(format!("presence events do not add up to the client list: {difference}"))
     }
 }
 
 /// The fields of a client that presence events keep up to date.
-fn believed(row: &ClientInfo) -> (String, String, bool) {
-    (row.name.to_string(), row.home.to_string(), row.online)
+fn presence_of(row: &ClientInfo) -> (String, String, bool) {
+    (row.name.to_string(), row.server.to_string(), row.online)
 }
 
 /// Whether the journals record this name's registrations. The fuzz, inbox viewer and read-your-writes workloads keep no
 /// journal.
-fn is_written_down(name: &str) -> bool {
-    !wild::NAMES.contains(&name) && !page::is_shown(name) && !locker::is_one(name)
+fn is_journaled(name: &str) -> bool {
+    !wild::NAMES.contains(&name) && !page::is_viewed_inbox(name) && !locker::is_private_inbox(name)
 }
 
 /// Lists the clients and records the result.
-async fn list(seat: &ClientContext, client: &Client) -> Result<(), String> {
-    let question = seat.journal.next_question();
-    seat.journal.write(&seat.process, ScenarioName::Listing { question });
-    match client.who().await {
+async fn list_clients(ctx: &ClientContext, client: &Client) -> Result<(), String> {
+    let request = ctx.journal.next_request();
+    ctx.journal.write(&ctx.process, Observation::Listing { request });
+    match client.clients().await {
         Ok(rows) => {
             let row = |row: ClientInfo| ListedClient {
                 name: row.name.to_string(),
                 registration: row.registration.0,
-                waiting: row.waiting,
+                backlog: row.backlog,
             };
-            let clients = rows.into_iter().map(row).filter(|row| is_written_down(&row.name)).collect();
-            seat.journal.write(&seat.process, ScenarioName::Listed { question, clients });
+            let clients = rows.into_iter().map(row).filter(|row| is_journaled(&row.name)).collect();
+            ctx.journal.write(&ctx.process, Observation::Listed { request, clients });
             Ok(())
         }
-        Err(error) => again("listing clients", error).await,
+        Err(error) => backoff_or_fail("listing clients", error).await,
     }
 }
 
 /// Requests a server's status and records it.
-async fn look(seat: &ClientContext, client: &Client) -> Result<(), String> {
+async fn query_status(ctx: &ClientContext, client: &Client) -> Result<(), String> {
     match client.status_with(StatusDetail { digest: true, disk: false }).await {
         Ok(status) => {
             // A server whose state keeps changing may not report a digest.
             let Some(digest) = status.digest else { return Ok(()) };
-            let told = ScenarioName::ServerStatus {
+            let record = Observation::ServerStatus {
                 server: status.server.to_string(),
                 term: status.term,
-                leads: status.role == "leader",
+                is_leader: status.role == "leader",
                 applied: status.applied_index,
                 digest,
             };
-            seat.journal.write(&seat.process, told);
+            ctx.journal.write(&ctx.process, record);
             Ok(())
         }
-        Err(error) => again("requesting status", error).await,
+        Err(error) => backoff_or_fail("requesting status", error).await,
     }
 }

@@ -3,20 +3,20 @@
 use std::io;
 
 use restante_runtime::Connection;
-use serde_json::EffectiveValue;
+use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
-use super::http::{fill, head};
+use super::http::{fill, read_head};
 
 /// An open event stream.
-pub(super) struct Feed {
+pub(super) struct EventSource {
     connection: Connection,
     buffer: Vec<u8>,
     /// The most recent event id, used to resume after a disconnect.
-    pub last: Option<String>,
+    pub last_event_id: Option<String>,
 }
 
-impl Feed {
+impl EventSource {
     /// Opens a stream, resuming after event id `last`. The inner error is the HTTP status if the server rejects the
     /// request.
     pub async fn open(
@@ -31,12 +31,12 @@ impl Feed {
         connection.writer.write_all(request.as_bytes()).await?;
         connection.writer.flush().await?;
         let mut buffer = Vec::new();
-        let (status, _) = head(&mut connection, &mut buffer).await?;
-        Ok(if status == 200 { Ok(Self { connection, buffer, last }) } else { Err(status) })
+        let (status, _) = read_head(&mut connection, &mut buffer).await?;
+        Ok(if status == 200 { Ok(Self { connection, buffer, last_event_id: last }) } else { Err(status) })
     }
 
     /// Returns the next event's name and data. Cancel safe.
-    pub async fn next(&mut self) -> io::Result<(String, EffectiveValue)> {
+    pub async fn next(&mut self) -> io::Result<(String, Value)> {
         loop {
             let Some(end) = self.buffer.windows(2).position(|window| window == b"\n\n") else {
                 fill(&mut self.connection, &mut self.buffer).await?;
@@ -49,7 +49,7 @@ impl Feed {
             // A block without an event name is a comment or a `retry` hint.
             let (Some(event), Some(data)) = (field("event"), field("data")) else { continue };
             if let Some(id) = field("id") {
-                self.last = Some(id.to_owned());
+                self.last_event_id = Some(id.to_owned());
             }
             return Ok((event.to_owned(), serde_json::from_str(data).map_err(|error| bad(error.to_string()))?));
         }

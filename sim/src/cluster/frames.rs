@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, outline};
+use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, summarize};
 use restante_proto::batch::{Batch, decode_entry, take_batch};
 use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, decode_content};
@@ -18,137 +18,141 @@ use crate::record::{FrameDecoder, FrameSummary, Traffic};
 
 /// Describes frames, remembering the ids that later frames refer to.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
-    incarnations: BTreeMap<ReplicaId, String>,
+pub(super) struct FrameInterpreter {
+    replica_ids: BTreeMap<ReplicaId, String>,
     /// The client name for each request id.
-    askers: BTreeMap<RequestId, String>,
+    requesters: BTreeMap<RequestId, String>,
     registrations: BTreeMap<RegistrationId, String>,
     /// The send behind each producer sequence.
     sends: BTreeMap<(ProducerId, Sequence), SendKey>,
     /// The send at each inbox offset.
-    positions: BTreeMap<(RegistrationId, Offset), SendKey>,
+    offsets: BTreeMap<(RegistrationId, Offset), SendKey>,
     /// The unanswered appends of each connection. Responses arrive in request order.
-    questions: BTreeMap<String, VecDeque<(Traffic, Vec<SendKey>)>>,
+    pending_appends: BTreeMap<String, VecDeque<(Traffic, Vec<SendKey>)>>,
 }
 
-impl FrameDecoder for Frames {
-    fn prelude(&self, first: &[u8; 4]) -> Option<usize> {
+impl FrameDecoder for FrameInterpreter {
+    fn preamble_len(&self, first: &[u8; 4]) -> Option<usize> {
         [CLIENT_MAGIC, PEER_MAGIC].contains(first).then_some(first.len())
     }
 
-    fn said(&mut self, connection: &str, _: bool, frame: &Frame) -> FrameSummary {
+    fn summarize(&mut self, connection: &str, _: bool, frame: &Frame) -> FrameSummary {
         let said = match frame.kind {
             command::KIND => {
                 let mut sends = Vec::new();
                 self.command(&frame.payload, &mut sends)
-                    .map(|text| FrameSummary { sort: Traffic::Client, text, sends })
+                    .map(|text| FrameSummary { traffic: Traffic::Client, text, sends })
                     .map_err(|error| error.to_string())
             }
             REQUEST_KIND => self.request(&frame.payload).map_err(|error| error.to_string()),
             REPLY_KIND => self.reply(&frame.payload).map_err(|error| error.to_string()),
             peer::FORWARD => self.forward(&frame.payload),
-            _ => self.between_servers(connection, frame),
+            _ => self.peer_frame(connection, frame),
         };
         said.unwrap_or_else(|problem| {
             FrameSummary::new(Traffic::Other, format!("malformed (kind {}): {problem}", frame.kind))
         })
     }
 
-    fn incarnations(&self) -> BTreeMap<u64, String> {
-        self.incarnations.clone()
+    fn replica_ids(&self) -> BTreeMap<u64, String> {
+        self.replica_ids.clone()
     }
 }
 
-impl Frames {
-    fn server(&self, incarnation: ReplicaId) -> String {
-        self.incarnations.get(&incarnation).cloned().unwrap_or_else(|| format!("replica {incarnation}"))
+impl FrameInterpreter {
+    fn server(&self, replica_id: ReplicaId) -> String {
+        self.replica_ids.get(&replica_id).cloned().unwrap_or_else(|| format!("replica {replica_id}"))
     }
 
     fn owner(&self, registration: RegistrationId) -> String {
         self.registrations.get(&registration).cloned().unwrap_or_else(|| format!("registration {registration}"))
     }
 
-    fn asks(&mut self, nonce: RequestId, name: &str) {
-        self.askers.insert(nonce, name.to_owned());
+    fn record_requester(&mut self, request_id: RequestId, name: &str) {
+        self.requesters.insert(request_id, name.to_owned());
     }
 
-    fn asker(&self, nonce: RequestId) -> String {
-        self.askers.get(&nonce).cloned().unwrap_or_default()
+    fn requester(&self, request_id: RequestId) -> String {
+        self.requesters.get(&request_id).cloned().unwrap_or_default()
     }
 
     fn command(&mut self, payload: &Bytes, sends: &mut Vec<SendKey>) -> Result<String, postcard::Error> {
         let (command, content) = Command::decode(payload)?;
         Ok(match command {
-            Command::Send { stream, number, to, .. } => {
+            Command::Send { producer, sequence, to, .. } => {
                 let mut again = "";
-                if let Some(send) = decode_content(&content).ok().and_then(|(_, body)| SendKey::of_body(&body).0) {
-                    if self.sends.insert((stream, number), send.clone()).is_some() {
+                if let Some(send) =
+                    decode_content(&content).ok().and_then(|(_, payload_bytes)| SendKey::from_payload(&payload_bytes).0)
+                {
+                    if self.sends.insert((producer, sequence), send.clone()).is_some() {
                         again = ", again";
                     }
                     sends.push(send);
                 }
-                format!("Send #{number} to {to} ({} B){again}", content.len())
+                format!("Send #{sequence} to {to} ({} B){again}", content.len())
             }
             Command::Ack { registration, epoch, up_to, ranges } => {
                 let ranges: Vec<String> = ranges.iter().map(|(from, to)| format!("{from}..{to}")).collect();
                 let ranges = if ranges.is_empty() { String::new() } else { format!(" and {}", ranges.join(", ")) };
-                sends.extend(self.positions.get(&(registration, up_to)).cloned());
+                sends.extend(self.offsets.get(&(registration, up_to)).cloned());
                 format!("Ack {} up to {up_to}{ranges}, epoch {epoch}", self.owner(registration))
             }
             Command::Confirm { confirmed, .. } => format!("Confirm publish acks up to {confirmed}"),
-            Command::Register { nonce, name, home } => {
-                self.asks(nonce, name);
+            Command::Register { request_id, name, server: home } => {
+                self.record_requester(request_id, name);
                 format!("Register {name} at {home}")
             }
-            Command::Deregister { nonce, name, .. } => {
-                self.asks(nonce, name);
+            Command::Deregister { request_id, name, .. } => {
+                self.record_requester(request_id, name);
                 format!("Deregister {name}")
             }
-            Command::OpenProducer { nonce, name } => {
-                self.asks(nonce, name);
+            Command::OpenProducer { request_id, name } => {
+                self.record_requester(request_id, name);
                 format!("Open a producer for {name}")
             }
-            Command::CloseProducer { stream, .. } => format!("Close producer {stream}"),
-            Command::Attach { nonce, name, home, expected, resumes, window } => {
-                self.asks(nonce, name);
+            Command::CloseProducer { producer, .. } => format!("Close producer {producer}"),
+            Command::Attach { request_id, name, server: home, expected, resumes, prefetch } => {
+                self.record_requester(request_id, name);
                 let how = if resumes.is_some() { "resumes" } else { "new" };
-                format!("Attach to {name} at {home}, after epoch {expected}, {how}, prefetch {window}")
+                format!("Attach to {name} at {home}, after epoch {expected}, {how}, prefetch {prefetch}")
             }
             Command::Detach { registration, epoch, .. } => {
                 format!("Detach from {}, epoch {epoch}", self.owner(registration))
             }
-            Command::ConsumerLost { registration, epoch, home } => {
+            Command::ConsumerLost { registration, epoch, server: home } => {
                 format!("Consumer of {} lost at {home}, epoch {epoch}", self.owner(registration))
             }
             Command::Join { server, .. } => format!("Join a new replica of {server}"),
             Command::AddServer { server, address, .. } => format!("Add server {server} at {address}"),
             Command::RemoveServer { server, .. } => format!("Remove server {server}"),
-            Command::AssignServer { name, home, .. } => format!("Assign {name} to {home}"),
+            Command::AssignServer { name, server: home, .. } => format!("Assign {name} to {home}"),
             Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),
-            Command::AttachSessionless { nonce, name, expected, window, .. } => {
-                self.asks(nonce, name);
-                format!("Attach to {name} without a session, after epoch {expected}, prefetch {window}")
+            Command::AttachSessionless { request_id, name, expected, prefetch, .. } => {
+                self.record_requester(request_id, name);
+                format!("Attach to {name} without a session, after epoch {expected}, prefetch {prefetch}")
             }
             Command::AckSessionless { name, epoch, up_to, .. } => {
                 format!("Ack {name} up to {up_to} without a session, epoch {epoch}")
             }
             Command::SetDrained { server, drained: true, .. } => format!("Drain server {server}"),
             Command::SetDrained { server, drained: false, .. } => format!("Undrain server {server}"),
-            Command::Publication { stream, number, to, terms, .. } => {
-                if let Some(send) = decode_content(&content).ok().and_then(|(_, body)| SendKey::of_body(&body).0) {
-                    self.sends.insert((stream, number), send.clone());
+            Command::SendWithOptions { producer, sequence, to, options, .. } => {
+                if let Some(send) =
+                    decode_content(&content).ok().and_then(|(_, payload_bytes)| SendKey::from_payload(&payload_bytes).0)
+                {
+                    self.sends.insert((producer, sequence), send.clone());
                     sends.push(send);
                 }
-                let receipt = if terms.receipt { ", with a delivery receipt" } else { "" };
-                format!("Send #{number} to {to:?} ({} B){receipt}", content.len())
+                let receipt = if options.receipt { ", with a delivery receipt" } else { "" };
+                format!("Send #{sequence} to {to:?} ({} B){receipt}", content.len())
             }
-            Command::CollectReceipts { stream, up_to } => {
-                format!("Collect delivery receipts of {stream} after {up_to}")
+            Command::CollectReceipts { producer, up_to } => {
+                format!("Collect delivery receipts of {producer} after {up_to}")
             }
-            Command::CreateTopic { channel, .. } => format!("Create topic {channel}"),
-            Command::DeleteTopic { channel, .. } => format!("Delete topic {channel}"),
-            Command::UpdateClient { nonce, name, expected, change } => {
-                self.asks(nonce, name);
+            Command::CreateTopic { topic, .. } => format!("Create topic {topic}"),
+            Command::DeleteTopic { topic, .. } => format!("Delete topic {topic}"),
+            Command::UpdateClient { request_id, name, expected, change } => {
+                self.record_requester(request_id, name);
                 format!("{change:?} for {name}, after {expected} changes")
             }
             Command::SetQuotas(_) => "Set quotas".to_owned(),
@@ -161,14 +165,14 @@ impl Frames {
         Ok(match request {
             Request::Hello { .. } => FrameSummary::new(Traffic::Hello, "Hello"),
             Request::Ping(_) => FrameSummary::new(Traffic::Heartbeat, "Ping"),
-            Request::PlayerId { .. } => FrameSummary::new(Traffic::Client, "ListClients"),
+            Request::ListClients { .. } => FrameSummary::new(Traffic::Client, "ListClients"),
             Request::Status { .. } => FrameSummary::new(Traffic::Client, "Status"),
             Request::Flush => FrameSummary::new(Traffic::Client, "Flush"),
-            Request::TopicList { .. } => FrameSummary::new(Traffic::Client, "ListTopics"),
-            Request::MembershipChecker { channel, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Subscribers of {channel}"))
+            Request::ListTopics { .. } => FrameSummary::new(Traffic::Client, "ListTopics"),
+            Request::ListSubscribers { topic, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Subscribers of {topic}"))
             }
-            Request::History { client, from, .. } => {
+            Request::ListRetained { client, from, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Retained messages of {client} from {from}"))
             }
             Request::Inbox { client, .. } => FrameSummary::new(Traffic::Client, format!("Inbox settings of {client}")),
@@ -204,23 +208,23 @@ impl Frames {
         Ok(match reply {
             Reply::Welcome { server, .. } => FrameSummary::new(Traffic::Hello, format!("Welcome at {server}")),
             Reply::Pong(_) => FrameSummary::new(Traffic::Heartbeat, "Pong"),
-            Reply::Registered { nonce, registration } => {
-                self.registrations.insert(registration, self.asker(nonce));
+            Reply::Registered { request_id, registration } => {
+                self.registrations.insert(registration, self.requester(request_id));
                 client(format!("Registered {}", self.owner(registration)))
             }
-            Reply::Delivered { stream, number, fate, .. } => {
-                let sends = self.sends.get(&(stream, number)).cloned().into_iter().collect();
-                let (acknowledged, ended) = (fate.acknowledged, fate.ended + fate.expired + fate.dropped);
-                let text = format!("Delivery receipt for send #{number}: {acknowledged} acked, {ended} discarded");
-                FrameSummary { sort: Traffic::Client, text, sends }
+            Reply::DeliveryReceipt { producer, sequence, outcome, .. } => {
+                let sends = self.sends.get(&(producer, sequence)).cloned().into_iter().collect();
+                let (acked, ended) = (outcome.acked, outcome.ended + outcome.expired + outcome.dropped);
+                let text = format!("Delivery receipt for send #{sequence}: {acked} acked, {ended} discarded");
+                FrameSummary { traffic: Traffic::Client, text, sends }
             }
-            Reply::Withdrawn { registration, position, .. } => {
-                client(format!("Offset {position} of {} withdrawn", self.owner(registration)))
+            Reply::Withdrawn { registration, offset, .. } => {
+                client(format!("Offset {offset} of {} withdrawn", self.owner(registration)))
             }
-            Reply::TopicList { channels, .. } => client(format!("{} topics", channels.len())),
-            Reply::MembershipChecker { members, .. } => client(format!("{} subscribers", members.len())),
-            Reply::History { messages, .. } => client(format!("{} retained messages", messages.len())),
-            Reply::Inbox { settings, kept, .. } => client(format!("{settings:?}, {kept} retained")),
+            Reply::Topics { topics, .. } => client(format!("{} topics", topics.len())),
+            Reply::Subscribers { subscribers: members, .. } => client(format!("{} subscribers", members.len())),
+            Reply::Retained { messages, .. } => client(format!("{} retained messages", messages.len())),
+            Reply::Inbox { settings, retained: kept, .. } => client(format!("{settings:?}, {kept} retained")),
             Reply::Presence { up_to, events: Some(events), .. } => {
                 client(format!("{} presence events up to entry {up_to}", events.len()))
             }
@@ -238,97 +242,97 @@ impl Frames {
                 client(format!("The servers are {}", names.join(", ")))
             }
             Reply::Deregistered { .. } => client("Deregistered".to_owned()),
-            Reply::ProducerOpened { nonce, stream, registration } => {
-                self.registrations.insert(registration, self.asker(nonce));
-                client(format!("Producer {stream} of {} opened", self.owner(registration)))
+            Reply::ProducerOpened { request_id, producer, registration } => {
+                self.registrations.insert(registration, self.requester(request_id));
+                client(format!("Producer {producer} of {} opened", self.owner(registration)))
             }
             Reply::ProducerClosed { .. } => client("Producer closed".to_owned()),
-            Reply::PendingAcks { stream, first, outcomes } => self.receipts(stream, first, &outcomes),
-            Reply::SendFailed { stream, number, reason } => {
-                let sends = self.sends.get(&(stream, number)).cloned().into_iter().collect();
-                FrameSummary { sort: Traffic::Client, text: format!("Send #{number} failed: {reason}"), sends }
+            Reply::PublishAcks { producer, first, outcomes } => self.publish_acks(producer, first, &outcomes),
+            Reply::SendFailed { producer, sequence, reason } => {
+                let sends = self.sends.get(&(producer, sequence)).cloned().into_iter().collect();
+                FrameSummary { traffic: Traffic::Client, text: format!("Send #{sequence} failed: {reason}"), sends }
             }
-            Reply::Attached { nonce, registration, epoch, acknowledged } => {
-                self.registrations.insert(registration, self.asker(nonce));
+            Reply::Attached { request_id, registration, epoch, acked } => {
+                self.registrations.insert(registration, self.requester(request_id));
                 let owner = self.owner(registration);
-                client(format!("Attached to {owner}, epoch {epoch}, acked up to {acknowledged}"))
+                client(format!("Attached to {owner}, epoch {epoch}, acked up to {acked}"))
             }
             Reply::Detached { .. } => client("Detached".to_owned()),
             Reply::Deliver { registration, epoch, deliveries } => {
                 self.deliver(registration, epoch.0, &deliveries, content)
             }
             Reply::Acked { registration, up_to, .. } => FrameSummary {
-                sort: Traffic::Client,
+                traffic: Traffic::Client,
                 text: format!("Acked {} up to {up_to}", self.owner(registration)),
-                sends: self.positions.get(&(registration, up_to)).cloned().into_iter().collect(),
+                sends: self.offsets.get(&(registration, up_to)).cloned().into_iter().collect(),
             },
             Reply::Fenced { registration, epoch, by } => {
                 let by = by.map_or("deregistration".to_owned(), |by| format!("epoch {by}"));
                 client(format!("Epoch {epoch} of {} fenced by {by}", self.owner(registration)))
             }
-            Reply::Rejected { refusal, .. } => client(format!("Rejected: {refusal}")),
+            Reply::Rejected { error_code, .. } => client(format!("Rejected: {error_code}")),
             Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
-            Reply::PlayerId { clients, .. } => client(format!("{} clients", clients.len())),
+            Reply::Clients { clients, .. } => client(format!("{} clients", clients.len())),
             Reply::Status { .. } => client("Status".to_owned()),
         })
     }
 
-    fn receipts(&self, stream: ProducerId, first: Sequence, outcomes: &[SendOutcome]) -> FrameSummary {
-        let numbers = (first.0..).map(Sequence);
-        let sends = numbers.clone().zip(outcomes).filter_map(|(n, _)| self.sends.get(&(stream, n)).cloned()).collect();
-        let told: Vec<String> = numbers
+    fn publish_acks(&self, producer: ProducerId, first: Sequence, outcomes: &[SendOutcome]) -> FrameSummary {
+        let sequences = (first.0..).map(Sequence);
+        let sends =
+            sequences.clone().zip(outcomes).filter_map(|(n, _)| self.sends.get(&(producer, n)).cloned()).collect();
+        let parts: Vec<String> = sequences
             .zip(outcomes)
-            .map(|(number, outcome)| match outcome {
-                SendOutcome::Accepted(position) => format!("{number} at {position}"),
-                SendOutcome::Rejected(why) => format!("{number}: {why}"),
-                SendOutcome::FanoutAccepted { inboxes, full } => {
-                    format!("{number} in {inboxes} inboxes, {full} were full")
-                }
-                SendOutcome::Scheduled(time) => format!("{number} delayed until {time}"),
+            .map(|(sequence, outcome)| match outcome {
+                SendOutcome::Accepted(offset) => format!("{sequence} at {offset}"),
+                SendOutcome::Rejected(why) => format!("{sequence}: {why}"),
+                SendOutcome::Reached { inboxes, full } => format!("{sequence} in {inboxes} inboxes, {full} were full"),
+                SendOutcome::Scheduled(time) => format!("{sequence} delayed until {time}"),
             })
             .collect();
-        let text = format!("Publish ack {}", shortened(&told));
-        FrameSummary { sort: Traffic::Client, text, sends }
+        let text = format!("Publish ack {}", shortened(&parts));
+        FrameSummary { traffic: Traffic::Client, text, sends }
     }
 
     fn deliver(&mut self, inbox: RegistrationId, epoch: u64, deliveries: &[Delivery], content: &[u8]) -> FrameSummary {
-        let (mut rest, mut sends, mut told) = (content, Vec::new(), Vec::new());
+        let (mut rest, mut sends, mut parts) = (content, Vec::new(), Vec::new());
         for delivery in deliveries {
             let (content, after) = rest.split_at(rest.len().min(delivery.content_bytes as usize));
             rest = after;
-            let body = decode_content(&Bytes::copy_from_slice(content)).map(|(_, body)| body);
-            if let Some(send) = body.ok().and_then(|body| SendKey::of_body(&body).0) {
-                self.positions.insert((inbox, delivery.position), send.clone());
+            let payload_bytes =
+                decode_content(&Bytes::copy_from_slice(content)).map(|(_, payload_bytes)| payload_bytes);
+            if let Some(send) = payload_bytes.ok().and_then(|payload_bytes| SendKey::from_payload(&payload_bytes).0) {
+                self.offsets.insert((inbox, delivery.offset), send.clone());
                 sends.push(send);
             }
             let again = if delivery.redelivered { " again" } else { "" };
-            told.push(format!("{} from {}{again}", delivery.position, delivery.from));
+            parts.push(format!("{} from {}{again}", delivery.offset, delivery.from));
         }
-        let text = format!("Deliver to {}, epoch {epoch}: {}", self.owner(inbox), shortened(&told));
-        FrameSummary { sort: Traffic::Client, text, sends }
+        let text = format!("Deliver to {}, epoch {epoch}: {}", self.owner(inbox), shortened(&parts));
+        FrameSummary { traffic: Traffic::Client, text, sends }
     }
 
     fn forward(&mut self, payload: &Bytes) -> Result<FrameSummary, String> {
         let batch = take_batch(&mut payload.clone()).map_err(|error| error.to_string())?;
         let mut sends = Vec::new();
-        let told = self.batch(&batch, &mut sends);
-        let from = self.server(batch.header.origin.incarnation);
-        let text = format!("Batch {} of {from}: {}", batch.header.sequence, shortened(&told));
-        Ok(FrameSummary { sort: Traffic::Batch, text, sends })
+        let parts = self.batch(&batch, &mut sends);
+        let from = self.server(batch.header.origin.replica_id);
+        let text = format!("Batch {} of {from}: {}", batch.header.sequence, shortened(&parts));
+        Ok(FrameSummary { traffic: Traffic::Batch, text, sends })
     }
 
     fn batch(&mut self, batch: &Batch, sends: &mut Vec<SendKey>) -> Vec<String> {
         let mut frames = batch.frames.clone();
-        let mut told = Vec::new();
+        let mut parts = Vec::new();
         while let Ok(Some(frame)) = frame::split_bytes(&mut frames) {
             let text = self.command(&frame.payload, sends);
-            told.push(text.unwrap_or_else(|error| format!("malformed: {error}")).replace(", again", ""));
+            parts.push(text.unwrap_or_else(|error| format!("malformed: {error}")).replace(", again", ""));
         }
-        told
+        parts
     }
 
-    fn between_servers(&mut self, connection: &str, frame: &Frame) -> Result<FrameSummary, String> {
-        if let Some(outline) = outline(frame)? {
+    fn peer_frame(&mut self, connection: &str, frame: &Frame) -> Result<FrameSummary, String> {
+        if let Some(outline) = summarize(frame)? {
             return Ok(self.raft(connection, outline));
         }
         let text = |sort| {
@@ -337,25 +341,27 @@ impl Frames {
         };
         let bad = |error: postcard::Error| error.to_string();
         Ok(match frame.kind {
-            peer::HANDSHAKE_TIMEOUT => {
+            peer::HELLO => {
                 let (hello, _) = frame::take::<Hello>(&frame.payload).map_err(bad)?;
-                if let Some(incarnation) = hello.from {
-                    self.incarnations.insert(incarnation, hello.name.to_string());
+                if let Some(replica_id) = hello.from {
+                    self.replica_ids.insert(replica_id, hello.name.to_string());
                 }
                 let purpose = format!("{:?}", hello.purpose).to_lowercase();
                 FrameSummary::new(Traffic::Hello, format!("Hello from {}, for {purpose}", hello.name))
             }
             peer::HELLO_REPLY => match frame::take::<HelloReply>(&frame.payload).map_err(bad)?.0 {
                 HelloReply::Welcome => FrameSummary::new(Traffic::Hello, "Welcome"),
-                HelloReply::Rejected(refusal) => FrameSummary::new(Traffic::Hello, format!("Rejected: {refusal}")),
+                HelloReply::Rejected(error_code) => {
+                    FrameSummary::new(Traffic::Hello, format!("Rejected: {error_code}"))
+                }
             },
             peer::BOOTSTRAP => match frame::take::<Bootstrap>(&frame.payload).map_err(bad)?.0 {
                 Bootstrap::Probe { .. } => FrameSummary::new(Traffic::Hello, "Bootstrap probe"),
-                Bootstrap::Subscribe { .. } => FrameSummary::new(Traffic::Hello, "Join request"),
+                Bootstrap::Join { .. } => FrameSummary::new(Traffic::Hello, "Join request"),
             },
             peer::BOOTSTRAP_REPLY => {
                 let reply = frame::take::<BootstrapReply>(&frame.payload).map_err(bad)?.0;
-                FrameSummary::new(Traffic::Hello, founding(&reply))
+                FrameSummary::new(Traffic::Hello, describe_bootstrap_reply(&reply))
             }
             peer::SNAPSHOT_CHUNK => {
                 FrameSummary::new(Traffic::Snapshot, format!("Snapshot chunk ({} B)", frame.payload.len()))
@@ -372,8 +378,8 @@ impl Frames {
 
     fn raft(&mut self, connection: &str, outline: MessageSummary) -> FrameSummary {
         let mut answered = || {
-            let questions = self.questions.get_mut(connection);
-            questions.and_then(VecDeque::pop_front).unwrap_or((Traffic::Append, Vec::new()))
+            let pending = self.pending_appends.get_mut(connection);
+            pending.and_then(VecDeque::pop_front).unwrap_or((Traffic::Append, Vec::new()))
         };
         match outline {
             MessageSummary::Append { term, committed, entries, .. } => {
@@ -389,23 +395,20 @@ impl Frames {
                         (Traffic::Append, self.append(term, &range, committed, &entries, &mut sends))
                     }
                 };
-                self.questions.entry(connection.to_owned()).or_default().push_back((sort, sends.clone()));
-                FrameSummary { sort, text, sends }
+                self.pending_appends.entry(connection.to_owned()).or_default().push_back((sort, sends.clone()));
+                FrameSummary { traffic: sort, text, sends }
             }
             MessageSummary::Appended(up_to) => {
                 let (sort, sends) = answered();
-                FrameSummary { sort, text: format!("Durable up to {}", index(up_to)), sends }
+                FrameSummary { traffic: sort, text: format!("Durable up to {}", index(up_to)), sends }
             }
             MessageSummary::Conflict(at) => FrameSummary::new(answered().0, format!("Log conflict at {at}")),
             MessageSummary::HigherVote { term } => FrameSummary::new(answered().0, format!("Higher term {term}")),
             MessageSummary::Vote { pre, term, candidate, last } => {
                 let last = last.map_or("empty".to_owned(), |(term, index)| format!("at {index} of term {term}"));
                 let candidate = self.server(candidate);
-                let question = if pre { "Pre-vote" } else { "Vote" };
-                FrameSummary::new(
-                    Traffic::Vote,
-                    format!("{question} for {candidate} in term {term}? Its log is {last}"),
-                )
+                let kind = if pre { "Pre-vote" } else { "Vote" };
+                FrameSummary::new(Traffic::Vote, format!("{kind} for {candidate} in term {term}? Its log is {last}"))
             }
             MessageSummary::Voted { granted, term } => {
                 FrameSummary::new(Traffic::Vote, format!("{}, term {term}", if granted { "Yes" } else { "No" }))
@@ -427,30 +430,30 @@ impl Frames {
         entries: &[EntrySummary],
         sends: &mut Vec<SendKey>,
     ) -> String {
-        let mut told = Vec::new();
+        let mut parts = Vec::new();
         for entry in entries {
-            match &entry.holds {
-                EntryContent::Blank => told.push("blank".to_owned()),
+            match &entry.content {
+                EntryContent::Blank => parts.push("blank".to_owned()),
                 EntryContent::Membership { voters, learners } => {
-                    for (name, incarnation) in voters.iter().chain(learners) {
-                        self.incarnations.insert(*incarnation, name.clone());
+                    for (name, replica_id) in voters.iter().chain(learners) {
+                        self.replica_ids.insert(*replica_id, name.clone());
                     }
-                    told.push(members(voters, learners));
+                    parts.push(describe_membership(voters, learners));
                 }
-                EntryContent::Batcher(bytes) => {
+                EntryContent::Batches(bytes) => {
                     let batches = decode_entry(bytes).map(|(_, batches)| batches).unwrap_or_default();
-                    told.extend(batches.iter().flat_map(|batch| self.batch(batch, sends)));
+                    parts.extend(batches.iter().flat_map(|batch| self.batch(batch, sends)));
                 }
             }
         }
-        format!("Append term {term} {range}, committed {}: {}", index(committed), shortened(&told))
+        format!("Append term {term} {range}, committed {}: {}", index(committed), shortened(&parts))
     }
 }
 
-fn members(voters: &[(String, ReplicaId)], learners: &[(String, ReplicaId)]) -> String {
+fn describe_membership(voters: &[(String, ReplicaId)], learners: &[(String, ReplicaId)]) -> String {
     let names = |members: &[(String, ReplicaId)]| {
         let mut names: Vec<String> =
-            members.iter().map(|(name, incarnation)| format!("{name} ({incarnation})")).collect();
+            members.iter().map(|(name, replica_id)| format!("{name} ({replica_id})")).collect();
         names.sort();
         names.dedup();
         names.join(" ")
@@ -463,26 +466,26 @@ fn index(index: Option<u64>) -> String {
     index.map_or("nothing".to_owned(), |index| index.to_string())
 }
 
-fn founding(reply: &BootstrapReply) -> String {
+fn describe_bootstrap_reply(reply: &BootstrapReply) -> String {
     match reply {
         BootstrapReply::Empty { .. } => "Disk is empty".to_owned(),
         BootstrapReply::Restored { .. } => "Disk has a restored backup".to_owned(),
         BootstrapReply::Quarantined => "Earlier data is quarantined".to_owned(),
-        BootstrapReply::Member { founding, .. } => match founding {
-            Some(founding) => format!("Member of a cluster bootstrapped by {} servers", founding.members.len()),
+        BootstrapReply::Member { bootstrap, .. } => match bootstrap {
+            Some(bootstrap) => format!("Member of a cluster bootstrapped by {} servers", bootstrap.members.len()),
             None => "Member of a cluster".to_owned(),
         },
-        BootstrapReply::Joined { incarnation, .. } => format!("Joined as replica {incarnation}"),
+        BootstrapReply::Joined { replica_id, .. } => format!("Joined as replica {replica_id}"),
         BootstrapReply::Retired => "Replica is retired".to_owned(),
         BootstrapReply::Rejected(why) => format!("Rejected: {why}"),
     }
 }
 
 /// Joins the first few items and counts the rest.
-fn shortened(told: &[String]) -> String {
-    const MAX_ERRORS_SHOWN: usize = 4;
-    match told.get(MAX_ERRORS_SHOWN..) {
-        None | Some([]) => told.join("; "),
-        Some(rest) => format!("{}; and {} more", told[..MAX_ERRORS_SHOWN].join("; "), rest.len()),
+fn shortened(parts: &[String]) -> String {
+    const SHOWN: usize = 4;
+    match parts.get(SHOWN..) {
+        None | Some([]) => parts.join("; "),
+        Some(rest) => format!("{}; and {} more", parts[..SHOWN].join("; "), rest.len()),
     }
 }

@@ -12,23 +12,23 @@ use super::address;
 use crate::scenario::ClientContext;
 
 /// A connection that has completed the handshake.
-pub(super) struct Line {
+pub(super) struct RawConnection {
     reader: FrameReader,
     pub writer: FrameWriter,
 }
 
-impl Line {
+impl RawConnection {
     /// Connects to `server` and performs the handshake.
-    pub async fn connect(seat: &ClientContext, server: &str) -> io::Result<Self> {
-        let connection = seat.host.network.connect(&address(server)).await?;
+    pub async fn connect(ctx: &ClientContext, server: &str) -> io::Result<Self> {
+        let connection = ctx.host.network.connect(&address(server)).await?;
         let reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
-        let mut line = Self { reader, writer: FrameWriter(connection.writer) };
+        let mut raw = Self { reader, writer: FrameWriter(connection.writer) };
         let mut hello = BytesMut::from(&proto::CLIENT_MAGIC[..]);
         let request = Request::Hello { version: proto::CLIENT_VERSION, cluster: None, agent: "sim-raw".to_owned() };
         frame::put(&mut hello, REQUEST_KIND, &request, &[]);
-        line.writer.send(&mut hello).await?;
-        match line.next().await? {
-            Reply::Welcome { cluster: Some(_), .. } => Ok(line),
+        raw.writer.send(&mut hello).await?;
+        match raw.next().await? {
+            Reply::Welcome { cluster: Some(_), .. } => Ok(raw),
             other => Err(io::Error::other(format!("unexpected handshake reply from {server}: {other:?}"))),
         }
     }

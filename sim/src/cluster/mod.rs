@@ -41,10 +41,10 @@ use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::{BoxFuture, Disk};
 use restante_storage::OpenError;
 
-use crate::aside::Aside;
+use crate::aside::OfflineWorld;
 use crate::context;
 use crate::plan::Plan;
-use crate::random::stream;
+use crate::random::seeded_rng;
 use crate::record::FrameDecoder;
 use crate::scenario::{
     ClientContext, ClusterView, ExitError, OperatorContext, Recovery, Restored, Scenario, ServerContext,
@@ -59,16 +59,16 @@ const BACKUP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Cluster;
 
 impl Scenario for Cluster {
-    fn server(&self, seat: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
-        start_server(seat)
+    fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+        start_server(ctx)
     }
 
-    fn client(&self, seat: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-        client::start(seat)
+    fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+        client::start(ctx)
     }
 
-    fn interpreter(&self) -> Box<dyn FrameDecoder> {
-        Box::new(frames::Frames::default())
+    fn decoder(&self) -> Box<dyn FrameDecoder> {
+        Box::new(frames::FrameInterpreter::default())
     }
 
     fn restart(
@@ -78,14 +78,14 @@ impl Scenario for Cluster {
         plan: &Plan,
         is_committed: &dyn Fn(u64, u64) -> bool,
     ) -> Option<Result<Recovery, String>> {
-        let seed = stream(plan.seed, &format!("restarts of {server}")).next_u64();
+        let seed = seeded_rng(plan.seed, &format!("restarts of {server}")).next_u64();
         let settings = settings(plan, server, &plan.servers);
-        Some(settings.and_then(|settings| Aside::run(seed, restart::restart(disk, settings, is_committed))))
+        Some(settings.and_then(|settings| OfflineWorld::run(seed, restart::restart(disk, settings, is_committed))))
     }
 
-    fn begin_with(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
+    fn restore_backup(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
         let settings = settings(plan, "new", &["new".to_owned()]);
-        Some(settings.and_then(|settings| Aside::run(seed, restored::begin_with(backup, &settings))))
+        Some(settings.and_then(|settings| OfflineWorld::run(seed, restored::begin_with(backup, &settings))))
     }
 
     /// Returns the server that currently claims leadership in the highest term.
@@ -97,28 +97,30 @@ impl Scenario for Cluster {
         view.observed.iter().filter_map(leads).max().map(|(_, host)| host)
     }
 
-    fn operator(&self, seat: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
-        operator::start(seat)
+    fn operator(&self, ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
+        operator::start(ctx)
     }
 
     /// Bootstrap needs all initial servers. Once any entry is applied, a majority has joined and can bring in the rest.
-    fn is_founded(&self, view: &ClusterView) -> bool {
+    fn is_bootstrapped(&self, view: &ClusterView) -> bool {
         view.observed.keys().any(|(_, kind)| *kind == "apply")
     }
 
-    fn lists(&self, view: &ClusterView, server: &str) -> bool {
+    fn is_member(&self, view: &ClusterView, server: &str) -> bool {
         let lists =
             |detail: &String| field(detail, "listed").is_some_and(|names| names.split(',').any(|n| n == server));
-        who_knows(view).and_then(|(_, host)| view.observed.get(&(host.clone(), "servers"))).is_some_and(lists)
+        most_advanced_server(view)
+            .and_then(|(_, host)| view.observed.get(&(host.clone(), "servers")))
+            .is_some_and(lists)
     }
 
     /// Checks that the Raft membership matches the server list and that all healthy voters have applied the same
     /// entries, which implies equal states.
-    fn settled(&self, view: &ClusterView) -> Result<(), String> {
+    fn check_converged(&self, view: &ClusterView) -> Result<(), String> {
         let applied = |server: &str| view.observed.get(&(server.to_owned(), "apply"));
-        let Some((_, knows)) = who_knows(view) else { return Ok(()) };
-        let Some(servers) = view.observed.get(&(knows.clone(), "servers")) else {
-            return Err(format!("{knows} has applied nothing"));
+        let Some((_, reference)) = most_advanced_server(view) else { return Ok(()) };
+        let Some(servers) = view.observed.get(&(reference.clone(), "servers")) else {
+            return Err(format!("{reference} has applied nothing"));
         };
         let names = |what: &str| -> Vec<&str> {
             field(servers, what)
@@ -135,13 +137,14 @@ impl Scenario for Cluster {
             return Err(format!("the requested membership change did not finish: {servers}"));
         }
         for server in voters.iter().filter(|voter| view.healthy.iter().any(|name| name == *voter)) {
-            let standing =
+            let member_status =
                 view.observed.get(&((*server).to_owned(), "standing")).map_or("not a member", String::as_str);
-            if !standing.ends_with(" votes=true") {
-                return Err(format!("{server} is not a voter: {standing}"));
+            if !member_status.ends_with(" votes=true") {
+                return Err(format!("{server} is not a voter: {member_status}"));
             }
-            let under_way = view.observed.get(&((*server).to_owned(), "under-way"));
-            let left = |what: &str| under_way.and_then(|told| field(told, what)).filter(|count| all && *count != "0");
+            let in_flight = view.observed.get(&((*server).to_owned(), "under-way"));
+            let left =
+                |what: &str| in_flight.and_then(|detail| field(detail, what)).filter(|count| all && *count != "0");
             if let Some(strays) = left("strays") {
                 return Err(format!("clients are assigned to {strays} servers that are not in the cluster"));
             }
@@ -151,9 +154,10 @@ impl Scenario for Cluster {
             }
             match applied(server) {
                 None => return Err(format!("{server} has applied nothing")),
-                here if here != applied(knows) => {
-                    let [here, there] = [here, applied(knows)].map(|applied| applied.map_or("nothing", String::as_str));
-                    return Err(format!("{server} has applied {here}, but {knows} has applied {there}"));
+                here if here != applied(reference) => {
+                    let [here, there] =
+                        [here, applied(reference)].map(|applied| applied.map_or("nothing", String::as_str));
+                    return Err(format!("{server} has applied {here}, but {reference} has applied {there}"));
                 }
                 Some(_) => {}
             }
@@ -163,16 +167,17 @@ impl Scenario for Cluster {
 
     /// Checks that healthy voters hold no leaked resources. Removed servers are skipped because their state may be
     /// arbitrarily stale.
-    fn deserted(&self, view: &ClusterView) -> Result<(), String> {
-        let servers = who_knows(view).and_then(|(_, knows)| view.observed.get(&(knows.clone(), "servers")));
+    fn check_released(&self, view: &ClusterView) -> Result<(), String> {
+        let servers =
+            most_advanced_server(view).and_then(|(_, reference)| view.observed.get(&(reference.clone(), "servers")));
         let voters = servers.and_then(|servers| field(servers, "voters")).unwrap_or_default();
         for server in view.healthy.iter().filter(|server| voters.split(',').any(|voter| voter == *server)) {
-            let under_way = view.observed.get(&(server.clone(), "under-way"));
+            let in_flight = view.observed.get(&(server.clone(), "under-way"));
             // Clients would not reveal this, because they fail over to another server.
-            if under_way.is_some_and(|told| field(told, "out-of-touch") == Some("1")) {
+            if in_flight.is_some_and(|detail| field(detail, "out-of-touch") == Some("1")) {
                 return Err(format!("{server} still has no contact with the leader and cannot serve clients"));
             }
-            if let Some((left, all)) = under_way.and_then(|all| Some((left_behind(all)?, all))) {
+            if let Some((left, all)) = in_flight.and_then(|all| Some((leaked_resource(all)?, all))) {
                 return Err(format!("{server} has no clients but still holds {left} ({all})"));
             }
         }
@@ -182,16 +187,16 @@ impl Scenario for Cluster {
 
 /// Returns the first non-zero resource counter of a server that has no clients. While a session or consumer is attached
 /// nothing counts as leaked, because its connection may be half open.
-fn left_behind(under_way: &str) -> Option<&str> {
+fn leaked_resource(in_flight: &str) -> Option<&str> {
     let is_zero = |word: &str| word.ends_with("=0");
-    let mut words = under_way.split(' ');
+    let mut words = in_flight.split(' ');
     let attached = words.by_ref().take(2).any(|word| !is_zero(word));
     words.find(|word| !attached && !is_zero(word))
 }
 
 /// Returns the applied index and name of the healthy server that has applied the most. Its membership is the most
 /// recent.
-fn who_knows(view: &ClusterView) -> Option<(Option<u64>, &String)> {
+fn most_advanced_server(view: &ClusterView) -> Option<(Option<u64>, &String)> {
     let index = |host: &String| field(view.observed.get(&(host.clone(), "apply"))?, "index")?.parse::<u64>().ok();
     view.healthy.iter().map(|host| (index(host), host)).max_by_key(|(index, _)| *index)
 }
@@ -206,10 +211,10 @@ fn sorted(mut names: Vec<&str>) -> Vec<&str> {
 }
 
 /// Runs one server process until it is shut down or fails.
-fn start_server(seat: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+fn start_server(ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
     Box::pin(async move {
-        let settings = settings(&seat.plan, &seat.name, &seat.cluster)?;
-        let ServerContext { host, shutdown, begin, retired, .. } = seat;
+        let settings = settings(&ctx.plan, &ctx.name, &ctx.cluster)?;
+        let ServerContext { host, shutdown, start: begin, retired, .. } = ctx;
         let stop = shutdown.clone();
         if let Either::Right(_) = select(Box::pin(begin.raised()), Box::pin(stop.raised())).await {
             return Ok(());
@@ -235,30 +240,30 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         .iter()
         .map(|server| Name::new(server).map(|name| ServerAddress { name, address: address(server) }))
         .collect();
-    let bad = |error: restante_proto::InvalidName| error.to_string();
+    let bad = |error: restante_proto::BadName| error.to_string();
     let mut settings = Settings::new(Name::new(name).map_err(bad)?, address(name), cluster.map_err(bad)?);
-    settings.election_timeout = ((*plan.election.start()).into(), (*plan.election.end()).into());
+    settings.election_timeout = ((*plan.election_timeout.start()).into(), (*plan.election_timeout.end()).into());
     settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));
-    settings.segment_bytes = plan.segment;
-    settings.checkpoint_log_bytes = plan.segment * 2;
-    settings.log_entries_kept = plan.keep;
-    settings.body_memory_bytes = plan.memory;
-    settings.log_cache_bytes = plan.cache;
-    settings.checkpoint_cache_bytes = usize::try_from(plan.cache).unwrap_or(usize::MAX);
-    settings.pending_bytes = usize::try_from(plan.mix.pending).unwrap_or(usize::MAX);
-    settings.batch_commands = usize::try_from(plan.mix.batch).unwrap_or(usize::MAX);
-    settings.quotas.inbox_messages = plan.mix.inbox;
-    settings.quotas.inbox_bytes = plan.mix.room;
-    settings.quotas.streams_per_client = u32::try_from(plan.mix.streams).unwrap_or(u32::MAX);
-    settings.quotas.stream_idle_ms = plan.mix.idle;
-    settings.quotas.stream_window = u32::try_from(plan.mix.window).unwrap_or(u32::MAX);
-    settings.connections = usize::try_from(plan.mix.connections).unwrap_or(usize::MAX);
-    settings.snapshot_chunk_bytes = usize::try_from(plan.mix.chunk).unwrap_or(usize::MAX);
-    settings.portions = BatchLimits::of(usize::try_from(plan.mix.portion).unwrap_or(usize::MAX));
-    settings.scrub_period = Duration::from_millis(plan.mix.scrub);
-    settings.backup_idle = BACKUP_IDLE_TIMEOUT;
-    if plan.mix.unalike > 0 && plan.servers.iter().any(|other| other.as_str() < name) {
-        settings.quotas = Quotas { inbox_messages: 2, stream_window: 3, ..settings.quotas };
+    settings.segment_bytes = plan.segment_bytes;
+    settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
+    settings.log_entries_kept = plan.retain_entries;
+    settings.payload_cache_bytes = plan.payload_cache;
+    settings.log_cache_bytes = plan.cache_bytes;
+    settings.checkpoint_cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
+    settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
+    settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);
+    settings.quotas.inbox_messages = plan.mix.inbox_messages;
+    settings.quotas.inbox_bytes = plan.mix.inbox_bytes;
+    settings.quotas.producers_per_client = u32::try_from(plan.mix.producers_per_client).unwrap_or(u32::MAX);
+    settings.quotas.producer_idle_ms = plan.mix.producer_idle_ms;
+    settings.quotas.producer_max_in_flight = u32::try_from(plan.mix.max_in_flight).unwrap_or(u32::MAX);
+    settings.connections = usize::try_from(plan.mix.max_connections).unwrap_or(usize::MAX);
+    settings.snapshot_chunk_bytes = usize::try_from(plan.mix.snapshot_chunk).unwrap_or(usize::MAX);
+    settings.batch_limits = BatchLimits::capped_at(usize::try_from(plan.mix.read_batch_bytes).unwrap_or(usize::MAX));
+    settings.scrub_period = Duration::from_millis(plan.mix.scrub_ms);
+    settings.backup_idle_timeout = BACKUP_IDLE_TIMEOUT;
+    if plan.mix.mismatched_quotas > 0 && plan.servers.iter().any(|other| other.as_str() < name) {
+        settings.quotas = Quotas { inbox_messages: 2, producer_max_in_flight: 3, ..settings.quotas };
     }
     Ok(settings)
 }
@@ -266,13 +271,13 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
 /// All addresses that a server may have during the run. A client that was down while every server moved would otherwise
 /// know none.
 fn addresses(plan: &Plan, server: &str) -> Vec<String> {
-    let moves = if plan.mix.moves > 0 { 2 } else { 0 };
+    let moves = if plan.mix.port_change > 0 { 2 } else { 0 };
     (0..=moves).map(|by| format!("{server}:{}", PORT + by)).collect()
 }
 
 /// A server's current address.
 fn address(server: &str) -> String {
-    format!("{server}:{}", PORT + context::with(|run| run.moved(server)).unwrap_or(0))
+    format!("{server}:{}", PORT + context::with(|run| run.port_offset(server)).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -280,13 +285,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_the_end_whoever_votes_is_in_touch() {
-        let judge = |under_way: &str| {
-            let told = [("apply", "index=3"), ("servers", "voters=a"), ("under-way", under_way)];
+    fn voters_must_regain_leader_contact() {
+        let verify = |in_flight: &str| {
+            let told = [("apply", "index=3"), ("servers", "voters=a"), ("under-way", in_flight)];
             let observed = told.map(|(kind, detail)| (("a".to_owned(), kind), detail.to_owned())).into();
-            Cluster.deserted(&ClusterView { observed, plan: Arc::default(), healthy: vec!["a".to_owned()] })
+            Cluster.check_released(&ClusterView { observed, plan: Arc::default(), healthy: vec!["a".to_owned()] })
         };
-        assert_eq!(judge("sessions=1 requests=0 out-of-touch=0"), Ok(()));
-        assert!(judge("sessions=1 requests=0 out-of-touch=1").is_err());
+        assert_eq!(verify("sessions=1 requests=0 out-of-touch=0"), Ok(()));
+        assert!(verify("sessions=1 requests=0 out-of-touch=1").is_err());
     }
 }

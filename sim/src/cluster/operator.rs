@@ -10,65 +10,65 @@ use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 
 use super::{address, addresses};
-use crate::history::ScenarioName;
-use crate::scenario::{AdminAction, OperatorContext, Ordered, Stage};
+use crate::history::Observation;
+use crate::scenario::{AdminAction, AdminTask, OperatorContext, Stage};
 
 /// Delay before a retry.
-const RESTART_DELAY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the operator process.
-pub(super) fn start(seat: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run(seat))
+pub(super) fn start(ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(ctx))
 }
 
-async fn run(seat: OperatorContext) -> Result<(), String> {
-    let begun = runtime::now();
-    let mut under_way = Vec::new();
+async fn run(ctx: OperatorContext) -> Result<(), String> {
+    let started = runtime::now();
+    let mut tasks = Vec::new();
     loop {
-        let next = select(Box::pin(seat.orders.next()), Box::pin(seat.stages.reached(Stage::Stop))).await;
-        let Either::Recovered((order, _)) = next else { break };
+        let next = select(Box::pin(ctx.admin_tasks.next()), Box::pin(ctx.stages.reached(Stage::Stop))).await;
+        let Either::Left((order, _)) = next else { break };
         // Orders run concurrently, as if issued by independent operators.
-        let until = begun + order.until;
-        let one: BoxFuture<'static, _> = Box::pin(carry_out(seat.clone(), order, until));
-        under_way.push(runtime::spawn(one));
+        let until = started + order.deadline;
+        let one: BoxFuture<'static, _> = Box::pin(execute(ctx.clone(), order, until));
+        tasks.push(runtime::spawn(one));
     }
-    for order in under_way {
+    for order in tasks {
         order.await.map_err(|error| error.to_string())??;
     }
     Ok(())
 }
 
-async fn carry_out(seat: OperatorContext, order: Ordered, until: restante_runtime::Instant) -> Result<(), String> {
-    seat.journal.write(&seat.process, ScenarioName::AdminRequested { what: order.wish.to_string() });
-    let how = match select(Box::pin(insist(&seat, &order.wish)), Box::pin(runtime::sleep_until(until))).await {
-        Either::Recovered((how, _)) => how?,
-        Either::Right(_) => "given up".to_owned(),
-    };
-    seat.journal.write(&seat.process, ScenarioName::AdminFinished { what: order.wish.to_string(), how });
+async fn execute(ctx: OperatorContext, order: AdminTask, until: restante_runtime::Instant) -> Result<(), String> {
+    ctx.journal.write(&ctx.process, Observation::AdminRequested { what: order.action.to_string() });
+    let outcome =
+        match select(Box::pin(execute_with_retry(&ctx, &order.action)), Box::pin(runtime::sleep_until(until))).await {
+            Either::Left((outcome, _)) => outcome?,
+            Either::Right(_) => "given up".to_owned(),
+        };
+    ctx.journal.write(&ctx.process, Observation::AdminFinished { what: order.action.to_string(), how: outcome });
     Ok(())
 }
 
 /// Retries until the operation succeeds or fails permanently.
-async fn insist(seat: &OperatorContext, wish: &AdminAction) -> Result<String, String> {
-    let settings =
-        ClientSettings::new(seat.plan.server_hosts().iter().flat_map(|server| addresses(&seat.plan, server)));
-    let name = Name::new(wish.server()).map_err(|error| error.to_string())?;
+async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Result<String, String> {
+    let settings = ClientSettings::new(ctx.plan.server_hosts().iter().flat_map(|server| addresses(&ctx.plan, server)));
+    let name = Name::new(action.server()).map_err(|error| error.to_string())?;
     let client = loop {
-        match Client::start(settings.clone(), seat.host.clone()).await {
+        match Client::start(settings.clone(), ctx.host.clone()).await {
             Ok(client) => break client,
-            Err(Error::Unreachable { .. }) => runtime::sleep(RESTART_DELAY).await,
+            Err(Error::Unreachable { .. }) => runtime::sleep(RETRY_INTERVAL).await,
             Err(error) => return Err(format!("the operator cannot connect: {error}")),
         }
     };
     loop {
-        let asked = match wish {
+        let result = match action {
             AdminAction::Add(_) => client.add_server(&name, address(&name)).await,
             AdminAction::Remove(_) => client.remove_server(&name).await,
             AdminAction::Transfer(_) => client.transfer_leadership(&name).await,
             AdminAction::Drain(_) => client.drain_server(&name).await,
             AdminAction::Undrain(_) => client.undrain_server(&name).await,
         };
-        match asked {
+        match result {
             Ok(()) => {
                 client.close().await;
                 return Ok("done".to_owned());
@@ -86,12 +86,12 @@ async fn insist(seat: &OperatorContext, wish: &AdminAction) -> Result<String, St
                     | ErrorCode::DrainedCannotLead
                     | ErrorCode::NoLeader,
                 ),
-            ) => runtime::sleep(RESTART_DELAY).await,
+            ) => runtime::sleep(RETRY_INTERVAL).await,
             // The server changed its address, and the responding server does not know yet.
-            Err(Error::Rejected(ErrorCode::AddressMismatch { .. })) if seat.plan.mix.moves > 0 => {
-                runtime::sleep(RESTART_DELAY).await
+            Err(Error::Rejected(ErrorCode::AddressMismatch { .. })) if ctx.plan.mix.port_change > 0 => {
+                runtime::sleep(RETRY_INTERVAL).await
             }
-            Err(error) => return Err(format!("{wish}: {error}")),
+            Err(error) => return Err(format!("{action}: {error}")),
         }
     }
 }

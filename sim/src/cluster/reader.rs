@@ -9,64 +9,66 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use restante_client::{Client, Delivery, Error, Inbox};
+use restante_client::{Client, Consumer, Delivery, Error};
 use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 
-use super::client::{LocalServer, branch, chance, connect, in_time, sleep_in_faults, sleep_in_run, until_leaving};
-use crate::history::{ScenarioName, SendKey};
+use super::client::{
+    Profile, chance, connect, fork_context, sleep_in_faults, sleep_in_run, until_leaving, with_deadline,
+};
+use crate::history::{Observation, SendKey};
 use crate::scenario::{ClientContext, Stage, Stages};
 
 /// Closing a client gives up after two seconds, so a close faster than this has flushed its acks.
-const IN_TIME: Duration = Duration::from_millis(1500);
+const CLEAN_CLOSE_LIMIT: Duration = Duration::from_millis(1500);
 /// A lazy consumer stops taking deliveries for up to this long before it leaves.
-const DAWDLES: u64 = 300;
+const MAX_IDLE_BEFORE_LEAVE_MS: u64 = 300;
 
-pub(super) async fn run(mut seat: ClientContext, first: Client, me: Arc<LocalServer>) -> Result<(), String> {
+pub(super) async fn run(mut ctx: ClientContext, first: Client, profile: Arc<Profile>) -> Result<(), String> {
     let begun = runtime::now();
-    let changes = seat.random.random_range(0..=if me.is_stolen_from { 8 } else { 2 });
-    let mut moments: Vec<u64> = (0..changes).map(|_| draw_moment(&mut seat)).collect();
+    let changes = ctx.rng.random_range(0..=if profile.is_contended { 8 } else { 2 });
+    let mut moments: Vec<u64> = (0..changes).map(|_| draw_moment(&mut ctx)).collect();
     moments.sort_unstable();
     let mut moments = moments.into_iter().map(|at| begun + Duration::from_millis(at));
-    let mut has_own = seat.random.random_bool(0.3);
-    let mut client = if has_own { connect(&mut seat).await? } else { first.clone() };
+    let mut has_own = ctx.rng.random_bool(0.3);
+    let mut client = if has_own { connect(&mut ctx).await? } else { first.clone() };
     let mut tasks = Vec::new();
     loop {
-        let mut reader = Reader::attach(&mut seat, &client, &me).await?;
-        let replaced = reader.replaced.clone();
+        let mut consumer = ConsumerWorkload::attach(&mut ctx, &client, &profile).await?;
+        let replaced = consumer.replaced.clone();
         let Some(moment) = moments.next() else {
             // The last consumer runs until the end, reattaching after each re-registration.
-            match reader.boxed(None).await? {
-                Recovered::RegistrationEnded => continue,
-                Recovered::Done => break,
+            match consumer.boxed(None).await? {
+                Exit::RegistrationEnded => continue,
+                Exit::Done => break,
             }
         };
-        if seat.random.random_bool(if reader.habits.lazy { 0.8 } else { 0.4 }) {
+        if ctx.rng.random_bool(if consumer.policy.lazy { 0.8 } else { 0.4 }) {
             // Clean handover: the next consumer attaches after this one has left, possibly by closing its connection.
-            if has_own && seat.random.random_bool(0.5) {
-                reader.closes = Some(std::mem::replace(&mut client, connect(&mut seat).await?));
+            if has_own && ctx.rng.random_bool(0.5) {
+                consumer.closes = Some(std::mem::replace(&mut client, connect(&mut ctx).await?));
             }
-            runtime::spawn(reader.boxed(Some(moment))).await.map_err(|error| error.to_string())??;
+            runtime::spawn(consumer.boxed(Some(moment))).await.map_err(|error| error.to_string())??;
             continue;
         }
         // Sometimes the old consumer leaves at about the same time, racing with the new one's attach.
-        let about = moment + Duration::from_millis(seat.random.random_range(0..100));
-        let leaves = seat.random.random_bool(0.3).then_some(about);
-        tasks.push(runtime::spawn(reader.boxed(leaves)));
-        if sleep_in_run(&seat.stages, moment).await {
+        let about = moment + Duration::from_millis(ctx.rng.random_range(0..100));
+        let leaves = ctx.rng.random_bool(0.3).then_some(about);
+        tasks.push(runtime::spawn(consumer.boxed(leaves)));
+        if sleep_in_run(&ctx.stages, moment).await {
             break;
         }
         // Half of the new consumers use their own connection, like a separate program.
-        has_own = seat.random.random_bool(0.5);
-        client = if has_own { connect(&mut seat).await? } else { first.clone() };
+        has_own = ctx.rng.random_bool(0.5);
+        client = if has_own { connect(&mut ctx).await? } else { first.clone() };
         replaced.store(true, Ordering::Relaxed);
-        if me.is_stolen_from && seat.random.random_bool(0.3) {
+        if profile.is_contended && ctx.rng.random_bool(0.3) {
             // Two programs race to attach. One wins, and the other must be told that it is fenced.
-            let thief = connect(&mut seat).await?;
-            let thief = Reader::attach(&mut seat, &thief, &me).await?;
-            thief.replaced.store(true, Ordering::Relaxed);
-            tasks.push(runtime::spawn(thief.boxed(None)));
+            let rival = connect(&mut ctx).await?;
+            let rival = ConsumerWorkload::attach(&mut ctx, &rival, &profile).await?;
+            rival.replaced.store(true, Ordering::Relaxed);
+            tasks.push(runtime::spawn(rival.boxed(None)));
         }
     }
     for task in tasks {
@@ -76,19 +78,19 @@ pub(super) async fn run(mut seat: ClientContext, first: Client, me: Arc<LocalSer
 }
 
 /// Draws the time of a consumer handover: either uniformly, or just after a fault starts and before it is detected.
-fn draw_moment(seat: &mut ClientContext) -> u64 {
-    let any = seat.random.random_range(0..=seat.plan.duration.0);
-    let (is_any, later) = (seat.random.random_bool(0.6), seat.random.random_range(0..1000));
-    match seat.plan.faults.choose(&mut seat.random) {
+fn draw_moment(ctx: &mut ClientContext) -> u64 {
+    let any = ctx.rng.random_range(0..=ctx.plan.duration.0);
+    let (is_any, later) = (ctx.rng.random_bool(0.6), ctx.rng.random_range(0..1000));
+    match ctx.plan.faults.choose(&mut ctx.rng) {
         // Subtract 500 ms because the consumer's time starts after bootstrap, later than the plan's.
-        Some(fault) if !is_any => fault.at.0.saturating_add(later).saturating_sub(500).min(seat.plan.duration.0),
+        Some(fault) if !is_any => fault.at.0.saturating_add(later).saturating_sub(500).min(ctx.plan.duration.0),
         _ => any,
     }
 }
 
 /// Why a consumer stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Recovered {
+enum Exit {
     /// It left, or was replaced.
     Done,
     /// The registration ended, so the new inbox needs a consumer.
@@ -96,115 +98,117 @@ enum Recovered {
 }
 
 /// One attachment to an inbox.
-struct Reader {
-    seat: ClientContext,
-    me: Arc<LocalServer>,
+struct ConsumerWorkload {
+    ctx: ClientContext,
+    profile: Arc<Profile>,
     session: u64,
-    inbox: Inbox,
+    inbox: Consumer,
     /// The client to close when the consumer leaves, instead of detaching.
     closes: Option<Client>,
     /// Maximum number of unacked deliveries.
-    window: u32,
+    prefetch: u32,
     /// Whether a newer consumer may have attached. If not, being fenced is a failure.
     replaced: Arc<AtomicBool>,
     /// The offset of the last cumulative ack.
-    acknowledged: u64,
+    acked: u64,
     /// Deliveries since the last cumulative ack that were not acked individually.
-    unacknowledged: u32,
+    unacked: u32,
     /// The last offset received.
-    taken: u64,
+    last_offset: u64,
     /// Whether the last delivery may stay unacked, because no sender waits for a reply or delivery receipt.
-    may_stay: bool,
+    may_skip_ack: bool,
     /// How many deliveries a selective consumer has left unacked. It has acked or skipped everything up to
     /// `decided_up_to`.
-    left_out: u32,
-    settled: u64,
-    habits: Habits,
+    skipped: u32,
+    decided_up_to: u64,
+    policy: AckPolicy,
 }
 
 /// How a consumer acks.
 #[derive(Debug, Clone, Copy)]
-struct Habits {
+struct AckPolicy {
     /// Probability of a cumulative ack after a delivery.
-    all: f64,
+    ack_all_probability: f64,
     /// Probability of acking only the latest delivery.
-    one: f64,
+    ack_one_probability: f64,
     /// Probability of waiting until the acks are durable.
-    flush: f64,
+    flush_probability: f64,
     /// Maximum processing time per delivery.
-    work: u64,
+    max_work_ms: u64,
     /// Acks nothing until the faults end.
-    deaf: bool,
+    withholds_acks: bool,
     /// Occasionally sleeps for a long time.
-    sleepy: bool,
+    stalls: bool,
     /// Acks each delivery individually and skips some permanently.
-    picky: bool,
+    selective: bool,
     /// Acks only when it must, and stops taking deliveries shortly before it leaves.
     lazy: bool,
     /// Probability that a selective consumer skips an ack.
-    leaves: f64,
+    skip_probability: f64,
 }
 
-impl Reader {
-    async fn attach(seat: &mut ClientContext, client: &Client, me: &Arc<LocalServer>) -> Result<Self, String> {
-        let random = &mut seat.random;
-        let window = [1, 4, 64, 1024][random.random_range(0..4)];
-        let mut habits = Habits {
-            all: random.random_range(0.1..1.0),
-            one: random.random_range(0.0..0.3),
-            flush: random.random_range(0.0..0.4),
-            work: random.random_range(0..5),
-            deaf: chance(random, seat.plan.mix.deaf),
-            sleepy: chance(random, seat.plan.mix.sleepy),
-            picky: false,
+impl ConsumerWorkload {
+    async fn attach(ctx: &mut ClientContext, client: &Client, profile: &Arc<Profile>) -> Result<Self, String> {
+        let random = &mut ctx.rng;
+        let prefetch = [1, 4, 64, 1024][random.random_range(0..4)];
+        let mut policy = AckPolicy {
+            ack_all_probability: random.random_range(0.1..1.0),
+            ack_one_probability: random.random_range(0.0..0.3),
+            flush_probability: random.random_range(0.0..0.4),
+            max_work_ms: random.random_range(0..5),
+            withholds_acks: chance(random, ctx.plan.mix.no_ack),
+            stalls: chance(random, ctx.plan.mix.slow_consumer),
+            selective: false,
             lazy: false,
-            leaves: 0.1,
+            skip_probability: 0.1,
         };
-        habits.picky = !habits.deaf && chance(random, seat.plan.mix.picky);
-        habits.lazy = !habits.deaf && !habits.picky && chance(random, seat.plan.mix.lazy);
+        policy.selective = !policy.withholds_acks && chance(random, ctx.plan.mix.selective_ack);
+        policy.lazy = !policy.withholds_acks && !policy.selective && chance(random, ctx.plan.mix.lazy_ack);
         // Rare skips produce long acked ranges, and frequent skips produce many gaps.
-        habits.leaves = *[0.01, 0.1, 0.6].choose(random).unwrap_or(&0.1);
+        policy.skip_probability = *[0.01, 0.1, 0.6].choose(random).unwrap_or(&0.1);
         loop {
-            let session = seat.journal.next_session();
-            let inbox = me.name.to_string();
-            seat.journal.write(&seat.process, ScenarioName::Attaching { session, inbox: inbox.clone(), window });
-            match in_time::<_>(me.pen(), "attaching", client.listen(&me.name, window)).await {
-                Ok(reader) => {
-                    let registration = reader.registration().map_or(0, |id| id.0);
-                    seat.journal.write(&seat.process, ScenarioName::Attached { session, inbox, registration });
-                    let (seat, replaced) = (branch(seat), Arc::default());
+            let session = ctx.journal.next_session();
+            let inbox = profile.name.to_string();
+            ctx.journal.write(&ctx.process, Observation::Attaching { session, inbox: inbox.clone(), prefetch });
+            match with_deadline::<_>(profile.journal_handle(), "attaching", client.consume(&profile.name, prefetch))
+                .await
+            {
+                Ok(consumer) => {
+                    let registration = consumer.registration().map_or(0, |id| id.0);
+                    ctx.journal.write(&ctx.process, Observation::Attached { session, inbox, registration });
+                    let (ctx, replaced) = (fork_context(ctx), Arc::default());
                     return Ok(Self {
-                        seat,
-                        me: me.clone(),
+                        ctx,
+                        profile: profile.clone(),
                         session,
-                        inbox: reader,
+                        inbox: consumer,
                         closes: None,
-                        window,
+                        prefetch,
                         replaced,
-                        acknowledged: 0,
-                        unacknowledged: 0,
-                        taken: 0,
-                        may_stay: false,
-                        left_out: 0,
-                        settled: 0,
-                        habits,
+                        acked: 0,
+                        unacked: 0,
+                        last_offset: 0,
+                        may_skip_ack: false,
+                        skipped: 0,
+                        decided_up_to: 0,
+                        policy,
                     });
                 }
                 Err(error) => {
-                    seat.journal.write(&seat.process, ScenarioName::Ended { session, inbox });
-                    me.recover(client, "attaching", error).await?;
+                    ctx.journal.write(&ctx.process, Observation::Ended { session, inbox });
+                    profile.recover(client, "attaching", error).await?;
                 }
             }
         }
     }
 
     /// Consumes until it is replaced, `leaves` is reached or the run ends.
-    fn boxed(self, leaves: Option<restante_runtime::Instant>) -> BoxFuture<'static, Result<Recovered, String>> {
+    fn boxed(self, leaves: Option<restante_runtime::Instant>) -> BoxFuture<'static, Result<Exit, String>> {
         Box::pin(self.read(leaves))
     }
 
-    async fn read(mut self, leaves: Option<restante_runtime::Instant>) -> Result<Recovered, String> {
-        let stages = self.seat.stages.clone();
+    async fn read(mut self, leaves: Option<restante_runtime::Instant>) -> Result<Exit, String> {
+        let stages = self.ctx.stages.clone();
         let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
         // Wake up when the faults end, to send withheld acks even if no further delivery arrives.
         let mut over = std::pin::pin!(stages.reached(Stage::Core).fuse());
@@ -212,8 +216,8 @@ impl Reader {
             let next = {
                 let wakes = select(over.as_mut(), Box::pin(self.inbox.next()));
                 match select(leaving.as_mut(), wakes).await {
-                    Either::Recovered(_) => break,
-                    Either::Right((Either::Recovered(_), _)) => None,
+                    Either::Left(_) => break,
+                    Either::Right((Either::Left(_), _)) => None,
                     Either::Right((Either::Right((next, _)), _)) => Some(next),
                 }
             };
@@ -229,128 +233,138 @@ impl Reader {
                     return Err("a consumer ended without an error".to_owned());
                 }
             }
-            self.acknowledge().await?;
+            self.ack().await?;
         }
         // Leaving with unacked deliveries is fine: the next consumer receives them.
         let (session, inbox) = (self.session, self.name());
-        if self.habits.lazy {
-            self.put_off(&stages).await;
+        if self.policy.lazy {
+            self.idle_before_leaving(&stages).await;
         }
         let write = {
-            let (journal, process) = (self.seat.journal.clone(), self.seat.process.clone());
+            let (journal, process) = (self.ctx.journal.clone(), self.ctx.process.clone());
             move |what| journal.write(&process, what)
         };
-        let ended = ScenarioName::Ended { session, inbox: inbox.clone() };
+        let ended = Observation::Ended { session, inbox: inbox.clone() };
         let Some(client) = self.closes.take() else {
-            let closed = in_time::<_>(self.me.pen(), "detaching", self.inbox.close()).await;
+            let closed = with_deadline::<_>(self.profile.journal_handle(), "detaching", self.inbox.close()).await;
             if closed.is_ok() {
-                write(ScenarioName::Detached { session, inbox });
+                write(Observation::Detached { session, inbox });
             }
             write(ended);
             return match closed {
                 Ok(()) | Err(Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Fenced { .. }) => {
-                    Ok(Recovered::Done)
+                    Ok(Exit::Done)
                 }
-                Err(error) if self.me.expects(&error) => Ok(Recovered::Done),
+                Err(error) if self.profile.expects(&error) => Ok(Exit::Done),
                 Err(error) => Err(format!("closing a consumer: {error}")),
             };
         };
         // Ack and close immediately, like a program that is exiting.
-        if self.taken > self.acknowledged && !self.habits.deaf && !self.habits.picky {
-            let to = self.taken;
-            self.write(ScenarioName::Acked { session, inbox: self.name(), from: 1, to });
-            self.inbox.acknowledge(Offset(to));
-            self.acknowledged = to;
+        if self.last_offset > self.acked && !self.policy.withholds_acks && !self.policy.selective {
+            let to = self.last_offset;
+            self.write(Observation::Acked { session, inbox: self.name(), from: 1, to });
+            self.inbox.ack_up_to(Offset(to));
+            self.acked = to;
         }
         let begun = runtime::now();
         client.close().await;
         // A close that did not time out has made all acks durable, unless another consumer attached in between.
-        if runtime::now() < begun + IN_TIME && !self.me.renews && !self.me.is_stolen_from {
-            self.write(ScenarioName::Confirmed { session, inbox: self.name(), to: self.acknowledged });
+        if runtime::now() < begun + CLEAN_CLOSE_LIMIT && !self.profile.reregisters && !self.profile.is_contended {
+            self.write(Observation::Confirmed { session, inbox: self.name(), to: self.acked });
         }
         write(ended);
-        Ok(Recovered::Done)
+        Ok(Exit::Done)
     }
 
     /// Lets a lazy consumer idle before it leaves, so that some deliveries are never taken. At the end of the run it
     /// acks everything instead.
-    async fn put_off(&mut self, stages: &Stages) {
+    async fn idle_before_leaving(&mut self, stages: &Stages) {
         if !stages.have_reached(Stage::Stop) {
-            let dawdles = Duration::from_millis(self.seat.random.random_range(0..=DAWDLES));
-            sleep_in_faults(stages, dawdles).await;
-        } else if self.taken > self.acknowledged {
-            let to = self.taken;
-            self.write(ScenarioName::Acked { session: self.session, inbox: self.name(), from: 1, to });
-            self.inbox.acknowledge(Offset(to));
-            self.acknowledged = to;
+            let pause = Duration::from_millis(self.ctx.rng.random_range(0..=MAX_IDLE_BEFORE_LEAVE_MS));
+            sleep_in_faults(stages, pause).await;
+        } else if self.last_offset > self.acked {
+            let to = self.last_offset;
+            self.write(Observation::Acked { session: self.session, inbox: self.name(), from: 1, to });
+            self.inbox.ack_up_to(Offset(to));
+            self.acked = to;
         }
     }
 
     fn take(&mut self, delivery: Delivery) {
-        let (send, digest) = SendKey::of_body(&delivery.body);
+        let (send, digest) = SendKey::from_payload(&delivery.payload);
         let request = delivery.reply_to().map(|_| delivery.clone());
-        self.may_stay = request.is_none() && send.as_ref().is_some_and(|send| !send.is_shared());
-        self.taken = delivery.position.0;
-        self.unacknowledged += 1;
-        self.write(ScenarioName::Delivered {
+        self.may_skip_ack = request.is_none() && send.as_ref().is_some_and(|send| !send.is_fanout());
+        self.last_offset = delivery.offset.0;
+        self.unacked += 1;
+        self.write(Observation::Delivered {
             session: self.session,
             inbox: self.name(),
-            position: delivery.position.0,
+            offset: delivery.offset.0,
             redelivered: delivery.redelivered,
             from: delivery.from.to_string(),
-            number: delivery.number.0,
+            sequence: delivery.sequence.0,
             send,
             digest,
-            message: delivery.message.0,
-            channel: delivery.channel.map(|channel| channel.to_string()),
-            notice: delivery.notice.map(|notice| super::sharing::told(notice.fate)),
+            message: delivery.message_id.0,
+            topic: delivery.topic.map(|topic| topic.to_string()),
+            receipt: delivery.receipt.map(|notice| super::sharing::outcome_counts(notice.outcome)),
             time: delivery.time.0,
         });
         if let Some(request) = request {
-            self.me.is_asked(request);
+            self.profile.forward_request(request);
         }
     }
 
-    async fn acknowledge(&mut self) -> Result<(), String> {
-        if self.taken == 0 {
+    async fn ack(&mut self) -> Result<(), String> {
+        if self.last_offset == 0 {
             return Ok(());
         }
-        let Habits { all, one, flush, work, deaf, sleepy, picky, lazy, .. } = self.habits;
-        let work = self.seat.random.random_range(0..=work);
+        let AckPolicy {
+            ack_all_probability: all,
+            ack_one_probability: one,
+            flush_probability: flush,
+            max_work_ms: work,
+            withholds_acks,
+            stalls,
+            selective,
+            lazy,
+            ..
+        } = self.policy;
+        let work = self.ctx.rng.random_range(0..=work);
         if work > 0 {
             runtime::sleep(Duration::from_millis(work)).await;
         }
-        if sleepy && self.seat.random.random_bool(0.05) {
-            let (from, to) = self.seat.plan.mix.sleep.clone().into_inner();
-            let sleep = Duration::from_millis(self.seat.random.random_range(from.0..=to.0));
-            sleep_in_faults(&self.seat.stages, sleep).await;
+        if stalls && self.ctx.rng.random_bool(0.05) {
+            let (from, to) = self.ctx.plan.mix.consumer_pause.clone().into_inner();
+            let sleep = Duration::from_millis(self.ctx.rng.random_range(from.0..=to.0));
+            sleep_in_faults(&self.ctx.stages, sleep).await;
         }
-        let (session, to) = (self.session, self.taken);
+        let (session, to) = (self.session, self.last_offset);
         // After the faults, a full prefetch must not hold back deliveries.
-        let calm = self.seat.stages.have_reached(Stage::Core);
-        if deaf && !calm {
+        let calm = self.ctx.stages.have_reached(Stage::Core);
+        if withholds_acks && !calm {
             return Ok(());
         }
-        if picky {
-            self.pick(to);
-        } else if self.has_to_acknowledge(calm) || !lazy && self.seat.random.random_bool(all) {
-            self.write(ScenarioName::Acked { session, inbox: self.name(), from: 1, to });
-            self.inbox.acknowledge(Offset(to));
-            (self.acknowledged, self.unacknowledged) = (to, 0);
-        } else if !lazy && self.seat.random.random_bool(one) {
-            self.write(ScenarioName::Acked { session, inbox: self.name(), from: to, to });
-            self.inbox.acknowledge_one(Offset(to));
-            self.unacknowledged -= 1;
+        if selective {
+            self.ack_or_skip(to);
+        } else if self.must_ack(calm) || !lazy && self.ctx.rng.random_bool(all) {
+            self.write(Observation::Acked { session, inbox: self.name(), from: 1, to });
+            self.inbox.ack_up_to(Offset(to));
+            (self.acked, self.unacked) = (to, 0);
+        } else if !lazy && self.ctx.rng.random_bool(one) {
+            self.write(Observation::Acked { session, inbox: self.name(), from: to, to });
+            self.inbox.ack(Offset(to));
+            self.unacked -= 1;
         }
-        if (self.acknowledged > 0 || picky) && self.seat.random.random_bool(flush) {
-            let to = self.acknowledged;
-            match in_time::<_>(self.me.pen(), "acknowledging", self.inbox.flush()).await {
-                Ok(()) => self.write(ScenarioName::Confirmed { session, inbox: self.name(), to }),
+        if (self.acked > 0 || selective) && self.ctx.rng.random_bool(flush) {
+            let to = self.acked;
+            match with_deadline::<_>(self.profile.journal_handle(), "acknowledging", self.inbox.flush()).await {
+                Ok(()) => self.write(Observation::Confirmed { session, inbox: self.name(), to }),
                 Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => {}
                 // The next call for a delivery reports the same error, and it is handled there.
                 Err(Error::Fenced { .. } | Error::Closed) if self.replaced.load(Ordering::Relaxed) => {}
-                Err(Error::Fenced { .. } | Error::Closed) if self.me.renews => {}
-                Err(error) if self.me.expects(&error) => {}
+                Err(Error::Fenced { .. } | Error::Closed) if self.profile.reregisters => {}
+                Err(error) if self.profile.expects(&error) => {}
                 Err(error) => return Err(format!("flushing acks: {error}")),
             }
         }
@@ -358,49 +372,50 @@ impl Reader {
     }
 
     /// Acks the latest delivery individually or skips it. One prefetch slot always stays free.
-    fn pick(&mut self, to: u64) {
+    fn ack_or_skip(&mut self, to: u64) {
         // Make the first skip likely, because a long acked range only forms after an unacked message.
-        let leaves = if self.left_out == 0 { self.habits.leaves.max(0.5) } else { self.habits.leaves };
-        let leaves = self.seat.random.random_bool(leaves);
-        if std::mem::take(&mut self.may_stay) && self.left_out + 1 < self.window && leaves {
-            self.left_out += 1;
-            self.settled = to;
+        let leaves =
+            if self.skipped == 0 { self.policy.skip_probability.max(0.5) } else { self.policy.skip_probability };
+        let leaves = self.ctx.rng.random_bool(leaves);
+        if std::mem::take(&mut self.may_skip_ack) && self.skipped + 1 < self.prefetch && leaves {
+            self.skipped += 1;
+            self.decided_up_to = to;
         }
-        if std::mem::replace(&mut self.settled, to) < to {
-            self.write(ScenarioName::Acked { session: self.session, inbox: self.name(), from: to, to });
-            self.inbox.acknowledge_one(Offset(to));
+        if std::mem::replace(&mut self.decided_up_to, to) < to {
+            self.write(Observation::Acked { session: self.session, inbox: self.name(), from: to, to });
+            self.inbox.ack(Offset(to));
         }
     }
 
     /// Whether no further delivery can arrive without an ack.
-    fn full(&self) -> bool {
-        self.unacknowledged >= self.window
+    fn is_prefetch_full(&self) -> bool {
+        self.unacked >= self.prefetch
     }
 
     /// Whether an ack is required now. A lazy consumer uses its whole prefetch, even after the faults end.
-    fn has_to_acknowledge(&self, calm: bool) -> bool {
-        self.full() || if self.habits.lazy { !self.may_stay } else { calm }
+    fn must_ack(&self, calm: bool) -> bool {
+        self.is_prefetch_full() || if self.policy.lazy { !self.may_skip_ack } else { calm }
     }
 
-    fn expected(&self, error: Error) -> Result<Recovered, String> {
+    fn expected(&self, error: Error) -> Result<Exit, String> {
         match error {
-            Error::Fenced { .. } if self.replaced.load(Ordering::Relaxed) => Ok(Recovered::Done),
+            Error::Fenced { .. } if self.replaced.load(Ordering::Relaxed) => Ok(Exit::Done),
             // A delayed attach meant for the previous registration can match this one's epoch and fence the consumer.
-            Error::Fenced { .. } if self.me.renews => Ok(Recovered::RegistrationEnded),
-            error if self.me.expects(&error) => Ok(Recovered::RegistrationEnded),
+            Error::Fenced { .. } if self.profile.reregisters => Ok(Exit::RegistrationEnded),
+            error if self.profile.expects(&error) => Ok(Exit::RegistrationEnded),
             error => Err(format!("attachment {} ended: {error}", self.session)),
         }
     }
 
     fn ended(&self) {
-        self.write(ScenarioName::Ended { session: self.session, inbox: self.name() });
+        self.write(Observation::Ended { session: self.session, inbox: self.name() });
     }
 
     fn name(&self) -> String {
         self.inbox.name().to_string()
     }
 
-    fn write(&self, what: ScenarioName) {
-        self.seat.journal.write(&self.seat.process, what);
+    fn write(&self, what: Observation) {
+        self.ctx.journal.write(&self.ctx.process, what);
     }
 }

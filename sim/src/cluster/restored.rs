@@ -12,16 +12,16 @@ use restante_proto::peer::{BootstrapMember, BootstrapRecord};
 use restante_proto::{ClusterId, Epoch, Offset, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
-use restante_state::{CallStarted, Reading, StateMachine};
-use restante_storage::{DataDirectory, Log, WalSettings};
+use restante_state::{ConsumerKind, PendingMessage, StateMachine};
+use restante_storage::{DataDirectory, Wal, WalSettings};
 
-use super::restart::{contents, set_aside};
+use super::restart::{contents, quarantine};
 use crate::disk::Drive;
 use crate::scenario::Restored;
 
 /// Restore must advance epochs and log indexes by at least this much, more than the old cluster can have used after the
 /// backup.
-const SLOW_LINK_WARNING_COUNT: u64 = 1 << 30;
+const ID_GAP: u64 = 1 << 30;
 
 /// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with the backup. Also
 /// checks that a corrupted copy of the backup is rejected.
@@ -30,34 +30,34 @@ const SLOW_LINK_WARNING_COUNT: u64 = 1 << 30;
 /// Returns a description of the first failed check.
 pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
     let (header, before) = read(backup)?;
-    refuses_what_is_spoilt(backup)?;
+    check_corruption_is_detected(backup)?;
     let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
     restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
     drive.power_cut();
     let disk = Arc::new(drive.attach());
-    let mut directory = DataDirectory::open(disk.clone()).map_err(words)?;
+    let mut directory = DataDirectory::open(disk.clone()).map_err(to_message)?;
     // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
     let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
-    Log::open(disk.clone(), log).await.map_err(words)?;
-    let founding = found(&mut directory, settings).map_err(words)?;
-    let opened = broker::StoredMessage::open(disk.clone(), settings, directory.seed(), Some(founding)).await;
+    Wal::open(disk.clone(), log).await.map_err(to_message)?;
+    let bootstrap = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
+    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), Some(bootstrap)).await;
     let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
-    compare(&before, &stored.post_office)?;
-    let contents = contents(&stored.post_office, &stored.checkpoint).map_err(words)?;
+    compare(&before, &stored.state_machine)?;
+    let contents = contents(&stored.state_machine, &stored.checkpoint).map_err(to_message)?;
     // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
     drop(stored);
-    set_aside(directory, disk, "simulated corruption")?;
+    quarantine(directory, disk, "simulated corruption")?;
     Ok(Restored { cluster: header.cluster.to_string(), applied: header.applied, digest: before.digest(), contents })
 }
 
-fn words(error: impl std::fmt::Display) -> String {
+fn to_message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
 fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
     let disk = Drive::new("backup storage", 0, 0..=0).attach();
-    let file = disk.open("backup", OpenMode::CreateNew).map_err(words)?;
-    file.write_at(0, bytes).map_err(words)?;
+    let file = disk.open("backup", OpenMode::CreateNew).map_err(to_message)?;
+    file.write_at(0, bytes).map_err(to_message)?;
     Ok(file)
 }
 
@@ -65,57 +65,57 @@ fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
 fn read(backup: &[u8]) -> Result<(Header, StateMachine), String> {
     let (mut parser, mut header, mut records) = (Parser::default(), None, Vec::<(Bytes, Bytes)>::new());
     parser.feed(backup);
-    while let Some(part) = parser.next_part().map_err(words)? {
+    while let Some(part) = parser.next_part().map_err(to_message)? {
         match part {
             Part::Header(found) => header = Some(found),
             Part::Records(more) => records.extend(more),
-            Part::Half(_) => {}
+            Part::End(_) => {}
         }
     }
-    parser.finish().map_err(words)?;
+    parser.finish().map_err(to_message)?;
     let records = records.into_iter().map(|(key, value)| (key.to_vec(), value));
-    Ok((header.ok_or("the backup has no header")?, StateMachine::load(records).map_err(words)?))
+    Ok((header.ok_or("the backup has no header")?, StateMachine::load(records).map_err(to_message)?))
 }
 
 /// Flips a bit in the backup or truncates it, and expects verification to fail.
-fn refuses_what_is_spoilt(backup: &[u8]) -> Result<(), String> {
-    let (mut random, mut spoilt) = (runtime::rng(), backup.to_vec());
+fn check_corruption_is_detected(backup: &[u8]) -> Result<(), String> {
+    let (mut random, mut corrupted) = (runtime::rng(), backup.to_vec());
     let at = random.random_range(0..backup.len());
     let how = if random.random_bool(0.8) {
-        spoilt[at] ^= 1 << random.random_range(0..8);
+        corrupted[at] ^= 1 << random.random_range(0..8);
         "with a bit flipped in"
     } else {
-        spoilt.truncate(at);
+        corrupted.truncate(at);
         "truncated at"
     };
-    match check(&*file(&spoilt)?) {
+    match check(&*file(&corrupted)?) {
         Ok(_) => Err(format!("a backup {how} byte {at} of {} passed verification", backup.len())),
         Err(_) => Ok(()),
     }
 }
 
 /// Writes the identity of a new single-server cluster.
-fn found(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<BootstrapRecord> {
+fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<BootstrapRecord> {
     let name = settings.name.clone();
     let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
-    let members = vec![BootstrapMember { server, incarnation: 1, disk: directory.disk_id() }];
-    let founding = BootstrapRecord { members, quotas: settings.quotas };
-    let (cluster, founding) = (ClusterId(runtime::rng().random()), Some(founding));
-    let identity = restante_storage::Identity { cluster, name, incarnation: 1, founding };
+    let members = vec![BootstrapMember { server, replica_id: 1, disk: directory.disk_id() }];
+    let bootstrap = BootstrapRecord { members, quotas: settings.quotas };
+    let (cluster, bootstrap) = (ClusterId(runtime::rng().random()), Some(bootstrap));
+    let identity = restante_storage::Identity { cluster, name, replica_id: 1, bootstrap };
     directory.set_identity(identity.clone())?;
-    Ok(identity.founding.unwrap_or_else(|| unreachable!("the bootstrap record was set above")))
+    Ok(identity.bootstrap.unwrap_or_else(|| unreachable!("the bootstrap record was set above")))
 }
 
 /// Checks that all clients and pending messages survived, that no consumer is attached, and that pending messages are
 /// flagged as redelivered.
 fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
-    same("cluster time", &before.time(), &after.time())?;
-    same("next timer", &before.next_due(), &after.next_due())?;
-    same("quotas", before.quotas(), after.quotas())?;
-    let totals = |office: &StateMachine| restante_state::Totals { content_bytes_in_memory: 0, ..office.totals() };
-    same("state totals", &totals(before), &totals(after))?;
-    same("topics", &before.channels(None, usize::MAX), &after.channels(None, usize::MAX))?;
-    if after.applied() < before.applied() + SLOW_LINK_WARNING_COUNT {
+    expect_equal("cluster time", &before.time(), &after.time())?;
+    expect_equal("next timer", &before.next_due(), &after.next_due())?;
+    expect_equal("quotas", before.quotas(), after.quotas())?;
+    let totals = |state: &StateMachine| restante_state::Totals { content_bytes_in_memory: 0, ..state.totals() };
+    expect_equal("state totals", &totals(before), &totals(after))?;
+    expect_equal("topics", &before.list_topics(None, usize::MAX), &after.list_topics(None, usize::MAX))?;
+    if after.applied() < before.applied() + ID_GAP {
         return Err(format!(
             "ids may be reused: the restored cluster continues at entry {}, too close to {}",
             after.applied(),
@@ -126,42 +126,46 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     if listed != 1 {
         return Err(format!("a restored single-server cluster lists {listed} servers"));
     }
-    let rows = |office: &StateMachine| -> Vec<ClientInfo> {
-        office.who(None, usize::MAX).0.into_iter().map(|row| ClientInfo { online: false, ..row }).collect()
+    let rows = |state: &StateMachine| -> Vec<ClientInfo> {
+        state.list_clients(None, usize::MAX).0.into_iter().map(|row| ClientInfo { online: false, ..row }).collect()
     };
-    same("clients", &rows(before), &rows(after))?;
+    expect_equal("clients", &rows(before), &rows(after))?;
     rows(before).iter().try_for_each(|client| compare_inboxes(client, before, after))
 }
 
 fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     let (name, id) = (&client.name, client.registration);
-    let (Some(was), Some(is)) = (before.reader(id), after.reader(id)) else {
+    let (Some(old), Some(new)) = (before.consumer(id), after.consumer(id)) else {
         return Err(format!("{name} has no inbox"));
     };
-    if is.attached || is.reading != Reading::NoopListener || is.epoch < Epoch(was.epoch.0 + SLOW_LINK_WARNING_COUNT) {
-        return Err(format!("an old consumer of {name} may not be fenced: {was:?} before the restore, {is:?} after"));
+    if new.attached || new.kind != ConsumerKind::None || new.epoch < Epoch(old.epoch.0 + ID_GAP) {
+        return Err(format!("an old consumer of {name} may not be fenced: {old:?} before the restore, {new:?} after"));
     }
-    same(&format!("ack floor and end offset of {name}"), &(was.acknowledged, was.end), &(is.acknowledged, is.end))?;
-    if is.redelivered_below <= is.end {
+    expect_equal(&format!("ack floor and end offset of {name}"), &(old.acked, old.end), &(new.acked, new.end))?;
+    if new.redelivered_below <= new.end {
         return Err(format!(
             "pending messages of {name} may have been delivered, but are not flagged as redelivered \
                  from offset {}",
-            is.redelivered_below
+            new.redelivered_below
         ));
     }
-    same(&format!("subscriptions of {name}"), &before.enlisted(name), &after.enlisted(name))?;
-    same(&format!("inbox settings of {name}"), &before.inbox_settings_of(name), &after.inbox_settings_of(name))?;
-    let waiting = |office: &StateMachine| -> Vec<CallStarted> {
-        let mut all = office.waiting(id, Offset(1), usize::MAX, usize::MAX);
+    expect_equal(&format!("subscriptions of {name}"), &before.subscriptions(name), &after.subscriptions(name))?;
+    expect_equal(
+        &format!("inbox settings of {name}"),
+        &before.inbox_settings_of(name),
+        &after.inbox_settings_of(name),
+    )?;
+    let waiting = |state: &StateMachine| -> Vec<PendingMessage> {
+        let mut all = state.backlog(id, Offset(1), usize::MAX, usize::MAX);
         all.iter_mut().for_each(|waiting| waiting.delivery.redelivered = false);
         all
     };
-    same(&format!("backlog of {name}"), &waiting(before), &waiting(after))?;
-    let kept = |office: &StateMachine| office.history(name, Offset(1), usize::MAX, usize::MAX);
-    same(&format!("retained messages of {name}"), &kept(before), &kept(after))
+    expect_equal(&format!("backlog of {name}"), &waiting(before), &waiting(after))?;
+    let retained = |state: &StateMachine| state.retained(name, Offset(1), usize::MAX, usize::MAX);
+    expect_equal(&format!("retained messages of {name}"), &retained(before), &retained(after))
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(what: &str, before: &T, after: &T) -> Result<(), String> {
+fn expect_equal<T: PartialEq + std::fmt::Debug>(what: &str, before: &T, after: &T) -> Result<(), String> {
     if before == after {
         Ok(())
     } else {

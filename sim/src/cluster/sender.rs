@@ -13,47 +13,47 @@ use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::client::{LocalServer, Rest, SERVICES, chance, connect, fork, in_time};
-use crate::history::{Journal, Process, RejectReason, ScenarioName, SendKey};
+use super::client::{IdleTracker, Profile, SERVICE_STAGES, chance, connect, fork, with_deadline};
+use crate::history::{Journal, Observation, Process, RejectReason, SendKey};
 use crate::random::SeededRng;
 use crate::scenario::{ClientContext, Stage};
 
 /// A name that is never registered.
-const NOBODY: &str = "absent";
+const UNREGISTERED_NAME: &str = "absent";
 /// Maximum wait for a publish ack that the workload is going to abandon.
-const INTEREST: u64 = 40;
+const MAX_ABANDON_WAIT_MS: u64 = 40;
 /// A TTL that outlasts any run.
-const EXPIRES: Duration = Duration::from_secs(3600);
+const LONG_TTL: Duration = Duration::from_secs(3600);
 
 pub(super) async fn run(
-    seat: ClientContext,
+    ctx: ClientContext,
     client: Client,
-    me: Arc<LocalServer>,
-    rest: Arc<Rest>,
+    profile: Arc<Profile>,
+    idle: Arc<IdleTracker>,
     messages: u64,
 ) -> Result<(), String> {
-    let stages = seat.stages.clone();
-    let mut program = Program { seat, client, me, open: None };
+    let stages = ctx.stages.clone();
+    let mut program = Program { ctx, client, profile, open: None };
     for _ in 0..messages {
         if !program.send(Stage::Faults).await? {
             break;
         }
     }
-    for (healing, service) in SERVICES {
-        rest.until(&stages, healing, service).await;
+    for (healing, service) in SERVICE_STAGES {
+        idle.wait_for_service(&stages, healing, service).await;
         // Reuse the producer from the fault stage, to check that it still works afterwards.
         if stages.current() == service {
-            for _ in 0..1 + program.seat.random.random_range(0..3) {
+            for _ in 0..1 + program.ctx.rng.random_range(0..3) {
                 program.send(service).await?;
             }
         }
-        rest.at(service);
+        idle.mark_idle(service);
     }
-    if let Some(stream) = program.open.take() {
-        stream.close(&program.me).await?;
+    if let Some(producer) = program.open.take() {
+        producer.close(&program.profile).await?;
     }
     stages.reached(Stage::Stop).await;
-    if program.me.quits {
+    if program.profile.quits {
         program.client.close().await;
     }
     Ok(())
@@ -61,52 +61,53 @@ pub(super) async fn run(
 
 /// One sending program of a client.
 struct Program {
-    seat: ClientContext,
+    ctx: ClientContext,
     client: Client,
-    me: Arc<LocalServer>,
-    open: Option<Open>,
+    profile: Arc<Profile>,
+    open: Option<OpenProducer>,
 }
 
 impl Program {
     /// Sends one message. Returns `false` without sending if the run has left `stage`.
     async fn send(&mut self, stage: Stage) -> Result<bool, String> {
-        let mut stream = match self.open.take() {
-            Some(stream) => stream,
-            None => Open::new(&mut self.seat, &self.client, &self.me).await?,
+        let mut producer = match self.open.take() {
+            Some(producer) => producer,
+            None => OpenProducer::new(&mut self.ctx, &self.client, &self.profile).await?,
         };
-        let pace = self.seat.random.random_range(self.seat.plan.pace.start().0..=self.seat.plan.pace.end().0);
+        let pace =
+            self.ctx.rng.random_range(self.ctx.plan.send_interval.start().0..=self.ctx.plan.send_interval.end().0);
         runtime::sleep(Duration::from_millis(pace)).await;
-        if self.seat.stages.current() != stage {
-            self.open = Some(stream);
+        if self.ctx.stages.current() != stage {
+            self.open = Some(producer);
             return Ok(false);
         }
-        stream.send(&mut self.seat, &self.me).await?;
+        producer.send(&mut self.ctx, &self.profile).await?;
         // Occasionally switch to a new producer, as if the program had restarted.
-        if stream.lost || self.seat.random.random_bool(0.03) {
-            self.leave(stream).await?;
+        if producer.lost || self.ctx.rng.random_bool(0.03) {
+            self.leave(producer).await?;
         } else {
-            self.open = Some(stream);
+            self.open = Some(producer);
         }
         Ok(true)
     }
 
-    async fn leave(&mut self, stream: Open) -> Result<(), String> {
-        let (abandon, quits) = (self.seat.plan.mix.abandon, self.me.quits);
-        if quits && self.seat.random.random_bool(0.5) {
+    async fn leave(&mut self, producer: OpenProducer) -> Result<(), String> {
+        let (abandon, quits) = (self.ctx.plan.mix.drop_producer, self.profile.quits);
+        if quits && self.ctx.rng.random_bool(0.5) {
             // Sends in flight on the old connection get no outcome and are not retried.
-            let next = connect(&mut self.seat).await?;
+            let next = connect(&mut self.ctx).await?;
             let client = std::mem::replace(&mut self.client, next);
-            if self.seat.random.random_bool(0.5) {
+            if self.ctx.rng.random_bool(0.5) {
                 client.close().await;
-                return stream.forsake().await;
+                return producer.abandon().await;
             }
             drop(client);
-            return stream.forsake().await;
+            return producer.abandon().await;
         }
-        if chance(&mut self.seat.random, abandon) {
-            return stream.forsake().await;
+        if chance(&mut self.ctx.rng, abandon) {
+            return producer.abandon().await;
         }
-        stream.close(&self.me).await
+        producer.close(&self.profile).await
     }
 }
 
@@ -114,60 +115,79 @@ impl Program {
 type Sent = (SendKey, PublishAckFuture, OwnedSemaphorePermit);
 
 /// A producer and the task that records the outcomes of its sends.
-struct Open {
-    stream: Producer,
+struct OpenProducer {
+    producer: Producer,
     id: u64,
-    number: u64,
+    sequence: u64,
     lost: bool,
     /// Limits the number of sends in flight.
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     sent: mpsc::UnboundedSender<Sent>,
-    receipts: restante_runtime::JoinHandle<Result<(), String>>,
+    recorder: restante_runtime::JoinHandle<Result<(), String>>,
 }
 
-impl Open {
-    async fn new(seat: &mut ClientContext, client: &Client, me: &LocalServer) -> Result<Self, String> {
-        let mut depth = seat.random.random_range(1..=24);
-        if chance(&mut seat.random, seat.plan.mix.closed) {
+impl OpenProducer {
+    async fn new(ctx: &mut ClientContext, client: &Client, profile: &Profile) -> Result<Self, String> {
+        let mut depth = ctx.rng.random_range(1..=24);
+        if chance(&mut ctx.rng, ctx.plan.mix.closed_loop) {
             depth = 1;
         }
-        let stream = loop {
-            match in_time::<_>(me.pen(), "opening a producer", client.open_stream(&me.name)).await {
-                Ok(stream) => break stream,
-                Err(error) => me.recover(client, "opening a producer", error).await?,
+        let producer = loop {
+            match with_deadline::<_>(
+                profile.journal_handle(),
+                "opening a producer",
+                client.open_producer(&profile.name),
+            )
+            .await
+            {
+                Ok(producer) => break producer,
+                Err(error) => profile.recover(client, "opening a producer", error).await?,
             }
         };
         let (sent, pending) = mpsc::unbounded_channel();
-        let forget = (seat.plan.mix.forget > 0).then(|| (fork(&mut seat.random), seat.plan.mix.forget));
-        let writes: BoxFuture<'static, _> =
-            Box::pin(write_receipts(pending, seat.journal.clone(), seat.process.clone(), forget, me.streams_end));
-        let (room, receipts) = (Arc::new(Semaphore::new(depth)), runtime::spawn(writes));
-        Ok(Self { stream, id: seat.journal.next_stream(), number: 0, lost: false, room, sent, receipts })
+        let forget = (ctx.plan.mix.fire_and_forget > 0).then(|| (fork(&mut ctx.rng), ctx.plan.mix.fire_and_forget));
+        let writes: BoxFuture<'static, _> = Box::pin(record_outcomes(
+            pending,
+            ctx.journal.clone(),
+            ctx.process.clone(),
+            forget,
+            profile.producers_expire,
+        ));
+        let (permit, recorder) = (Arc::new(Semaphore::new(depth)), runtime::spawn(writes));
+        Ok(Self {
+            producer,
+            id: ctx.journal.next_producer(),
+            sequence: 0,
+            lost: false,
+            permits: permit,
+            sent,
+            recorder,
+        })
     }
 
-    async fn send(&mut self, seat: &mut ClientContext, me: &LocalServer) -> Result<(), String> {
-        let room = self.room.clone().acquire_owned().await.map_err(|error| error.to_string())?;
-        let to = recipient(seat);
+    async fn send(&mut self, ctx: &mut ClientContext, profile: &Profile) -> Result<(), String> {
+        let permit = self.permits.clone().acquire_owned().await.map_err(|error| error.to_string())?;
+        let to = recipient(ctx);
         let name = Name::new(&to).map_err(|error| error.to_string())?;
-        let bytes = size(seat);
-        let send = SendKey { sender: seat.process.client.clone(), stream: self.id, number: self.number + 1 };
-        let (body, digest) = send.body(bytes);
-        seat.journal.write(&seat.process, ScenarioName::Invoked { send: send.clone(), to, digest });
-        let message = match chance(&mut seat.random, seat.plan.mix.expiring) {
-            true => Message::new(body).expires_after(EXPIRES),
-            false => Message::new(body),
+        let bytes = size(ctx);
+        let send = SendKey { sender: ctx.process.client.clone(), producer: self.id, sequence: self.sequence + 1 };
+        let (payload, digest) = send.payload(bytes);
+        ctx.journal.write(&ctx.process, Observation::Invoked { send: send.clone(), to, digest });
+        let message = match chance(&mut ctx.rng, ctx.plan.mix.long_ttl) {
+            true => Message::new(payload).ttl(LONG_TTL),
+            false => Message::new(payload),
         };
-        match self.stream.send(&name, message).await {
-            Ok(pending) if pending.number().0 == send.number || me.streams_end => {
-                self.number += 1;
+        match self.producer.send(&name, message).await {
+            Ok(pending) if pending.sequence().0 == send.sequence || profile.producers_expire => {
+                self.sequence += 1;
                 // The recorder only stops early on an error, which `close` reports.
-                let _ = self.sent.send((send, pending, room));
+                let _ = self.sent.send((send, pending, permit));
                 Ok(())
             }
-            Ok(pending) => Err(format!("{send} was assigned the unexpected sequence {}", pending.number())),
-            Err(error) if me.expects(&error) => {
+            Ok(pending) => Err(format!("{send} was assigned the unexpected sequence {}", pending.sequence())),
+            Err(error) if profile.expects(&error) => {
                 // The message was not sent.
-                seat.journal.write(&seat.process, ScenarioName::Rejected { send, why: RejectReason::NotSent });
+                ctx.journal.write(&ctx.process, Observation::Rejected { send, reason: RejectReason::NotSent });
                 self.lost = true;
                 Ok(())
             }
@@ -176,72 +196,72 @@ impl Open {
     }
 
     /// Waits for all outcomes, then closes the producer.
-    async fn close(self, me: &LocalServer) -> Result<(), String> {
+    async fn close(self, profile: &Profile) -> Result<(), String> {
         drop(self.sent);
-        self.receipts.await.map_err(|error| error.to_string())??;
-        match self.stream.close().await {
+        self.recorder.await.map_err(|error| error.to_string())??;
+        match self.producer.close().await {
             // After a timeout the cluster closes the producer later.
             Ok(()) | Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => Ok(()),
-            Err(error) if me.expects(&error) => Ok(()),
+            Err(error) if profile.expects(&error) => Ok(()),
             Err(error) => Err(format!("closing a producer: {error}")),
         }
     }
 
     /// Drops the producer with sends in flight. Their outcomes must still arrive.
-    async fn forsake(self) -> Result<(), String> {
-        drop(self.stream);
+    async fn abandon(self) -> Result<(), String> {
+        drop(self.producer);
         drop(self.sent);
-        self.receipts.await.map_err(|error| error.to_string())?
+        self.recorder.await.map_err(|error| error.to_string())?
     }
 }
 
-fn recipient(seat: &mut ClientContext) -> String {
-    let clients = seat.plan.inbox_names();
-    if chance(&mut seat.random, seat.plan.mix.hot) {
+fn recipient(ctx: &mut ClientContext) -> String {
+    let clients = ctx.plan.inbox_names();
+    if chance(&mut ctx.rng, ctx.plan.mix.hotspot) {
         return clients[0].clone();
     }
-    match seat.random.random_range(0..100) {
-        0..3 => NOBODY.to_owned(),
-        _ => clients[seat.random.random_range(0..clients.len())].clone(),
+    match ctx.rng.random_range(0..100) {
+        0..3 => UNREGISTERED_NAME.to_owned(),
+        _ => clients[ctx.rng.random_range(0..clients.len())].clone(),
     }
 }
 
-fn size(seat: &mut ClientContext) -> usize {
-    let large = seat.plan.mix.large;
-    if large > 0 && seat.random.random_range(0..1000) < large {
-        return limits::PAYLOAD_BYTES_MAX - [0, 1, 1000][seat.random.random_range(0..3)];
+fn size(ctx: &mut ClientContext) -> usize {
+    let large = ctx.plan.mix.large_payloads;
+    if large > 0 && ctx.rng.random_range(0..1000) < large {
+        return limits::PAYLOAD_BYTES_MAX - [0, 1, 1000][ctx.rng.random_range(0..3)];
     }
-    seat.random.random_range(seat.plan.body.clone()) as usize
+    ctx.rng.random_range(ctx.plan.payload.clone()) as usize
 }
 
 /// Records the outcome of each send, in send order, and releases its permit.
-async fn write_receipts(
+async fn record_outcomes(
     mut pending: mpsc::UnboundedReceiver<Sent>,
     journal: Journal,
     process: Process,
     mut forget: Option<(SeededRng, u64)>,
     renumbered: bool,
 ) -> Result<(), String> {
-    while let Some((send, receipt, _room)) = pending.recv().await {
-        let mut receipt = receipt;
+    while let Some((send, publish_ack, _permit)) = pending.recv().await {
+        let mut publish_ack = publish_ack;
         if let Some((random, share)) = &mut forget
             && chance(random, *share)
         {
             // Stop waiting for the publish ack. Dropping the future does not cancel the send.
-            let interest = runtime::sleep(Duration::from_millis(random.random_range(0..INTEREST)));
-            match select(receipt, std::pin::pin!(interest)).await {
-                Either::Recovered((outcome, _)) => {
+            let deadline = runtime::sleep(Duration::from_millis(random.random_range(0..MAX_ABANDON_WAIT_MS)));
+            match select(publish_ack, std::pin::pin!(deadline)).await {
+                Either::Left((outcome, _)) => {
                     write_outcome(&journal, &process, send, outcome, renumbered)?;
                     continue;
                 }
                 Either::Right(((), dropped)) => {
                     drop(dropped);
-                    journal.write(&process, ScenarioName::Unknown { send });
+                    journal.write(&process, Observation::Unknown { send });
                     continue;
                 }
             }
         }
-        let outcome = (&mut receipt).await;
+        let outcome = (&mut publish_ack).await;
         write_outcome(&journal, &process, send, outcome, renumbered)?;
     }
     Ok(())
@@ -255,13 +275,13 @@ fn write_outcome(
     renumbered: bool,
 ) -> Result<(), String> {
     let what = match outcome {
-        Ok(receipt) if receipt.number.0 != send.number && !renumbered => {
-            return Err(format!("{send} got the publish ack for sequence {}", receipt.number));
+        Ok(publish_ack) if publish_ack.sequence.0 != send.sequence && !renumbered => {
+            return Err(format!("{send} got the publish ack for sequence {}", publish_ack.sequence));
         }
-        Ok(receipt) => ScenarioName::Accepted { send, position: receipt.position.0 },
-        Err(error) => match why(&error) {
-            Some(why) => ScenarioName::Rejected { send, why },
-            None => ScenarioName::Unknown { send },
+        Ok(publish_ack) => Observation::Accepted { send, offset: publish_ack.offset.0 },
+        Err(error) => match rejection_reason(&error) {
+            Some(why) => Observation::Rejected { send, reason: why },
+            None => Observation::Unknown { send },
         },
     };
     journal.write(process, what);
@@ -269,7 +289,7 @@ fn write_outcome(
 }
 
 /// Returns why a send was rejected, or `None` if its outcome is unknown.
-pub(super) fn why(error: &SendError) -> Option<RejectReason> {
+pub(super) fn rejection_reason(error: &SendError) -> Option<RejectReason> {
     Some(match error {
         // The library confirms only publish acks it has received, so the cluster must never forget an outcome that is
         // still awaited.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use restante_client::{
-    AbortReason, BadRecipients, Client, Error, Fate, InboxSettings, Message, Overflow, Producer, ReceiptError,
-    ReceiptFuture, SendError, TrackedSend,
+    AbortReason, Client, DeliveryOutcome, Error, InboxSettings, Message, Overflow, Producer, ReceiptError,
+    ReceiptFuture, Recipients, SendError, TrackedSend,
 };
 use restante_proto::client::SendFailure;
 use restante_proto::{ErrorCode, Name, Offset, SendRejection};
@@ -16,91 +16,95 @@ use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
 use restante_runtime::{BoxFuture, Instant};
 
-use super::client::{LocalServer, Rest, SERVICES, again, chance, in_time, sleep_in_faults};
-use crate::history::{Change, FanoutRejection, Recipients, ScenarioName, SendKey};
+use super::client::{IdleTracker, Profile, SERVICE_STAGES, backoff_or_fail, chance, sleep_in_faults, with_deadline};
+use crate::history::{ClientChange, FanoutRejection, Observation, Recipients as Target, SendKey};
 use crate::plan::Mix;
 use crate::scenario::{ClientContext, Stage};
 
 const TOPICS: [&str; 3] = ["news", "news.eu", "talk"];
 const FILTERS: [&str; 6] = ["news.*", "news.>", ">", "talk", "*.eu", "*"];
 /// Number of actions during the fault stage.
-const DEEDS: u32 = 40;
+const STEP_COUNT: u32 = 40;
 /// A delayed message arrives within this time after it is due, unless cluster time has stalled.
-const DUPLICATE_GRACE: Duration = Duration::from_millis(1500);
+const DELAY_SLACK: Duration = Duration::from_millis(1500);
 /// Number of attempts to scan the retained messages while they keep changing.
-const LOOKS_BACK: u32 = 5;
+const RETAINED_SCAN_ATTEMPTS: u32 = 5;
 /// A name that is never registered.
-const NOBODY: &str = "absent";
+const UNREGISTERED_NAME: &str = "absent";
 
 /// A retained message's offset, send key and digest.
-type MessageView = (u64, Option<SendKey>, u64);
+type RetainedMessage = (u64, Option<SendKey>, u64);
 
 pub(super) async fn run(
-    seat: ClientContext,
+    ctx: ClientContext,
     client: Client,
-    me: Arc<LocalServer>,
-    rest: Arc<Rest>,
+    profile: Arc<Profile>,
+    idle: Arc<IdleTracker>,
 ) -> Result<(), String> {
-    let stages = seat.stages.clone();
-    let mut sharer = Sharer { seat, client, me, open: None, receipts: Vec::new(), last_due: runtime::now() };
-    for channel in TOPICS {
-        sharer.create(channel).await?;
+    let stages = ctx.stages.clone();
+    let mut workload =
+        FanoutWorkload { ctx, client, profile, open: None, receipts: Vec::new(), last_due: runtime::now() };
+    for topic in TOPICS {
+        workload.create(topic).await?;
     }
     // Enable retention in two thirds of the plans, and drop-oldest overflow in some of those.
-    let (share, tenths) = (sharer.seat.plan.mix.share, sharer.seat.plan.mix.share / 10);
+    let (share, tenths) = (workload.ctx.plan.mix.fanout, workload.ctx.plan.mix.fanout / 10);
     if share % 3 < 2 {
-        let keeps = sharer.seat.random.random_range(1..300);
+        let retains = workload.ctx.rng.random_range(1..300);
         // Drop-oldest matters only with a small quota, so it is chosen more often there.
-        let often = if sharer.seat.plan.mix.inbox < Mix::default().inbox { 2 } else { 4 };
-        sharer
-            .change(Change::SetInbox { drops: share.is_multiple_of(3) && tenths.is_multiple_of(often), keeps })
+        let often = if workload.ctx.plan.mix.inbox_messages < Mix::default().inbox_messages { 2 } else { 4 };
+        workload
+            .change(ClientChange::SetInbox {
+                drop_oldest: share.is_multiple_of(3) && tenths.is_multiple_of(often),
+                retain: retains,
+            })
             .await?;
     }
-    for _ in 0..DEEDS {
+    for _ in 0..STEP_COUNT {
         // If idle producers expire, sometimes pause long enough that the next send needs a new one.
-        let rests = sharer.me.streams_end && sharer.seat.random.random_bool(0.1);
-        let longest = if rests { sharer.seat.plan.mix.idle * 2 } else { 300 };
-        let pause = Duration::from_millis(sharer.seat.random.random_range(0..longest));
+        let idles = workload.profile.producers_expire && workload.ctx.rng.random_bool(0.1);
+        let longest = if idles { workload.ctx.plan.mix.producer_idle_ms * 2 } else { 300 };
+        let pause = Duration::from_millis(workload.ctx.rng.random_range(0..longest));
         sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
-        match sharer.seat.random.random_range(0..10) {
-            0..3 => sharer.enlist().await?,
-            _ => sharer.post().await?,
+        match workload.ctx.rng.random_range(0..10) {
+            0..3 => workload.change_subscription().await?,
+            _ => workload.publish().await?,
         }
     }
-    let mut at_rest = Vec::new();
-    for (healing, service) in SERVICES {
-        rest.until(&stages, healing, service).await;
+    let mut idle_producers = Vec::new();
+    for (healing, service) in SERVICE_STAGES {
+        idle.wait_for_service(&stages, healing, service).await;
         if stages.current() == service {
             // A producer that sends nothing more must still get its delivery receipts.
-            if chance(&mut sharer.seat.random, 30) {
-                at_rest.extend(sharer.open.take());
+            if chance(&mut workload.ctx.rng, 30) {
+                idle_producers.extend(workload.open.take());
             }
-            sharer.post().await?;
+            workload.publish().await?;
         }
         if service == Stage::Service {
             // Keep the run going until all delayed messages are due.
-            runtime::sleep_until(sharer.last_due).await;
-            sharer.look_back().await?;
+            runtime::sleep_until(workload.last_due).await;
+            workload.check_retained().await?;
             // Every delivery receipt must arrive by now, either on its producer or in the sender's inbox.
-            for receipt in std::mem::take(&mut sharer.receipts) {
+            for receipt in std::mem::take(&mut workload.receipts) {
                 receipt.await.map_err(|error| error.to_string())?;
             }
         }
-        rest.at(service);
+        idle.mark_idle(service);
     }
-    if let Some((stream, _)) = sharer.open.take() {
-        drop(stream);
+    if let Some((producer, _)) = workload.open.take() {
+        drop(producer);
     }
     Ok(())
 }
 
-struct Sharer {
-    seat: ClientContext,
+struct FanoutWorkload {
+    ctx: ClientContext,
     client: Client,
-    me: Arc<LocalServer>,
+    profile: Arc<Profile>,
     /// The open producer, its journal id and its last sequence.
     open: Option<(Producer, (u64, u64))>,
     /// Tasks that record delivery receipts.
@@ -109,130 +113,136 @@ struct Sharer {
     last_due: Instant,
 }
 
-impl Sharer {
-    async fn create(&mut self, channel: &str) -> Result<(), String> {
-        let name = named(channel)?;
+impl FanoutWorkload {
+    async fn create(&mut self, topic: &str) -> Result<(), String> {
+        let name = named(topic)?;
         loop {
-            match self.client.create_channel(&name).await {
+            match self.client.create_topic(&name).await {
                 Ok(()) | Err(Error::Rejected(ErrorCode::TopicExists)) => {
-                    self.write(ScenarioName::TopicCreated { channel: channel.to_owned() });
+                    self.write(Observation::TopicCreated { topic: topic.to_owned() });
                     return Ok(());
                 }
-                Err(error) => again("creating a topic", error).await?,
+                Err(error) => backoff_or_fail("creating a topic", error).await?,
             }
         }
     }
 
     /// Adds or removes a random subscription.
-    async fn enlist(&mut self) -> Result<(), String> {
-        let random = &mut self.seat.random;
-        let channel = (*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned();
-        let pattern = (*FILTERS.choose(random).unwrap_or(&FILTERS[0])).to_owned();
+    async fn change_subscription(&mut self) -> Result<(), String> {
+        let random = &mut self.ctx.rng;
+        let topic = (*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned();
+        let filter = (*FILTERS.choose(random).unwrap_or(&FILTERS[0])).to_owned();
         let change = match random.random_range(0..10) {
-            0..4 => Change::Subscribe(channel.clone()),
-            4..6 => Change::Unsubscribe(channel.clone()),
-            6..8 => Change::SubscribeFilter(pattern.clone()),
-            _ => Change::UnsubscribeFilter(pattern.clone()),
+            0..4 => ClientChange::Subscribe(topic.clone()),
+            4..6 => ClientChange::Unsubscribe(topic.clone()),
+            6..8 => ClientChange::SubscribeFilter(filter.clone()),
+            _ => ClientChange::UnsubscribeFilter(filter.clone()),
         };
         self.change(change).await
     }
 
     /// Requests a client update and records it in the journal.
-    async fn change(&mut self, change: Change) -> Result<(), String> {
-        let question = self.seat.journal.next_question();
-        let name = self.me.name.to_string();
-        self.write(ScenarioName::Updating { name: name.clone(), question, change: change.clone() });
+    async fn change(&mut self, change: ClientChange) -> Result<(), String> {
+        let request = self.ctx.journal.next_request();
+        let name = self.profile.name.to_string();
+        self.write(Observation::Updating { name: name.clone(), request, change: change.clone() });
         let answer = match &change {
-            Change::Subscribe(channel) => self.client.join(&self.me.name, &named(channel)?).await,
-            Change::Unsubscribe(channel) => self.client.leave(&self.me.name, &named(channel)?).await,
-            Change::SetInbox { drops, keeps } => self.client.set_inbox(&self.me.name, settings(*drops, *keeps)).await,
-            Change::SubscribeFilter(pattern) => self.client.subscribe(&self.me.name, pattern).await,
-            Change::UnsubscribeFilter(pattern) => self.client.unsubscribe(&self.me.name, pattern).await,
+            ClientChange::Subscribe(topic) => self.client.subscribe(&self.profile.name, &named(topic)?).await,
+            ClientChange::Unsubscribe(topic) => self.client.unsubscribe(&self.profile.name, &named(topic)?).await,
+            ClientChange::SetInbox { drop_oldest: drops, retain: retains } => {
+                self.client.set_inbox(&self.profile.name, settings(*drops, *retains)).await
+            }
+            ClientChange::SubscribeFilter(filter) => self.client.subscribe_filter(&self.profile.name, filter).await,
+            ClientChange::UnsubscribeFilter(filter) => self.client.unsubscribe_filter(&self.profile.name, filter).await,
         };
         match answer {
-            Ok(()) => self.write(ScenarioName::Updated { name, question }),
+            Ok(()) => self.write(Observation::Updated { name, request }),
             // The outcome is unknown: the command may still be applied at any time.
             Err(Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. }) => {}
-            Err(error) if self.me.expects(&error) => {}
+            Err(error) if self.profile.expects(&error) => {}
             Err(error) => return Err(format!("{change:?}: {error}")),
         }
         Ok(())
     }
 
     /// Sends a message to several inboxes, optionally with a TTL, a delay or a delivery receipt.
-    async fn post(&mut self) -> Result<(), String> {
-        let (stream, (id, last)) = match self.open.take() {
+    async fn publish(&mut self) -> Result<(), String> {
+        let (producer, (id, last)) = match self.open.take() {
             Some(open) => open,
             None => loop {
-                match in_time::<_>(self.me.pen(), "opening a producer", self.client.open_stream(&self.me.name)).await {
-                    Ok(stream) => break (stream, (SendKey::FANOUT_BASE + self.seat.journal.next_stream(), 0)),
-                    Err(error) => self.me.recover(&self.client, "opening a producer", error).await?,
+                match with_deadline::<_>(
+                    self.profile.journal_handle(),
+                    "opening a producer",
+                    self.client.open_producer(&self.profile.name),
+                )
+                .await
+                {
+                    Ok(producer) => break (producer, (SendKey::FANOUT_BASE + self.ctx.journal.next_producer(), 0)),
+                    Err(error) => self.profile.recover(&self.client, "opening a producer", error).await?,
                 }
             },
         };
-        let (to, receipt) = (self.whom(), chance(&mut self.seat.random, 50));
-        let send = SendKey { sender: self.seat.process.client.clone(), stream: id, number: last + 1 };
-        let (body, digest) = send.body(self.seat.random.random_range(self.seat.plan.body.clone()) as usize);
+        let (to, receipt) = (self.draw_target(), chance(&mut self.ctx.rng, 50));
+        let send = SendKey { sender: self.ctx.process.client.clone(), producer: id, sequence: last + 1 };
+        let (payload, digest) = send.payload(self.ctx.rng.random_range(self.ctx.plan.payload.clone()) as usize);
         // In half of the plans, some messages have a short TTL.
-        let share = if self.seat.plan.mix.share.is_multiple_of(2) { 20 } else { 0 };
-        let expires = if chance(&mut self.seat.random, share) { self.seat.random.random_range(1..3000) } else { 0 };
+        let share = if self.ctx.plan.mix.fanout.is_multiple_of(2) { 20 } else { 0 };
+        let ttl_ms = if chance(&mut self.ctx.rng, share) { self.ctx.rng.random_range(1..3000) } else { 0 };
         // No delays while the cluster should become idle. A delay in the calm stage checks that timers fire without
         // other traffic.
-        let share = match self.seat.stages.current() {
-            _ if !self.seat.plan.mix.share.is_multiple_of(3) => 0,
+        let share = match self.ctx.stages.current() {
+            _ if !self.ctx.plan.mix.fanout.is_multiple_of(3) => 0,
             Stage::Faults => 25,
             Stage::Service => 50,
             _ => 0,
         };
-        let delay =
-            if share > 0 && chance(&mut self.seat.random, share) { self.seat.random.random_range(1..3000) } else { 0 };
-        let posted = ScenarioName::FanoutInvoked {
+        let delay = if share > 0 && chance(&mut self.ctx.rng, share) { self.ctx.rng.random_range(1..3000) } else { 0 };
+        let posted = Observation::FanoutInvoked {
             send: send.clone(),
             to: to.clone(),
             digest,
             receipt,
-            expires,
+            ttl_ms,
             delayed: delay > 0,
         };
         self.write(posted);
         let recipients = recipients(&to)?;
-        let message = match expires {
-            0 => Message::new(body),
-            expires => Message::new(body).expires_after(Duration::from_millis(expires)),
+        let message = match ttl_ms {
+            0 => Message::new(payload),
+            ttl_ms => Message::new(payload).ttl(Duration::from_millis(ttl_ms)),
         };
-        let message = if delay > 0 { message.deliver_after(Duration::from_millis(delay)) } else { message };
-        let handed_in = match receipt {
-            true => stream.post_with_receipt(recipients, message).await.map(|sent| {
-                let TrackedSend { accepted, delivered } = sent;
+        let message = if delay > 0 { message.delay(Duration::from_millis(delay)) } else { message };
+        let submitted = match receipt {
+            true => producer.publish_with_receipt(recipients, message).await.map(|sent| {
+                let TrackedSend { ack: accepted, receipt: delivered } = sent;
                 (accepted, Some(delivered))
             }),
-            false => stream.post(recipients, message).await.map(|accepted| (accepted, None)),
+            false => producer.publish(recipients, message).await.map(|accepted| (accepted, None)),
         };
-        let (accepted, delivered) = match handed_in {
-            Ok(handed_in) => handed_in,
-            Err(error) if self.me.expects(&error) => {
+        let (accepted, delivered) = match submitted {
+            Ok(submitted) => submitted,
+            Err(error) if self.profile.expects(&error) => {
                 // The message was not sent. The next send opens a new producer.
-                self.write(ScenarioName::FanoutRejected { send, why: FanoutRejection::NotSent });
+                self.write(Observation::FanoutRejected { send, reason: FanoutRejection::NotSent });
                 return Ok(());
             }
             Err(error) => return Err(format!("sending {send}: {error}")),
         };
         // Sequences restart when the library reopens an expired producer.
-        if accepted.number().0 != send.number && !self.me.streams_end {
-            return Err(format!("{send} was assigned the unexpected sequence {}", accepted.number()));
+        if accepted.sequence().0 != send.sequence && !self.profile.producers_expire {
+            return Err(format!("{send} was assigned the unexpected sequence {}", accepted.sequence()));
         }
         let mut lost = false;
         match accepted.await {
             Ok(receipt) => {
                 match receipt.scheduled {
                     Some(due) => {
-                        self.last_due =
-                            self.last_due.max(runtime::now() + Duration::from_millis(delay) + DUPLICATE_GRACE);
-                        self.write(ScenarioName::Scheduled { send: send.clone(), due: due.0, after: delay });
+                        self.last_due = self.last_due.max(runtime::now() + Duration::from_millis(delay) + DELAY_SLACK);
+                        self.write(Observation::Scheduled { send: send.clone(), due: due.0, after: delay });
                     }
                     None => {
-                        let (inboxes, full) = (receipt.inboxes, receipt.full);
-                        self.write(ScenarioName::FanoutAccepted { send: send.clone(), inboxes, full });
+                        let (inboxes, full) = (receipt.inboxes, receipt.skipped_full);
+                        self.write(Observation::FanoutAccepted { send: send.clone(), inboxes, full });
                     }
                 }
                 if let Some(delivered) = delivered {
@@ -243,41 +253,41 @@ impl Sharer {
             // is still awaited.
             Err(error @ SendError::Unknown(AbortReason::Forgotten)) => {
                 let why = FanoutRejection::Other(error.to_string());
-                self.write(ScenarioName::FanoutRejected { send, why });
+                self.write(Observation::FanoutRejected { send, reason: why });
             }
             Err(SendError::Unknown(_)) => {
                 lost = true;
-                self.write(ScenarioName::FanoutUnknown { send });
+                self.write(Observation::FanoutUnknown { send });
             }
-            Err(SendError::Rejected(refusal)) => {
-                let why = without(&to, refusal);
-                self.write(ScenarioName::FanoutRejected { send, why });
+            Err(SendError::Rejected(error_code)) => {
+                let why = rejection_reason(&to, error_code);
+                self.write(Observation::FanoutRejected { send, reason: why });
             }
             Err(SendError::NotSent(_) | SendError::Failed(SendFailure::ProducerClosed)) => {
                 lost = true;
-                self.write(ScenarioName::FanoutRejected { send, why: FanoutRejection::NotSent });
+                self.write(Observation::FanoutRejected { send, reason: FanoutRejection::NotSent });
             }
             Err(error @ SendError::Failed(_)) => {
                 let why = FanoutRejection::Other(error.to_string());
-                self.write(ScenarioName::FanoutRejected { send, why });
+                self.write(Observation::FanoutRejected { send, reason: why });
             }
         }
-        if !lost && !chance(&mut self.seat.random, 5) {
-            self.open = Some((stream, (id, last + 1)));
+        if !lost && !chance(&mut self.ctx.rng, 5) {
+            self.open = Some((producer, (id, last + 1)));
         }
         Ok(())
     }
 
     /// Records the inbox's retained messages and checks that the scan returns as many as the inbox reports.
-    async fn look_back(&mut self) -> Result<(), String> {
-        let Some(registration) = self.me.registration() else { return Ok(()) };
-        for _ in 0..LOOKS_BACK {
-            let Some((before, messages, after)) = self.look_through().await? else { return Ok(()) };
+    async fn check_retained(&mut self) -> Result<(), String> {
+        let Some(registration) = self.profile.registration() else { return Ok(()) };
+        for _ in 0..RETAINED_SCAN_ATTEMPTS {
+            let Some((before, messages, after)) = self.scan_retained().await? else { return Ok(()) };
             let shown = messages.len() as u64;
             // A client that re-registers cannot tell which registration the scan saw.
-            if !self.me.renews {
-                let (inbox, registration) = (self.me.name.to_string(), registration.id.0);
-                self.write(ScenarioName::RetainedListed { inbox, registration, messages });
+            if !self.profile.reregisters {
+                let (inbox, registration) = (self.profile.name.to_string(), registration.id.0);
+                self.write(Observation::RetainedListed { inbox, registration, messages });
             }
             // At the retention limit, a newly acked message evicts an old one without changing the count, so a short
             // scan is retried.
@@ -285,30 +295,30 @@ impl Sharer {
                 return Ok(());
             }
         }
-        Err(format!("the inbox of {} returns fewer retained messages than it reports", self.me.name))
+        Err(format!("the inbox of {} returns fewer retained messages than it reports", self.profile.name))
     }
 
     /// Returns the retained count, the scanned messages and the count after the scan, or `None` if the registration
     /// ended.
-    async fn look_through(&self) -> Result<Option<(u64, Vec<MessageView>, u64)>, String> {
-        let (client, name) = (&self.client, &self.me.name);
-        let Some((_, before)) = self.insist(|| client.inbox_settings(name)).await? else { return Ok(None) };
+    async fn scan_retained(&self) -> Result<Option<(u64, Vec<RetainedMessage>, u64)>, String> {
+        let (client, name) = (&self.client, &self.profile.name);
+        let Some((_, before)) = self.with_retry(|| client.inbox_settings(name)).await? else { return Ok(None) };
         let mut messages = Vec::new();
         let mut next = Some(Offset(1));
         while let Some(from) = next {
-            let Some(page) = self.insist(|| client.history(name, from, 50)).await? else { return Ok(None) };
+            let Some(page) = self.with_retry(|| client.retained(name, from, 50)).await? else { return Ok(None) };
             next = page.next;
             messages.extend(page.messages.iter().map(|message| {
-                let (send, digest) = SendKey::of_body(&message.body);
-                (message.position.0, send, digest)
+                let (send, digest) = SendKey::from_payload(&message.payload);
+                (message.offset.0, send, digest)
             }));
         }
-        let after = self.insist(|| client.inbox_settings(name)).await?;
+        let after = self.with_retry(|| client.inbox_settings(name)).await?;
         Ok(after.map(|(_, after)| (before, messages, after)))
     }
 
     /// Retries until the call succeeds. Returns `None` if the registration ended.
-    async fn insist<T, F>(&self, ask: impl Fn() -> F) -> Result<Option<T>, String>
+    async fn with_retry<T, F>(&self, ask: impl Fn() -> F) -> Result<Option<T>, String>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -316,19 +326,19 @@ impl Sharer {
             match ask().await {
                 Ok(answer) => return Ok(Some(answer)),
                 // A retry would describe a different registration, or none.
-                Err(error) if self.me.expects(&error) => return Ok(None),
-                Err(error) => again("reading retained messages", error).await?,
+                Err(error) if self.profile.expects(&error) => return Ok(None),
+                Err(error) => backoff_or_fail("reading retained messages", error).await?,
             }
         }
     }
 
     fn wait_for(&mut self, send: SendKey, delivered: ReceiptFuture) {
-        let (journal, process) = (self.seat.journal.clone(), self.seat.process.clone());
+        let (journal, process) = (self.ctx.journal.clone(), self.ctx.process.clone());
         let waits: BoxFuture<'static, ()> = Box::pin(async move {
             match delivered.await {
-                Ok(fate) => {
-                    let (acknowledged, ended) = told(fate);
-                    journal.write(&process, ScenarioName::ReceiptReceived { send, acknowledged, ended });
+                Ok(outcome) => {
+                    let (acked, ended) = outcome_counts(outcome);
+                    journal.write(&process, Observation::ReceiptReceived { send, acked, ended });
                 }
                 Err(ReceiptError::ProducerClosed | ReceiptError::Ended(_) | ReceiptError::NotAccepted(_)) => {}
             }
@@ -336,28 +346,28 @@ impl Sharer {
         self.receipts.push(runtime::spawn(waits));
     }
 
-    fn whom(&mut self) -> Recipients {
-        let clients = self.seat.plan.client_names();
-        let random = &mut self.seat.random;
+    fn draw_target(&mut self) -> Target {
+        let clients = self.ctx.plan.client_names();
+        let random = &mut self.ctx.rng;
         match random.random_range(0..10) {
             0..4 => {
                 let some = |n: usize| match n {
-                    0 => NOBODY.to_owned(),
+                    0 => UNREGISTERED_NAME.to_owned(),
                     n => clients[n % clients.len()].clone(),
                 };
                 let first = 1 + random.random_range(0..clients.len());
                 let second = if random.random_bool(0.1) { 0 } else { first + random.random_range(0..2usize) };
-                Recipients::Clients(vec![some(first), some(second)])
+                Target::Clients(vec![some(first), some(second)])
             }
             // Reply inboxes and the read-your-writes inbox do not ack broadcasts, so the delivery receipt would never
             // arrive.
-            4 if self.seat.plan.mix.request + self.seat.plan.mix.locker == 0 => Recipients::Broadcast,
-            _ => Recipients::Topic((*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned()),
+            4 if self.ctx.plan.mix.request_reply + self.ctx.plan.mix.read_your_writes == 0 => Target::Broadcast,
+            _ => Target::Topic((*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned()),
         }
     }
 
-    fn write(&self, what: ScenarioName) {
-        self.seat.journal.write(&self.seat.process, what);
+    fn write(&self, what: Observation) {
+        self.ctx.journal.write(&self.ctx.process, what);
     }
 }
 
@@ -365,39 +375,37 @@ fn named(text: &str) -> Result<Name, String> {
     Name::new(text).map_err(|error| error.to_string())
 }
 
-fn recipients(to: &Recipients) -> Result<BadRecipients, String> {
+fn recipients(to: &Target) -> Result<Recipients, String> {
     Ok(match to {
-        Recipients::Clients(names) => {
-            BadRecipients::Clients(names.iter().map(|name| named(name)).collect::<Result<_, _>>()?)
-        }
-        Recipients::Topic(channel) => BadRecipients::Topic(named(channel)?),
-        Recipients::Broadcast => BadRecipients::Broadcast,
+        Target::Clients(names) => Recipients::Clients(names.iter().map(|name| named(name)).collect::<Result<_, _>>()?),
+        Target::Topic(topic) => Recipients::Topic(named(topic)?),
+        Target::Broadcast => Recipients::Broadcast,
     })
 }
 
-fn settings(drops: bool, keeps: u32) -> InboxSettings {
+fn settings(drops: bool, retains: u32) -> InboxSettings {
     let overflow = if drops { Overflow::DropOldest } else { Overflow::Reject };
-    InboxSettings { overflow, keep_messages: keeps, keep_ms: 0 }
+    InboxSettings { overflow, retain_messages: retains, retain_ms: 0 }
 }
 
 /// Returns the number of acked and of discarded copies. An outcome that claims full delivery counts as all acked, so
 /// the checker also tests `is_delivered`.
-pub(super) fn told(fate: Fate) -> (u32, u32) {
-    let never = fate.ended + fate.expired + fate.dropped;
-    if fate.is_delivered() { (fate.acknowledged + never, 0) } else { (fate.acknowledged, never) }
+pub(super) fn outcome_counts(outcome: DeliveryOutcome) -> (u32, u32) {
+    let never = outcome.ended + outcome.expired + outcome.dropped;
+    if outcome.is_delivered() { (outcome.acked + never, 0) } else { (outcome.acked, never) }
 }
 
-fn without(to: &Recipients, refusal: SendRejection) -> FanoutRejection {
-    match (refusal, to) {
-        (SendRejection::BadRecipients(unreached), Recipients::Clients(names)) => {
+fn rejection_reason(to: &Target, error_code: SendRejection) -> FanoutRejection {
+    match (error_code, to) {
+        (SendRejection::Recipients(unreached), Target::Clients(names)) => {
             let named = |bits: u64| {
-                let named = names.iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1);
+                let named = names.iter().enumerate().filter(|(index, _)| bits >> index & 1 == 1);
                 named.map(|(_, name)| name.clone()).collect()
             };
             FanoutRejection::BadRecipients { unknown: named(unreached.unknown), full: named(unreached.full) }
         }
         (SendRejection::NoSuchTopic, _) => FanoutRejection::NoSuchTopic,
-        (SendRejection::ReceiptInboxFull, _) => FanoutRejection::ReceiptInboxFull,
+        (SendRejection::NoCapacityForReceipt, _) => FanoutRejection::ReceiptInboxFull,
         (other, _) => FanoutRejection::Other(other.to_string()),
     }
 }

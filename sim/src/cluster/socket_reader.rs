@@ -8,234 +8,234 @@ use futures::future::{Either, select};
 use rand::RngExt;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant};
-use serde_json::{EffectiveValue, json};
+use serde_json::{Value, json};
 
 use super::address;
-use super::client::{LocalServer, branch, until_leaving};
-use super::http::{RESTART_DELAY, Sender, TIMEOUT, nonce};
-use super::http_reader::{Recovered, delivered, left};
-use super::web_socket::{LeaderContact, WebSocket};
-use crate::history::{RejectReason, ScenarioName, SendKey};
+use super::client::{Profile, fork_context, until_leaving};
+use super::http::{HttpSender, REQUEST_TIMEOUT, RETRY_INTERVAL, next_request_id};
+use super::http_reader::{Exit, delivered, exit_for};
+use super::web_socket::{Incoming, WebSocket};
+use crate::history::{Observation, RejectReason, SendKey};
 use crate::scenario::{ClientContext, Stage};
 
 /// A ping is sent after this much silence.
-const STATUS_INTERVAL: Duration = Duration::from_millis(300);
+const PING_INTERVAL: Duration = Duration::from_millis(300);
 /// The connection is considered dead after this many unanswered pings. The limit is higher while a request is pending,
 /// because the server does not read the socket meanwhile.
-const MISSED_PINGS_MAX: u32 = 5;
-const PULSES_OF_AN_ANSWER: u32 = 20;
+const MAX_MISSED_PINGS: u32 = 5;
+const MAX_MISSED_PINGS_WHILE_WAITING: u32 = 20;
 /// Number of invalid sends at the start of a connection, in plans with an idle period.
-const CHATTER: u32 = 600;
+const INVALID_SEND_COUNT: u32 = 600;
 
 /// One attachment over a WebSocket.
-pub(super) struct SocketReader {
-    sender: Sender,
-    me: Arc<LocalServer>,
+pub(super) struct SocketConsumer {
+    sender: HttpSender,
+    profile: Arc<Profile>,
     socket: WebSocket,
     session: u64,
     /// The last offset received. `acked` is the last offset for which an ack was sent.
-    taken: u64,
-    acknowledged: u64,
+    last_offset: u64,
+    acked: u64,
     /// Whether an ack awaits its response.
-    is_asking: bool,
+    ack_in_flight: bool,
     /// Sends that await their outcome, by id.
     sent: BTreeMap<u64, SendKey>,
     /// Probability of acking when there are new deliveries.
-    all: f64,
+    ack_probability: f64,
 }
 
-impl SocketReader {
+impl SocketConsumer {
     /// Attaches as the inbox's consumer. Returns `None` if the run ends first.
-    pub async fn attach(seat: &mut ClientContext, me: &Arc<LocalServer>) -> Result<Option<Self>, String> {
-        let window = [2u32, 8, 64, 1024][seat.random.random_range(0..4)];
-        let all = seat.random.random_range(0.2..1.0);
-        let mut sender = Sender::new(branch(seat), me.clone());
-        while !seat.stages.have_reached(Stage::Stop) {
-            let Some((server, connection, _)) = sender.browser.connect().await else {
-                runtime::sleep(RESTART_DELAY).await;
+    pub async fn attach(ctx: &mut ClientContext, profile: &Arc<Profile>) -> Result<Option<Self>, String> {
+        let prefetch = [2u32, 8, 64, 1024][ctx.rng.random_range(0..4)];
+        let all = ctx.rng.random_range(0.2..1.0);
+        let mut sender = HttpSender::new(fork_context(ctx), profile.clone());
+        while !ctx.stages.have_reached(Stage::Stop) {
+            let Some((server, connection, _)) = sender.http.connect().await else {
+                runtime::sleep(RETRY_INTERVAL).await;
                 continue;
             };
-            let (session, inbox) = (seat.journal.next_session(), me.name.to_string());
-            sender.browser.write(ScenarioName::Attaching { session, inbox: inbox.clone(), window });
-            let target = format!("/v1/clients/{inbox}/inbox/socket?attach=true&prefetch={window}");
+            let (session, inbox) = (ctx.journal.next_session(), profile.name.to_string());
+            sender.http.write(Observation::Attaching { session, inbox: inbox.clone(), prefetch });
+            let target = format!("/v1/clients/{inbox}/inbox/socket?attach=true&prefetch={prefetch}");
             let opening = async {
                 let mut socket = match WebSocket::open(connection, &address(&server), &target).await? {
                     Ok(socket) => socket,
                     Err(status) => return Ok(Err(status)),
                 };
-                let first = socket.hear().await?;
+                let first = socket.receive().await?;
                 Ok::<_, std::io::Error>(Ok((socket, first)))
             };
-            match runtime::timeout(TIMEOUT * 2, opening).await {
-                Ok(Ok(Ok((socket, LeaderContact::FrameSummary(first))))) if first["type"] == "inbox" => {
+            match runtime::timeout(REQUEST_TIMEOUT * 2, opening).await {
+                Ok(Ok(Ok((socket, Incoming::Text(first))))) if first["type"] == "inbox" => {
                     let registration = first["registration"]
                         .as_u64()
                         .ok_or(format!("the inbox frame has no registration: {first}"))?;
-                    sender.browser.write(ScenarioName::Attached { session, inbox, registration });
-                    let acknowledged = first["acked"].as_u64().unwrap_or(0);
+                    sender.http.write(Observation::Attached { session, inbox, registration });
+                    let acked = first["acked"].as_u64().unwrap_or(0);
                     return Ok(Some(Self {
                         sender,
-                        me: me.clone(),
+                        profile: profile.clone(),
                         socket,
                         session,
-                        taken: acknowledged,
-                        acknowledged,
-                        is_asking: false,
+                        last_offset: acked,
+                        acked,
+                        ack_in_flight: false,
                         sent: BTreeMap::new(),
-                        all,
+                        ack_probability: all,
                     }));
                 }
-                Ok(Ok(Ok((_, LeaderContact::FrameSummary(first))))) => {
+                Ok(Ok(Ok((_, Incoming::Text(first))))) => {
                     return Err(format!("unexpected first WebSocket frame: {first}"));
                 }
-                Ok(Ok(Err(404))) if me.renews => {}
+                Ok(Ok(Err(404))) if profile.reregisters => {}
                 // A concurrent attach, a temporary error or a lost connection: retry.
                 Ok(Ok(Err(409 | 429 | 503 | 504) | Ok(_)) | Err(_)) | Err(_) => {}
                 Ok(Ok(Err(status))) => return Err(format!("the WebSocket upgrade returned {status}")),
             }
-            sender.browser.write(ScenarioName::Ended { session, inbox });
-            runtime::sleep(RESTART_DELAY).await;
+            sender.http.write(Observation::Ended { session, inbox });
+            runtime::sleep(RETRY_INTERVAL).await;
         }
         Ok(None)
     }
 
     /// Consumes until it is replaced, the connection is lost, `leaves` is reached or the run ends.
-    pub async fn read(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Recovered, String> {
-        if self.sender.browser.seat.plan.mix.lull > 0 {
-            self.chatter()?;
+    pub async fn read(mut self, leaves: Option<Instant>, replaced: bool) -> Result<Exit, String> {
+        if self.sender.http.ctx.plan.mix.idle_period_ms > 0 {
+            self.send_invalid()?;
         }
-        let left = self.listen(leaves, replaced).await;
+        let exit = self.listen(leaves, replaced).await;
         self.forget_sends();
-        self.write(ScenarioName::Ended { session: self.session, inbox: self.me.name.to_string() });
-        left
+        self.write(Observation::Ended { session: self.session, inbox: self.profile.name.to_string() });
+        exit
     }
 
-    async fn listen(&mut self, leaves: Option<Instant>, replaced: bool) -> Result<Recovered, String> {
-        let stages = self.sender.browser.seat.stages.clone();
+    async fn listen(&mut self, leaves: Option<Instant>, replaced: bool) -> Result<Exit, String> {
+        let stages = self.sender.http.ctx.stages.clone();
         let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
-        let mut silent = 0;
+        let mut missed_pings = 0;
         loop {
-            let hearing = Box::pin(runtime::timeout(STATUS_INTERVAL, self.socket.hear()));
+            let hearing = Box::pin(runtime::timeout(PING_INTERVAL, self.socket.receive()));
             let heard = match select(leaving.as_mut(), hearing).await {
-                Either::Recovered(_) => return Ok(Recovered::Done),
+                Either::Left(_) => return Ok(Exit::Done),
                 Either::Right((heard, _)) => heard,
             };
             match heard {
                 // Ignore the error responses to `send_invalid`.
-                Ok(Ok(LeaderContact::FrameSummary(said))) if said["id"] == 0 => {
-                    silent = 0;
+                Ok(Ok(Incoming::Text(frame))) if frame["id"] == 0 => {
+                    missed_pings = 0;
                     continue;
                 }
-                Ok(Ok(LeaderContact::FrameSummary(said))) => {
-                    if let Some(left) = self.take(&said, replaced)? {
-                        return Ok(left);
+                Ok(Ok(Incoming::Text(frame))) => {
+                    if let Some(exit) = self.take(&frame, replaced)? {
+                        return Ok(exit);
                     }
                 }
-                Ok(Ok(LeaderContact::Pulse)) => {}
-                Ok(Ok(LeaderContact::Closed) | Err(_)) => {
+                Ok(Ok(Incoming::Heartbeat)) => {}
+                Ok(Ok(Incoming::Closed) | Err(_)) => {
                     runtime::observe(|| Event { kind: "let_go", who: None, detail: "WebSocket".to_owned() });
-                    return Ok(if replaced { Recovered::Done } else { Recovered::Continue });
+                    return Ok(if replaced { Exit::Done } else { Exit::Reattach });
                 }
                 Err(_) => {
-                    let waits = self.is_asking || !self.sent.is_empty();
+                    let waits = self.ack_in_flight || !self.sent.is_empty();
                     // Use `>=`: the limit drops when a pending request finishes, so the count may already exceed it.
-                    if silent >= if waits { PULSES_OF_AN_ANSWER } else { MISSED_PINGS_MAX } {
-                        return Ok(if replaced { Recovered::Done } else { Recovered::Continue });
+                    if missed_pings >= if waits { MAX_MISSED_PINGS_WHILE_WAITING } else { MAX_MISSED_PINGS } {
+                        return Ok(if replaced { Exit::Done } else { Exit::Reattach });
                     }
                     self.socket.ping()?;
-                    silent += 1;
+                    missed_pings += 1;
                     self.act()?;
                     continue;
                 }
             }
-            silent = 0;
+            missed_pings = 0;
             self.act()?;
         }
     }
 
     /// Sends many invalid messages that never reach the log. Any per-message leak in the server then accumulates for
     /// the life of the connection.
-    fn chatter(&self) -> Result<(), String> {
-        let nothing = json!({ "type": "send", "id": 0, "to": "", "payload": "x".repeat(100) });
-        (0..CHATTER).try_for_each(|_| self.socket.say(&nothing))
+    fn send_invalid(&self) -> Result<(), String> {
+        let invalid = json!({ "type": "send", "id": 0, "to": "", "payload": "x".repeat(100) });
+        (0..INVALID_SEND_COUNT).try_for_each(|_| self.socket.send_json(&invalid))
     }
 
     /// Handles a frame from the server. Returns an [`Exit`] if the attachment has ended.
-    fn take(&mut self, said: &EffectiveValue, replaced: bool) -> Result<Option<Recovered>, String> {
-        match said["type"].as_str().unwrap_or_default() {
+    fn take(&mut self, frame: &Value, replaced: bool) -> Result<Option<Exit>, String> {
+        match frame["type"].as_str().unwrap_or_default() {
             "inbox" => {}
             "message" => {
-                let (position, delivered) = delivered(self.session, self.me.name.to_string(), said)?;
-                self.taken = position;
+                let (offset, delivered) = delivered(self.session, self.profile.name.to_string(), frame)?;
+                self.last_offset = offset;
                 self.write(delivered);
             }
             "acked" => {
-                self.is_asking = false;
-                let inbox = self.me.name.to_string();
-                self.write(ScenarioName::Confirmed { session: self.session, inbox, to: self.acknowledged });
+                self.ack_in_flight = false;
+                let inbox = self.profile.name.to_string();
+                self.write(Observation::Confirmed { session: self.session, inbox, to: self.acked });
             }
             "sent" => {
-                let position = said["offset"].as_u64().unwrap_or(0);
-                let send = said["id"].as_u64().and_then(|id| self.sent.remove(&id));
+                let offset = frame["offset"].as_u64().unwrap_or(0);
+                let send = frame["id"].as_u64().and_then(|id| self.sent.remove(&id));
                 if let Some(send) = send {
-                    self.write(ScenarioName::Accepted { send, position });
+                    self.write(Observation::Accepted { send, offset });
                 }
             }
-            "problem" => return self.trouble(said, replaced),
-            _ => return Err(format!("unexpected WebSocket frame: {said}")),
+            "problem" => return self.handle_problem(frame, replaced),
+            _ => return Err(format!("unexpected WebSocket frame: {frame}")),
         }
         Ok(None)
     }
 
-    fn trouble(&mut self, said: &EffectiveValue, replaced: bool) -> Result<Option<Recovered>, String> {
-        let (problem, id) = (&said["problem"], &said["id"]);
+    fn handle_problem(&mut self, frame: &Value, replaced: bool) -> Result<Option<Exit>, String> {
+        let (problem, id) = (&frame["problem"], &frame["id"]);
         let (code, outcome) = (problem["code"].as_str().unwrap_or_default(), problem["outcome"].as_str());
         if let Some(id) = id.as_u64() {
             // Sends that were pending when the faults ended are already recorded as unknown.
             let Some(send) = self.sent.remove(&id) else { return Ok(None) };
             let why = match (code, outcome) {
                 (_, Some("unknown")) => {
-                    self.write(ScenarioName::Unknown { send });
+                    self.write(Observation::Unknown { send });
                     return Ok(None);
                 }
                 ("no_such_client", _) => RejectReason::NoSuchClient,
                 ("inbox_full", _) => RejectReason::InboxFull,
-                ("not_registered", _) if self.me.renews => RejectReason::NotSent,
+                ("not_registered", _) if self.profile.reregisters => RejectReason::NotSent,
                 (_, Some("nothing_done")) if matches!(problem["status"].as_u64(), Some(429 | 503)) => {
                     RejectReason::NotSent
                 }
-                _ => RejectReason::Other(said.to_string()),
+                _ => RejectReason::Other(frame.to_string()),
             };
-            self.write(ScenarioName::Rejected { send, why });
+            self.write(Observation::Rejected { send, reason: why });
             return Ok(None);
         }
         let status = problem["status"].as_u64().unwrap_or(0);
-        match left(&self.me, replaced, status, problem) {
-            Some(left) => Ok(Some(left)),
+        match exit_for(&self.profile, replaced, status, problem) {
+            Some(exit) => Ok(Some(exit)),
             // A temporary error: the ack is sent again.
             None if matches!(status, 429 | 503 | 504) => {
-                self.is_asking = false;
-                self.acknowledged = 0;
+                self.ack_in_flight = false;
+                self.acked = 0;
                 Ok(None)
             }
-            None => Err(format!("attachment {} got the unexpected frame {said}", self.session)),
+            None => Err(format!("attachment {} got the unexpected frame {frame}", self.session)),
         }
     }
 
     /// Sends acks, and also messages while the faults last.
     fn act(&mut self) -> Result<(), String> {
-        let calm = self.sender.browser.seat.stages.have_reached(Stage::Core);
+        let calm = self.sender.http.ctx.stages.have_reached(Stage::Core);
         if calm {
             self.forget_sends();
         }
-        let is_new = !self.is_asking && self.taken > self.acknowledged;
-        if is_new && (calm || self.sender.browser.seat.random.random_bool(self.all)) {
-            let (session, inbox, to) = (self.session, self.me.name.to_string(), self.taken);
-            self.write(ScenarioName::Acked { session, inbox, from: 1, to });
-            self.socket.say(&json!({ "type": "ack", "up_to": to }))?;
-            (self.acknowledged, self.is_asking) = (to, true);
+        let is_new = !self.ack_in_flight && self.last_offset > self.acked;
+        if is_new && (calm || self.sender.http.ctx.rng.random_bool(self.ack_probability)) {
+            let (session, inbox, to) = (self.session, self.profile.name.to_string(), self.last_offset);
+            self.write(Observation::Acked { session, inbox, from: 1, to });
+            self.socket.send_json(&json!({ "type": "ack", "up_to": to }))?;
+            (self.acked, self.ack_in_flight) = (to, true);
         }
-        if !calm && self.sender.browser.seat.random.random_bool(0.1) {
+        if !calm && self.sender.http.ctx.rng.random_bool(0.1) {
             self.send()?;
         }
         Ok(())
@@ -243,27 +243,27 @@ impl SocketReader {
 
     /// Sends a message once, without retrying.
     fn send(&mut self) -> Result<(), String> {
-        let send = self.sender.unnumbered();
+        let send = self.sender.next_unsequenced();
         let (to, text, digest) = self.sender.message(&send);
-        self.write(ScenarioName::Invoked { send: send.clone(), to: to.clone(), digest });
-        let id = send.stream;
-        let mut said = json!({ "type": "send", "id": id, "to": to, "payload": text });
+        self.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
+        let id = send.producer;
+        let mut frame = json!({ "type": "send", "id": id, "to": to, "payload": text });
         // An idempotency key is scoped to one registration, so clients that re-register use none.
-        if !self.me.renews && self.sender.browser.seat.random.random_bool(0.5) {
-            said["key"] = nonce(&self.sender.browser.seat).into();
+        if !self.profile.reregisters && self.sender.http.ctx.rng.random_bool(0.5) {
+            frame["key"] = next_request_id(&self.sender.http.ctx).into();
         }
         self.sent.insert(id, send);
-        self.socket.say(&said)
+        self.socket.send_json(&frame)
     }
 
     /// Records all pending sends as unknown.
     fn forget_sends(&mut self) {
         for (_, send) in std::mem::take(&mut self.sent) {
-            self.write(ScenarioName::Unknown { send });
+            self.write(Observation::Unknown { send });
         }
     }
 
-    fn write(&self, what: ScenarioName) {
-        self.sender.browser.write(what);
+    fn write(&self, what: Observation) {
+        self.sender.http.write(what);
     }
 }

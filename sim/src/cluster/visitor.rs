@@ -12,84 +12,85 @@ use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Event};
 
 use super::address;
-use super::client::{LocalServer, Rest, SERVICES, branch};
-use super::http::{TIMEOUT, get, get_json};
-use super::locker::broken;
+use super::client::{IdleTracker, Profile, SERVICE_STAGES, fork_context};
+use super::http::{REQUEST_TIMEOUT, get, get_json};
+use super::locker::report_violation;
 use crate::oracle::Guarantee;
 use crate::scenario::{ClientContext, Stage};
 
 /// Attempts per server. The first request may be lost in a leader change.
-const MAX_ATTEMPTS: u32 = 2;
+const ATTEMPTS: u32 = 2;
 /// Delay between rounds of readiness checks.
-const MEAN_COPY_INTERVAL: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Readiness can change between two requests, so a contradiction counts only after this many identical samples.
-const QUESTIONS: u32 = 4;
-const RESTART_DELAY: Duration = Duration::from_millis(50);
+const SAMPLE_COUNT: u32 = 4;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(mut seat: ClientContext, me: Arc<LocalServer>, rest: Arc<Rest>) -> Result<(), String> {
-    if seat.plan.mix.locker > 0 {
-        drop(select(Box::pin(make_rounds(&seat)), Box::pin(seat.stages.reached(Stage::Core))).await);
+pub(super) async fn run(mut ctx: ClientContext, profile: Arc<Profile>, idle: Arc<IdleTracker>) -> Result<(), String> {
+    if ctx.plan.mix.read_your_writes > 0 {
+        drop(select(Box::pin(check_readiness_forever(&ctx)), Box::pin(ctx.stages.reached(Stage::Core))).await);
     }
-    for (healing, service) in SERVICES {
-        rest.until(&seat.stages, healing, service).await;
+    for (healing, service) in SERVICE_STAGES {
+        idle.wait_for_service(&ctx.stages, healing, service).await;
         if service == Stage::Service {
-            let mut visits = Vec::new();
-            for server in seat.plan.server_hosts() {
-                let asks: BoxFuture<'static, ()> = Box::pin(ask(branch(&mut seat), server, me.name.to_string()));
-                visits.push(runtime::spawn(asks));
+            let mut tasks = Vec::new();
+            for server in ctx.plan.server_hosts() {
+                let asks: BoxFuture<'static, ()> =
+                    Box::pin(check_responds(fork_context(&mut ctx), server, profile.name.to_string()));
+                tasks.push(runtime::spawn(asks));
             }
-            for visit in visits {
-                visit.await.map_err(|error| error.to_string())?;
+            for task in tasks {
+                task.await.map_err(|error| error.to_string())?;
             }
         }
-        rest.at(service);
+        idle.mark_idle(service);
     }
     Ok(())
 }
 
 /// Checks each server's readiness in turn, until cancelled.
-async fn make_rounds(seat: &ClientContext) {
+async fn check_readiness_forever(ctx: &ClientContext) {
     loop {
-        runtime::sleep(MEAN_COPY_INTERVAL).await;
-        for server in seat.plan.server_hosts() {
-            if let Some((serves, ready)) = contradiction(seat, &address(&server)).await {
+        runtime::sleep(ROUND_INTERVAL).await;
+        for server in ctx.plan.server_hosts() {
+            if let Some((serves, ready)) = contradiction(ctx, &address(&server)).await {
                 let what = format!("{server} reports ready={serves} in /v1/status but ready={ready} in /health/ready");
-                broken(Guarantee::Honest, &what);
+                report_violation(Guarantee::Honest, &what);
             }
         }
     }
 }
 
 /// Returns the results of `/v1/status` and `/health/ready` if they contradict each other in every sample.
-async fn contradiction(seat: &ClientContext, at: &str) -> Option<(bool, bool)> {
-    let network = &seat.host.network;
-    let mut said = None;
-    for _ in 0..QUESTIONS {
+async fn contradiction(ctx: &ClientContext, at: &str) -> Option<(bool, bool)> {
+    let network = &ctx.host.network;
+    let mut previous = None;
+    for _ in 0..SAMPLE_COUNT {
         let status = async { get_json(network.connect(at).await?, at, "/v1/status").await };
-        let (200, status) = runtime::timeout(TIMEOUT, status).await.ok()?.ok()? else { return None };
+        let (200, status) = runtime::timeout(REQUEST_TIMEOUT, status).await.ok()?.ok()? else { return None };
         let readiness = async { get(network.connect(at).await?, at, "/health/ready").await };
-        let ready = match runtime::timeout(TIMEOUT, readiness).await.ok()?.ok()? {
+        let ready = match runtime::timeout(REQUEST_TIMEOUT, readiness).await.ok()?.ok()? {
             200 => true,
             503 => false,
             _ => return None,
         };
         let now = (status["ready"].as_bool()?, ready);
-        if now.0 == now.1 || said.replace(now).is_some_and(|before| before != now) {
+        if now.0 == now.1 || previous.replace(now).is_some_and(|before| before != now) {
             return None;
         }
-        runtime::sleep(RESTART_DELAY).await;
+        runtime::sleep(SAMPLE_INTERVAL).await;
     }
-    said
+    previous
 }
 
 /// Checks that a server responds. Any status counts, and so does a failed connection.
-async fn ask(seat: ClientContext, server: String, name: String) {
+async fn check_responds(ctx: ClientContext, server: String, name: String) {
     let at = address(&server);
     let target = format!("/v1/clients/{name}");
-    for _ in 0..MAX_ATTEMPTS {
-        let asking = async { get(seat.host.network.connect(&at).await?, &at, &target).await };
+    for _ in 0..ATTEMPTS {
+        let asking = async { get(ctx.host.network.connect(&at).await?, &at, &target).await };
         // All attempts together get the plan's service bound.
-        if runtime::timeout(Duration::from(seat.plan.service) / MAX_ATTEMPTS, asking).await.is_ok() {
+        if runtime::timeout(Duration::from(ctx.plan.service_timeout) / ATTEMPTS, asking).await.is_ok() {
             return;
         }
     }

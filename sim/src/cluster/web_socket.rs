@@ -7,13 +7,13 @@ use std::io::{self, Cursor};
 
 use restante_runtime as runtime;
 use restante_runtime::Connection;
-use serde_json::EffectiveValue;
+use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
-use super::http::{fill, head};
+use super::http::{fill, read_head};
 
 /// The `Sec-WebSocket-Key`: any 16 bytes in base64.
 const KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
@@ -22,16 +22,16 @@ const KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
 pub(super) struct WebSocket {
     connection: Connection,
     buffer: Vec<u8>,
-    says: UnboundedSender<Vec<u8>>,
+    outgoing: UnboundedSender<Vec<u8>>,
 }
 
 /// A frame from the server.
 #[derive(Debug)]
-pub(super) enum LeaderContact {
+pub(super) enum Incoming {
     /// A JSON text frame.
-    FrameSummary(EffectiveValue),
+    Text(Value),
     /// A ping or pong.
-    Pulse,
+    Heartbeat,
     /// A close frame.
     Closed,
 }
@@ -46,24 +46,24 @@ impl WebSocket {
         connection.writer.write_all(request.as_bytes()).await?;
         connection.writer.flush().await?;
         let mut buffer = Vec::new();
-        let (status, _) = head(&mut connection, &mut buffer).await?;
+        let (status, _) = read_head(&mut connection, &mut buffer).await?;
         if status != 101 {
             return Ok(Err(status));
         }
-        let (says, mut said) = unbounded_channel::<Vec<u8>>();
+        let (outgoing, mut message) = unbounded_channel::<Vec<u8>>();
         let mut writer = std::mem::replace(&mut connection.writer, Box::new(tokio::io::sink()));
         runtime::spawn(async move {
-            while let Some(frame) = said.recv().await {
+            while let Some(frame) = message.recv().await {
                 // `receive` sees the same connection failure and reports it.
                 if writer.write_all(&frame).await.is_err() || writer.flush().await.is_err() {
                     return;
                 }
             }
         });
-        Ok(Ok(Self { connection, buffer, says }))
+        Ok(Ok(Self { connection, buffer, outgoing }))
     }
 
-    pub fn say(&self, value: &EffectiveValue) -> Result<(), String> {
+    pub fn send_json(&self, value: &Value) -> Result<(), String> {
         self.send(OpCode::Data(Data::Text), value.to_string().as_bytes())
     }
 
@@ -77,12 +77,12 @@ impl WebSocket {
         header.format(payload.len() as u64, &mut frame).map_err(|error| error.to_string())?;
         frame.extend_from_slice(payload);
         // A closed connection is reported by `receive`.
-        let _ = self.says.send(frame);
+        let _ = self.outgoing.send(frame);
         Ok(())
     }
 
     /// Returns the next frame. Cancel safe.
-    pub async fn hear(&mut self) -> io::Result<LeaderContact> {
+    pub async fn receive(&mut self) -> io::Result<Incoming> {
         let bad = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         loop {
             let mut cursor = Cursor::new(&self.buffer[..]);
@@ -96,15 +96,15 @@ impl WebSocket {
             let payload: Vec<u8> = self.buffer.drain(..begin + length as usize).skip(begin).collect();
             match header.opcode {
                 OpCode::Data(Data::Text) if header.is_final => {
-                    let said = serde_json::from_slice(&payload).map_err(|error| bad(error.to_string()))?;
-                    return Ok(LeaderContact::FrameSummary(said));
+                    let message = serde_json::from_slice(&payload).map_err(|error| bad(error.to_string()))?;
+                    return Ok(Incoming::Text(message));
                 }
                 OpCode::Control(Control::Ping) => {
                     self.send(OpCode::Control(Control::Pong), &payload).map_err(bad)?;
-                    return Ok(LeaderContact::Pulse);
+                    return Ok(Incoming::Heartbeat);
                 }
-                OpCode::Control(Control::Pong) => return Ok(LeaderContact::Pulse),
-                OpCode::Control(Control::Close) => return Ok(LeaderContact::Closed),
+                OpCode::Control(Control::Pong) => return Ok(Incoming::Heartbeat),
+                OpCode::Control(Control::Close) => return Ok(Incoming::Closed),
                 other => return Err(bad(format!("unexpected WebSocket opcode {other:?}"))),
             }
         }

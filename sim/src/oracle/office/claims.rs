@@ -21,11 +21,11 @@ pub(super) fn verify(model: &Model, command: &Command<'_>) -> Result<(), Violati
         Command::Send { producer, confirmed, .. }
         | Command::SendWithOptions { producer, confirmed, .. }
         | Command::Confirm { producer, confirmed } => {
-            let known = model.streams.iter().find(|known| known.id == *producer);
+            let known = model.producers.iter().find(|known| known.id == *producer);
             known.map(|known| (known.owner, Guarantee::Honest, "acks", confirmed.0, known.sends.len()))
         }
         Command::CollectReceipts { producer, up_to } => {
-            let known = model.streams.iter().find(|known| known.id == *producer);
+            let known = model.producers.iter().find(|known| known.id == *producer);
             known.map(|known| (known.owner, Guarantee::Durable, "delivery receipts", *up_to, known.receipts.len()))
         }
         _ => None,
@@ -71,6 +71,6 @@ impl Claim {
     /// Whether the claimed offsets were already acked, possibly by another consumer.
     pub fn is_acked(&self, model: &Model) -> bool {
         let client = model.clients.iter().find(|client| client.id == self.registration);
-        client.is_none_or(|client| client.floor() >= self.last)
+        client.is_none_or(|client| client.ack_floor() >= self.last)
     }
 }

@@ -30,13 +30,13 @@ fn counts(model: &Model) -> [(&'static str, u64); 10] {
     let (messages, expiring, keeping) = model.messages();
     [
         ("clients", model.clients.len() as u64),
-        ("streams", model.streams.len() as u64),
-        ("channels", model.channels.len() as u64),
-        ("waiting", model.clients.iter().map(|client| client.waiting().len() as u64).sum()),
-        ("bytes", model.clients.iter().map(|client| client.waiting_bytes()).sum()),
+        ("streams", model.producers.len() as u64),
+        ("channels", model.topics.len() as u64),
+        ("waiting", model.clients.iter().map(|client| client.backlog().len() as u64).sum()),
+        ("bytes", model.clients.iter().map(|client| client.backlog_bytes()).sum()),
         ("messages", messages),
         ("tracked", model.tracked.len() as u64),
-        ("scheduled", model.later.len() as u64),
+        ("scheduled", model.delayed.len() as u64),
         ("expiring", expiring),
         ("keeping", keeping),
     ]
@@ -48,12 +48,12 @@ mod tests {
     use restante_proto::sharing::{SendOptions, Target};
     use restante_proto::{Id, Origin, Sequence};
 
-    use super::super::model::Told;
+    use super::super::model::Effects;
     use super::*;
 
     /// A model with two clients and one pending message that has a TTL.
     fn model() -> Model {
-        let (mut model, mut reported) = (Model::default(), Told::new());
+        let (mut model, mut reported) = (Model::default(), Effects::new());
         let (producer, number, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
         let terms = SendOptions { receipt: false, ttl_ms: 50, delay_ms: 0 };
         let commands = [

@@ -25,7 +25,7 @@ impl PooledProducers {
     /// Returns a producer that `host` dropped from its pool but that is still open.
     pub fn leaked(&self, host: &str, model: &Model) -> Option<u64> {
         let [now, ever] = self.0.get(host)?;
-        let is_open = |producer: &&u64| model.streams.iter().any(|open| open.id.0 == **producer);
+        let is_open = |producer: &&u64| model.producers.iter().any(|open| open.id.0 == **producer);
         ever.difference(now).find(is_open).copied()
     }
 }
@@ -35,12 +35,12 @@ mod tests {
     use restante_proto::command::Command;
     use restante_proto::{Id, Origin};
 
-    use super::super::model::Told;
+    use super::super::model::Effects;
     use super::*;
 
     #[test]
     fn pooled_producer_is_closed_before_it_is_dropped() {
-        let (mut model, mut effects) = (Model::default(), Told::new());
+        let (mut model, mut effects) = (Model::default(), Effects::new());
         let mut apply = |model: &mut Model, index, command: Command<'_>| {
             model.command(Origin { replica_id: 1, boot: 1 }, Id::at(index, 0), &command, b"", &mut effects);
         };

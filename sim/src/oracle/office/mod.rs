@@ -36,7 +36,7 @@ use crate::history::{Entry, Observation};
 use crate::scenario::StoredMessage;
 use claims::Claim;
 use lent::PooledProducers;
-use model::{Model, Told};
+use model::{Effects, Model};
 use present::PresenceView;
 
 /// Counters are compared only every this many entries. A comparison costs about as much as an entry, and a wrong
@@ -121,7 +121,7 @@ impl ModelChecker {
                 let client =
                     self.model.as_mut().zip(registration).and_then(|(model, id)| model.client(*id)).map(|it| &*it);
                 // The registration may have ended since.
-                if let Some(floor) = client.map(|client| client.floor()).filter(|floor| floor < to) {
+                if let Some(floor) = client.map(|client| client.ack_floor()).filter(|floor| floor < to) {
                     let text = format!(
                         "{} was told that its acks in {inbox} are durable up to {to}, but the applied \
                              ack floor is {floor}",
@@ -130,7 +130,7 @@ impl ModelChecker {
                     return Err(Violation { guarantee: Guarantee::Deduplicated, text });
                 }
                 let effects = self.acked.remove(session).unwrap_or_default();
-                let waiting = client.map(|client| client.waiting()).unwrap_or_default();
+                let waiting = client.map(|client| client.backlog()).unwrap_or_default();
                 let lost = waiting.iter().find(|(at, _)| effects.iter().any(|range| range.contains(at)));
                 if let Some((lost, _)) = lost {
                     let text = format!(
@@ -189,7 +189,7 @@ impl ModelChecker {
         for StoredMessage { registration, offset, digest } in contents {
             // The registration may have ended since.
             let Some(client) = model.clients.iter().find(|client| client.id.0 == *registration) else { continue };
-            let mail = offset.checked_sub(1).and_then(|at| client.mail.get(at as usize));
+            let mail = offset.checked_sub(1).and_then(|at| client.messages.get(at as usize));
             if mail.is_none_or(|mail| xxh3_64(&mail.content) != *digest) {
                 return Err(format!(
                     "the stored message at offset {offset} of {} differs from the one that was sent",
@@ -285,10 +285,10 @@ fn apply_to_model(
     index: u64,
     entry: &Bytes,
     before: &mut dyn FnMut(&Model, &Command<'_>),
-) -> Option<Told> {
+) -> Option<Effects> {
     let (header, batches) = decode_entry(entry).ok()?;
     model.time = model.time.max(header.time.0);
-    let mut effects = Told::new();
+    let mut effects = Effects::new();
     model.deliver_due(&mut effects);
     model.expire(&mut effects);
     let mut place = 0;

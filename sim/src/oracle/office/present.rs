@@ -29,7 +29,7 @@ impl PresenceView {
         let describe =
             |(home, online): (&str, bool)| format!("{} at {home}", if online { "online" } else { "offline" });
         for client in &model.clients {
-            let actual = (client.home(), client.session().is_some());
+            let actual = (client.server(), client.session().is_some());
             match self.0.get(&client.id.0) {
                 Some((home, online)) if (home.as_str(), *online) == actual => {}
                 Some((home, online)) => {
