@@ -22,9 +22,9 @@ fn corpus(target: &str) -> Vec<PathBuf> {
 
 /// Returns the name and bytes of every golden example.
 fn goldens() -> Vec<(String, Vec<u8>)> {
-    let directory = root().join("../tests/golden");
+    let directories = ["../crates/proto/tests/golden", "../crates/broker/tests/golden"];
     let mut found = Vec::new();
-    for file in fs::read_dir(&directory).unwrap() {
+    for file in directories.iter().flat_map(|directory| fs::read_dir(root().join(directory)).unwrap()) {
         let path = file.unwrap().path();
         let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
         for line in fs::read_to_string(&path).unwrap().lines().filter(|line| !line.starts_with('#')) {

@@ -47,7 +47,6 @@ mod send_key;
 pub mod shrink;
 pub mod story;
 pub mod symptom;
-pub mod teeth;
 pub mod toy;
 pub mod trace;
 pub mod world;

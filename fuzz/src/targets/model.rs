@@ -1,20 +1,20 @@
 //! Compares the state machine with its reference model over histories decoded from the input.
 
-#[path = "../../../tests/post_office_model/model.rs"]
+#[path = "../../../crates/state/tests/model/fanout.rs"]
+#[allow(missing_docs, reason = "test code")]
+mod fanout;
+#[path = "../../../crates/state/tests/model/model.rs"]
 #[allow(missing_docs, clippy::module_inception, reason = "test code")]
 mod model;
-#[path = "../../../tests/post_office_model/operation.rs"]
+#[path = "../../../crates/state/tests/model/operation.rs"]
 #[allow(missing_docs, reason = "test code")]
 mod operation;
-#[path = "../../../tests/post_office_model/requests.rs"]
+#[path = "../../../crates/state/tests/model/requests.rs"]
 #[allow(missing_docs, reason = "test code")]
 mod requests;
-#[path = "../../../tests/post_office_model/run.rs"]
+#[path = "../../../crates/state/tests/model/run.rs"]
 #[allow(missing_docs, reason = "test code")]
 mod run;
-#[path = "../../../tests/post_office_model/sharing.rs"]
-#[allow(missing_docs, reason = "test code")]
-mod sharing;
 
 use arbitrary::{Arbitrary, Result, Unstructured};
 use restante_proto::Quotas;

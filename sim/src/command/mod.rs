@@ -25,8 +25,6 @@ use restante_sim::cluster::Cluster;
 use restante_sim::plan::{ParsePlanError, Plan};
 use restante_sim::run::Verdict;
 use restante_sim::scenario::Scenario;
-use restante_sim::teeth::command::Teeth;
-use restante_sim::teeth::mutants::Mutants;
 use restante_sim::toy::Toy;
 use restante_sim::trace::TraceOutput;
 
@@ -60,8 +58,6 @@ enum Command {
     Report(report::Report),
     Search(search::Search),
     Shrink(shrink::Shrink),
-    Teeth(Teeth),
-    Mutants(Mutants),
 }
 
 /// Exit code after a second Ctrl-C (128 + SIGINT).
@@ -100,8 +96,6 @@ fn execute(command: Command, selected: &SelectedScenario) -> Result<u8, CommandE
         Command::Report(report) => report.execute(selected),
         Command::Search(search) => search.execute(selected),
         Command::Shrink(shrink) => shrink.execute(selected),
-        Command::Mutants(mutants) => mutants.execute().map_err(|text| CommandError { message: text, io_kind: None }),
-        Command::Teeth(teeth) => teeth.execute(&Cluster).map_err(|text| CommandError { message: text, io_kind: None }),
     }
 }
 

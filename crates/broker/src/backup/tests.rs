@@ -1,6 +1,6 @@
 //! Tests of backup encoding, corruption detection and restore.
 
-#[path = "../../../../tests/wire_golden/golden.rs"]
+#[path = "../../../proto/tests/wire_golden/golden.rs"]
 #[allow(clippy::duplicate_mod, reason = "shared by the tests of several modules")]
 mod golden;
 

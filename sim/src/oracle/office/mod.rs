@@ -7,17 +7,17 @@
 
 mod claims;
 mod counts;
+#[path = "../../../../crates/state/tests/model/fanout.rs"]
+#[allow(missing_docs, unreachable_pub, reason = "shared test code")]
+mod fanout;
 mod lent;
-#[path = "../../../../tests/post_office_model/model.rs"]
+#[path = "../../../../crates/state/tests/model/model.rs"]
 #[allow(missing_docs, dead_code, unreachable_pub, reason = "shared test code")]
 mod model;
 mod present;
-#[path = "../../../../tests/post_office_model/requests.rs"]
+#[path = "../../../../crates/state/tests/model/requests.rs"]
 #[allow(missing_docs, unreachable_pub, reason = "shared test code")]
 mod requests;
-#[path = "../../../../tests/post_office_model/sharing.rs"]
-#[allow(missing_docs, unreachable_pub, reason = "shared test code")]
-mod sharing;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

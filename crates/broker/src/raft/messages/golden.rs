@@ -1,7 +1,7 @@
 //! Golden tests of Raft messages and log entry heads. openraft's own types encode parts of them, so these tests also
 //! catch an openraft upgrade that changes the format.
 
-#[path = "../../../../../tests/wire_golden/golden.rs"]
+#[path = "../../../../proto/tests/wire_golden/golden.rs"]
 mod file;
 
 use std::collections::{BTreeMap, BTreeSet};

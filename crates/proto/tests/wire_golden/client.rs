@@ -1,0 +1,393 @@
+//! Goldens of client requests, replies, send outcomes and error codes.
+
+use restante_proto::client::{
+    ClientInfo, Delivery, DiskCondition, DiskStatus, PresenceChange, PresenceEvent, QuarantineInfo, REPLY_KIND,
+    REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail, Subscriber, TopicInfo,
+};
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
+use restante_proto::{ClusterId, Epoch, ErrorCode, Offset, SendOutcome, SendRejection, Sequence, Time};
+
+use crate::{Golden, ID, REQUEST_ID, name, server, variants};
+
+mod requests {
+    use super::*;
+    variants!(Request:
+        Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
+        Flush,
+        ListTopics, ListSubscribers, ListRetained, Inbox, Presence,
+    );
+
+    #[test]
+    fn requests() {
+        let mut golden = Golden::open("requests.hex");
+        for (note, value) in [
+            (".first", Request::Hello { version: 1, cluster: None, agent: "restante 0.1.0".to_owned() }),
+            (".again", Request::Hello { version: 1, cluster: Some(ClusterId(REQUEST_ID)), agent: String::new() }),
+            ("", Request::Ping(u64::MAX)),
+            (".first", Request::ListClients { request_id: REQUEST_ID, after: None, limit: 1000 }),
+            (".more", Request::ListClients { request_id: REQUEST_ID, after: Some(name("alice")), limit: 1 }),
+            (".plain", Request::Status { request_id: REQUEST_ID, detail: StatusDetail::default() }),
+            (".detail", Request::Status { request_id: REQUEST_ID, detail: StatusDetail { disk: true, digest: true } }),
+            ("", Request::Goodbye),
+            ("", Request::Flush),
+            ("", Request::AddServer { request_id: REQUEST_ID, server: server("d", 8083) }),
+            ("", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: false }),
+            (".force", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: true }),
+            ("", Request::TransferLeadership { request_id: REQUEST_ID, server: name("b") }),
+            ("", Request::Backup { request_id: REQUEST_ID }),
+            ("", Request::ReadBackup { request_id: REQUEST_ID, backup: 1, offset: 300 }),
+            (".on", Request::SetDrained { request_id: REQUEST_ID, server: name("b"), drained: true }),
+            (".off", Request::SetDrained { request_id: REQUEST_ID, server: name("b"), drained: false }),
+            (".first", Request::ListTopics { request_id: REQUEST_ID, after: None, limit: 1000 }),
+            (".more", Request::ListTopics { request_id: REQUEST_ID, after: Some(name("orders")), limit: 1 }),
+            (
+                ".first",
+                Request::ListSubscribers { request_id: REQUEST_ID, topic: name("orders"), after: None, limit: 1000 },
+            ),
+            (
+                ".more",
+                Request::ListSubscribers { request_id: REQUEST_ID, topic: name("orders"), after: Some(ID), limit: 1 },
+            ),
+            ("", Request::ListRetained { request_id: REQUEST_ID, client: name("bob"), from: Offset(300), limit: 1000 }),
+            ("", Request::Inbox { request_id: REQUEST_ID, client: name("bob") }),
+            (".first", Request::Presence { request_id: REQUEST_ID, since: None, wait_ms: 0 }),
+            (".more", Request::Presence { request_id: REQUEST_ID, since: Some(300), wait_ms: 5000 }),
+        ] {
+            golden.frame(&format!("{}{note}", variant(&value)), REQUEST_KIND, &value, b"");
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod replies {
+    use super::*;
+    variants!(Reply:
+        Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
+        Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
+        BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
+        Retained, Inbox, Presence,
+    );
+
+    fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
+        Delivery {
+            offset: Offset(offset),
+            message: ID,
+            from: name("alice"),
+            producer: ID,
+            sequence: Sequence(offset + 100),
+            time: Time(1_700_000_000_000),
+            redelivered,
+            content_bytes,
+            topic: None,
+            receipt: None,
+        }
+    }
+
+    fn status() -> Status {
+        let row = |letter, port, replica_id, lag| ServerInfo {
+            server: server(letter, port),
+            replica_id,
+            voter: replica_id.is_some(),
+            reachable: lag == Some(0),
+            lag,
+            problem: lag.is_none().then(|| "connection refused".to_owned()),
+            drained: letter == "b",
+        };
+        Status {
+            server: name("a"),
+            cluster: Some(ClusterId(REQUEST_ID)),
+            replica_id: Some(1),
+            role: "leader".to_owned(),
+            leader: Some(name("a")),
+            term: 2,
+            last_index: 3000,
+            committed_index: 2999,
+            applied_index: 2998,
+            digest: Some(0x0123_4567_89ab_cdef),
+            time: Time(1_700_000_000_000),
+            clients: 6,
+            backlog: 7,
+            checkpoint_index: 8,
+            log_bytes: 9,
+            servers: vec![
+                row("a", 8080, Some(1), Some(0)),
+                row("b", 8081, Some(2), Some(5)),
+                row("c", 8082, None, None),
+            ],
+            problems: vec!["c cannot be reached".to_owned()],
+            sessions: 10,
+            ready: true,
+            disk: Some(disk()),
+        }
+    }
+
+    fn disk() -> DiskStatus {
+        let reason = "a segment is damaged".to_owned();
+        let quarantine =
+            QuarantineInfo { directory: "1-1700000000000".to_owned(), unix_ms: Some(1_700_000_000_000), reason };
+        DiskStatus {
+            path: "/data/a".to_owned(),
+            free_bytes: Some(1 << 40),
+            checkpoint_bytes: 1 << 20,
+            condition: DiskCondition::Damaged("a value is damaged".to_owned()),
+            quarantine: vec![quarantine],
+        }
+    }
+
+    fn client() -> ClientInfo {
+        ClientInfo {
+            name: name("bob"),
+            registration: ID,
+            server: name("b"),
+            online: true,
+            last_seen: Time(1_700_000_000_000),
+            backlog: 3,
+            backlog_bytes: 300,
+            producers: 2,
+        }
+    }
+
+    fn examples() -> Vec<(&'static str, Reply, &'static [u8])> {
+        let (request_id, registration, producer, epoch) = (REQUEST_ID, ID, ID, Epoch(2));
+        let bare = Status {
+            cluster: None,
+            replica_id: None,
+            leader: None,
+            digest: None,
+            servers: vec![],
+            problems: vec![],
+            disk: None,
+            ..status()
+        };
+        let on_a_disk = |condition| {
+            let disk = DiskStatus { free_bytes: None, condition, quarantine: vec![], ..disk() };
+            Reply::Status { request_id, status: Box::new(Status { disk: Some(disk), servers: vec![], ..status() }) }
+        };
+        let outcomes = vec![
+            SendOutcome::Accepted(Offset(1)),
+            SendOutcome::Rejected(SendRejection::NoSuchClient),
+            SendOutcome::Accepted(Offset(128)),
+            SendOutcome::Rejected(SendRejection::InboxFull),
+            SendOutcome::Reached { inboxes: 300, full: 1 },
+        ];
+        let dropped = DeliveryOutcome { dropped: 300, ..DeliveryOutcome::default() };
+        let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
+        let event = |change| PresenceEvent { index: 300, change, client: client() };
+        let events = [
+            PresenceChange::Registered,
+            PresenceChange::Online,
+            PresenceChange::Offline,
+            PresenceChange::Moved { from: name("a") },
+            PresenceChange::Deregistered,
+        ];
+        let events = Some(events.map(event).to_vec());
+        let servers = vec![server("a", 8080), server("b", 8081)];
+        let deliveries = vec![delivery(1, false, 2), delivery(200, true, 3)];
+        let outcome = DeliveryOutcome { acked: 300, ended: 1, expired: 2, dropped: 0 };
+        let receipt = Some(DeliveryReceipt { producer, sequence: Sequence(40), outcome });
+        let shared = vec![
+            Delivery { topic: Some(name("orders.new.eu")), ..delivery(1, false, 2) },
+            Delivery { receipt, ..delivery(2, false, 0) },
+        ];
+        vec![
+            ("", Reply::Welcome { cluster: Some(ClusterId(REQUEST_ID)), server: name("a"), servers }, b""),
+            (".before-bootstrap", Reply::Welcome { cluster: None, server: name("a"), servers: vec![] }, b""),
+            ("", Reply::Pong(300), b""),
+            ("", Reply::Registered { request_id, registration }, b""),
+            ("", Reply::Deregistered { request_id }, b""),
+            ("", Reply::ProducerOpened { request_id, producer, registration }, b""),
+            ("", Reply::ProducerClosed { request_id }, b""),
+            ("", Reply::PublishAcks { producer, first: Sequence(40), outcomes }, b""),
+            ("", Reply::SendFailed { producer, sequence: Sequence(3), reason: SendFailure::ProducerClosed }, b""),
+            ("", Reply::Attached { request_id, registration, epoch, acked: Offset(77) }, b""),
+            ("", Reply::Detached { request_id }, b""),
+            ("", Reply::Deliver { registration, epoch, deliveries }, b"\x00x\x00yz"),
+            ("", Reply::Acked { registration, epoch, up_to: Offset(200) }, b""),
+            (".by-newer", Reply::Fenced { registration, epoch, by: Some(Epoch(3)) }, b""),
+            (".by-end", Reply::Fenced { registration, epoch, by: None }, b""),
+            (".request", Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered }, b""),
+            (".connection", Reply::Rejected { request_id: None, error_code: ErrorCode::Stopping }, b""),
+            ("", Reply::Redirect { reason: ErrorCode::NoLeader }, b""),
+            ("", Reply::Clients { request_id, clients: vec![client()], more: true }, b""),
+            ("", Reply::Status { request_id, status: Box::new(status()) }, b""),
+            (".bare", Reply::Status { request_id, status: Box::new(bare) }, b""),
+            (".healthy", on_a_disk(DiskCondition::Healthy), b""),
+            (".full", on_a_disk(DiskCondition::Full), b""),
+            (".stalled", on_a_disk(DiskCondition::Stalled), b""),
+            ("", Reply::Done { request_id }, b""),
+            ("", Reply::Servers { servers: vec![server("b", 8081), server("d", 8083)] }, b""),
+            ("", Reply::BackupStarted { request_id }, b""),
+            ("", Reply::BackupPart { request_id, offset: 300, last: true }, b"bytes"),
+            (".not-yet", Reply::BackupPart { request_id, offset: 0, last: false }, b""),
+            ("", Reply::DeliveryReceipt { producer, receipt_index: 300, sequence: Sequence(40), outcome }, b""),
+            (
+                "",
+                Reply::Topics {
+                    request_id,
+                    topics: vec![TopicInfo { name: name("orders"), subscribers: 300 }],
+                    more: true,
+                },
+                b"",
+            ),
+            (
+                "",
+                Reply::Subscribers {
+                    request_id,
+                    subscribers: vec![Subscriber { name: name("bob"), registration }],
+                    more: false,
+                },
+                b"",
+            ),
+            ("", Reply::Withdrawn { registration, epoch, offset: Offset(77) }, b""),
+            (
+                ".dropped",
+                Reply::DeliveryReceipt { producer, receipt_index: 1, sequence: Sequence(1), outcome: dropped },
+                b"",
+            ),
+            (
+                "",
+                Reply::Retained { request_id, registration, messages: vec![delivery(3, true, 2)], more: true },
+                b"\x00x",
+            ),
+            ("", Reply::Inbox { request_id, registration, settings, retained: 300 }, b""),
+            (".events", Reply::Presence { request_id, up_to: 301, events }, b""),
+            (".unknown", Reply::Presence { request_id, up_to: 301, events: None }, b""),
+            (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
+        ]
+    }
+
+    #[test]
+    fn replies() {
+        let mut golden = Golden::open("replies.hex");
+        for (note, value, body) in examples() {
+            golden.frame(&format!("{}{note}", variant(&value)), REPLY_KIND, &value, body);
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod send_failures {
+    use super::*;
+    variants!(SendFailure: Gap, ProducerClosed, ContentMismatch, AlreadyConfirmed, TooManyInFlight, Unavailable);
+
+    #[test]
+    fn send_failures() {
+        let mut golden = Golden::open("send-failures.hex");
+        for value in [
+            SendFailure::Gap { expected: Sequence(300) },
+            SendFailure::ProducerClosed,
+            SendFailure::ContentMismatch,
+            SendFailure::AlreadyConfirmed,
+            SendFailure::TooManyInFlight { max_in_flight: 4096 },
+            SendFailure::Unavailable(ErrorCode::DiskFull),
+        ] {
+            golden.value(variant(&value), &value);
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod outcomes {
+    use super::*;
+    variants!(SendOutcome: Accepted, Rejected, Reached, Scheduled);
+    mod refusals {
+        use super::*;
+        variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSuchTopic, TooManyInboxes, NoCapacityForReceipt,
+            TooManyScheduled);
+        pub const ALL: &[&str] = VARIANTS;
+        pub fn name(value: SendRejection) -> &'static str {
+            variant(&value)
+        }
+    }
+
+    #[test]
+    fn outcomes() {
+        let mut golden = Golden::open("outcomes.hex");
+        let accepted = SendOutcome::Accepted(Offset(300));
+        golden.value(variant(&accepted), &accepted);
+        let reached = SendOutcome::Reached { inboxes: 300, full: 1 };
+        golden.value(variant(&reached), &reached);
+        let scheduled = SendOutcome::Scheduled(Time(1_700_000_000_000));
+        golden.value(variant(&scheduled), &scheduled);
+        let mut all = Vec::new();
+        for error_code in [
+            SendRejection::NoSuchClient,
+            SendRejection::InboxFull,
+            SendRejection::Recipients(Unreached { unknown: 1, full: 1 << 63 }),
+            SendRejection::NoSuchTopic,
+            SendRejection::TooManyInboxes { inboxes: 20_000, limit: 16_384 },
+            SendRejection::NoCapacityForReceipt,
+            SendRejection::TooManyScheduled { limit: 16_384 },
+        ] {
+            all.push(refusals::name(error_code));
+            let value = SendOutcome::Rejected(error_code);
+            golden.value(&format!("{}.{}", variant(&value), refusals::name(error_code)), &value);
+        }
+        assert_eq!(all, refusals::ALL);
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod refusals {
+    use super::*;
+    variants!(ErrorCode:
+        AlreadyRegistered, NotRegistered, RegistrationEnded, TooManyClients, TooManyProducers, EpochMismatch, Stopping,
+        NoLeader, DiskFull, TooManyConnections, Version, WrongCluster, Malformed, NoSuchServer,
+        AddressMismatch, AddressTaken, TooManyServers, LastServer, WouldLoseQuorum, CannotLead, DiskRetired,
+        AttachedElsewhere, TooManyBackups, BackupAborted, ServerMismatch, AttachedBySession, ServerIsUp, Drained, NoOtherServer,
+        DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions, RevisionMismatch,
+        Busy,
+    );
+
+    #[test]
+    fn error_codes() {
+        let mut golden = Golden::open("error-codes.hex");
+        for value in [
+            ErrorCode::AlreadyRegistered { registration: ID },
+            ErrorCode::NotRegistered,
+            ErrorCode::RegistrationEnded,
+            ErrorCode::TooManyClients { quota: 10_000_000 },
+            ErrorCode::TooManyProducers { quota: 1024 },
+            ErrorCode::EpochMismatch { current: Epoch(300) },
+            ErrorCode::Stopping,
+            ErrorCode::NoLeader,
+            ErrorCode::DiskFull,
+            ErrorCode::TooManyConnections { limit: 10_000 },
+            ErrorCode::Version { supported: 1, requested: 2 },
+            ErrorCode::WrongCluster { actual: ClusterId(REQUEST_ID), expected: ClusterId(1) },
+            ErrorCode::Malformed("a frame of no bytes".to_owned()),
+            ErrorCode::NoSuchServer,
+            ErrorCode::AddressMismatch { address: "127.0.0.1:8083".to_owned() },
+            ErrorCode::AddressTaken { server: name("b") },
+            ErrorCode::TooManyServers { limit: 64 },
+            ErrorCode::LastServer,
+            ErrorCode::WouldLoseQuorum { voters: 4, reachable: 2 },
+            ErrorCode::CannotLead,
+            ErrorCode::DiskRetired,
+            ErrorCode::AttachedElsewhere,
+            ErrorCode::TooManyBackups { limit: 2 },
+            ErrorCode::BackupAborted { reason: "it is read too slowly".to_owned() },
+            ErrorCode::ServerMismatch { server: name("b") },
+            ErrorCode::AttachedBySession,
+            ErrorCode::ServerIsUp,
+            ErrorCode::Drained,
+            ErrorCode::NoOtherServer { others: 4, drained: 2, ready: 0 },
+            ErrorCode::DrainedCannotLead,
+            ErrorCode::NoSuchTopic,
+            ErrorCode::TopicExists,
+            ErrorCode::TooManyTopics { limit: 65_536 },
+            ErrorCode::TopicFull { limit: 16_384 },
+            ErrorCode::TooManySubscriptions { limit: 1024 },
+            ErrorCode::RevisionMismatch { current: 300 },
+            ErrorCode::Busy,
+        ] {
+            golden.value(variant(&value), &value);
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}

@@ -1,0 +1,99 @@
+//! Golden tests that pin the encoding of every frame, command and error code.
+//!
+//! Different builds talk to each other and replay each other's logs, so encodings must stay stable. These tests encode
+//! fixed values and compare them with files, then decode the files and compare the values.
+//!
+//! **If a golden differs**, the format has changed. If that was accidental, such as a variant inserted in the middle of
+//! an enum, move it to the end. Otherwise increase `CLIENT_VERSION` or `PEER_VERSION` and keep decoding the old format.
+//!
+//! **If a golden is missing**, add an example for the new variant and run:
+//!
+//! ```text
+//! RESTANTE_WRITE_GOLDEN=1 cargo test -p restante-proto --test wire_golden
+//! ```
+//!
+//! That only appends lines. To regenerate a line, delete it first, and only if its format was never released.
+
+mod client;
+mod commands;
+mod entries;
+mod golden;
+mod peer;
+
+use std::fmt::Debug;
+
+use bytes::BytesMut;
+use golden::Golden;
+use restante_proto::{Id, Name, ServerAddress, frame};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Defines the list of an enum's variant names and a function that names a value. The match is exhaustive, so a new
+/// variant must be listed here, and then needs an example.
+macro_rules! variants {
+    ($enum:ident: $($variant:ident),+ $(,)?) => {
+        const VARIANTS: &[&str] = &[$(stringify!($variant)),+];
+
+        fn variant(value: &$enum) -> &'static str {
+            match value {
+                $($enum::$variant { .. } => stringify!($variant)),+
+            }
+        }
+    };
+}
+pub(crate) use variants;
+
+impl Golden {
+    /// Checks that `value` encodes to its golden and decodes from it.
+    fn value<T: Serialize + DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, value: &T) {
+        let mut encoded = BytesMut::new();
+        frame::put_postcard(&mut encoded, value);
+        let golden = self.check(name, &encoded);
+        self.decodes(name, &golden, value);
+    }
+
+    /// Checks that the frame of `value` and `body` encodes to its golden and decodes from it.
+    fn frame<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+        &mut self,
+        name: &str,
+        kind: u8,
+        value: &T,
+        body: &[u8],
+    ) {
+        let mut encoded = BytesMut::new();
+        frame::put(&mut encoded, kind, value, body);
+        let mut golden = BytesMut::from(&self.check(name, &encoded)[..]);
+        let Ok(Some(split)) = frame::split(&mut golden, 1 << 20) else {
+            return self.problem(format!("{name}: the golden is not one frame"));
+        };
+        assert!(golden.is_empty(), "{name}: trailing bytes after the frame");
+        assert_eq!(split.kind, kind, "{name}");
+        let Some(header) = split.payload.strip_suffix(body) else {
+            return self.problem(format!("{name}: the golden does not end with the body"));
+        };
+        self.decodes(name, header, value);
+    }
+
+    fn decodes<T: DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, golden: &[u8], value: &T) {
+        match frame::take::<T>(golden) {
+            Ok((decoded, [])) if decoded == *value => {}
+            Ok((decoded, rest)) => {
+                self.problem(format!("{name}: decodes as {decoded:?} with {} bytes left", rest.len()));
+            }
+            Err(error) => self.problem(format!("{name}: does not decode: {error}")),
+        }
+    }
+}
+
+/// A request id whose bytes are all different.
+const REQUEST_ID: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
+/// An id whose significant bytes are all different.
+const ID: Id = Id(0x0102_0304_0506);
+
+fn name(text: &str) -> Name {
+    Name::new(text).expect("a name")
+}
+
+fn server(letter: &str, port: u16) -> ServerAddress {
+    ServerAddress { name: name(letter), address: format!("127.0.0.1:{port}") }
+}

@@ -1,0 +1,183 @@
+//! Goldens of peer frames, magic numbers, versions and frame kinds.
+
+use restante_proto::peer::{
+    self, Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection,
+    Purpose,
+};
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, PEER_MAGIC, PEER_VERSION, Quotas, client, command};
+
+use crate::{Golden, REQUEST_ID, name, server, variants};
+
+mod bootstrap {
+    use super::*;
+    variants!(Bootstrap: Probe, Join);
+
+    #[test]
+    fn bootstrap() {
+        let mut golden = Golden::open("peer-bootstrap.hex");
+        for value in [
+            Bootstrap::Probe { disk: REQUEST_ID, servers: vec![server("a", 8080), server("b", 8081)] },
+            Bootstrap::Join { disk: 1, address: "127.0.0.1:8082".to_owned() },
+        ] {
+            golden.frame(variant(&value), peer::BOOTSTRAP, &value, b"");
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod bootstrap_reply {
+    use super::*;
+    variants!(BootstrapReply: Empty, Quarantined, Member, Joined, Rejected, Retired, Restored);
+
+    #[test]
+    fn bootstrap_replies() {
+        let mut golden = Golden::open("peer-bootstrap-reply.hex");
+        let member = BootstrapMember { server: server("a", 8080), replica_id: 1, disk: REQUEST_ID };
+        for value in [
+            BootstrapReply::Empty { disk: REQUEST_ID, servers: vec![server("a", 8080)] },
+            BootstrapReply::Quarantined,
+            BootstrapReply::Member {
+                cluster: ClusterId(REQUEST_ID),
+                bootstrap: Some(BootstrapRecord { members: vec![member], quotas: Quotas::default() }),
+            },
+            BootstrapReply::Joined { cluster: ClusterId(2), replica_id: 1 << 20 },
+            BootstrapReply::Rejected("not now".to_owned()),
+            BootstrapReply::Retired,
+            BootstrapReply::Restored { disk: REQUEST_ID, servers: vec![server("a", 8080)], backup: 1 << 100 },
+        ] {
+            golden.frame(variant(&value), peer::BOOTSTRAP_REPLY, &value, b"");
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod hello {
+    use super::*;
+    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest);
+
+    #[test]
+    fn hellos() {
+        let mut golden = Golden::open("peer-hello.hex");
+        for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward] {
+            let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
+            let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
+            golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
+        }
+        let purpose = Purpose::Bootstrap;
+        let hello = Hello { version: u16::MAX, purpose, cluster: None, name: name("a"), from: None, to: None };
+        golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
+        let purpose = Purpose::LeaderRequest;
+        let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
+        let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
+        golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
+mod hello_reply {
+    use super::*;
+
+    mod reply {
+        use super::*;
+        variants!(HelloReply: Welcome, Rejected);
+        pub fn name(value: &HelloReply) -> &'static str {
+            variant(value)
+        }
+        pub const ALL: &[&str] = VARIANTS;
+    }
+    variants!(PeerRejection: Version, WrongCluster, WrongReplicaId, Retired, NotReady, Removed);
+
+    #[test]
+    fn hello_replies() {
+        let mut golden = Golden::open("peer-hello-reply.hex");
+        golden.frame(reply::name(&HelloReply::Welcome), peer::HELLO_REPLY, &HelloReply::Welcome, b"");
+        let mut error_codes = Vec::new();
+        for error_code in [
+            PeerRejection::Version { supported: 1 },
+            PeerRejection::WrongCluster { actual: ClusterId(REQUEST_ID) },
+            PeerRejection::WrongReplicaId { actual: 300 },
+            PeerRejection::Retired { replica_id: 1, by: 1 << 20 },
+            PeerRejection::NotReady,
+            PeerRejection::Removed { replica_id: 1 << 20 },
+        ] {
+            error_codes.push(variant(&error_code));
+            let label = format!("Rejected.{}", variant(&error_code));
+            golden.frame(&label, peer::HELLO_REPLY, &HelloReply::Rejected(error_code), b"");
+        }
+        assert_eq!(error_codes, VARIANTS);
+        golden.complete(reply::ALL);
+        golden.finish();
+    }
+}
+
+mod leader_request {
+    use super::*;
+    use restante_proto::ErrorCode;
+    variants!(LeaderRequest: CanRemove, TransferLeadership, IsDown, CanDrain, CanQuarantine);
+
+    #[test]
+    fn leader_requests_and_replies() {
+        let mut golden = Golden::open("peer-leader-request.hex");
+        for value in [
+            LeaderRequest::CanRemove { server: name("a") },
+            LeaderRequest::TransferLeadership { server: name("b") },
+            LeaderRequest::IsDown { server: name("c") },
+            LeaderRequest::CanDrain { server: name("c") },
+            LeaderRequest::CanQuarantine { server: name("d") },
+        ] {
+            golden.frame(variant(&value), peer::LEADER_REQUEST, &value, b"");
+        }
+        golden.complete(VARIANTS);
+        let answers: [(&str, peer::LeaderReply); 2] = [
+            ("leader-reply.ok", Ok(())),
+            ("leader-reply.error", Err(ErrorCode::WouldLoseQuorum { voters: 4, reachable: 2 })),
+        ];
+        for (label, answer) in answers {
+            golden.frame(label, peer::LEADER_REPLY, &answer, b"");
+        }
+        golden.finish();
+    }
+}
+
+/// Other builds would misread a frame whose kind was renumbered.
+#[test]
+fn magics_versions_and_kinds() {
+    let mut golden = Golden::open("kinds.hex");
+    golden.check("magic.client", &CLIENT_MAGIC);
+    golden.check("magic.peer", &PEER_MAGIC);
+    golden.check("version.client", &CLIENT_VERSION.to_be_bytes());
+    golden.check("version.peer", &PEER_VERSION.to_be_bytes());
+    for (label, kind) in [
+        ("command", command::KIND),
+        ("request", client::REQUEST_KIND),
+        ("reply", client::REPLY_KIND),
+        ("hello", peer::HELLO),
+        ("hello-reply", peer::HELLO_REPLY),
+        ("bootstrap", peer::BOOTSTRAP),
+        ("bootstrap-reply", peer::BOOTSTRAP_REPLY),
+        ("append", peer::APPEND),
+        ("append-reply", peer::APPEND_REPLY),
+        ("vote", peer::VOTE),
+        ("pre-vote", peer::PRE_VOTE),
+        ("vote-reply", peer::VOTE_REPLY),
+        ("transfer", peer::TRANSFER),
+        ("transfer-reply", peer::TRANSFER_REPLY),
+        ("snapshot-begin", peer::SNAPSHOT_BEGIN),
+        ("snapshot-chunk", peer::SNAPSHOT_CHUNK),
+        ("snapshot-end", peer::SNAPSHOT_END),
+        ("snapshot-reply", peer::SNAPSHOT_REPLY),
+        ("forward", peer::FORWARD),
+        ("forward-rejected", peer::FORWARD_REJECTED),
+        ("unavailable", peer::UNAVAILABLE),
+        ("leader-request", peer::LEADER_REQUEST),
+        ("leader-reply", peer::LEADER_REPLY),
+        ("snapshot-keepalive", peer::SNAPSHOT_KEEPALIVE),
+        ("committed", peer::COMMITTED),
+    ] {
+        golden.check(&format!("kind.{label}"), &[kind]);
+    }
+    golden.finish();
+}

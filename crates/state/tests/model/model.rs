@@ -1,0 +1,440 @@
+//! A naive reference model of the state machine. It uses linear searches and discards as little as possible.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use restante_proto::client::SendFailure;
+use restante_proto::command::Command;
+use restante_proto::limits;
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
+use restante_proto::{
+    Epoch, Id, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, SendOutcome, SendRejection,
+    Sequence,
+};
+use restante_state::{BatchOutcome, Effect, Response};
+
+use super::fanout::Delayed;
+
+pub type Effects = Vec<Effect<'static>>;
+
+#[derive(Debug, Clone)]
+pub struct Message {
+    pub id: Id,
+    pub producer: ProducerId,
+    pub sequence: u64,
+    pub time: u64,
+    pub from: String,
+    pub content: Vec<u8>,
+    pub acked: bool,
+    pub topic: Option<String>,
+    pub receipt: Option<DeliveryReceipt>,
+    pub expires: Option<u64>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Client {
+    pub id: RegistrationId,
+    pub name: String,
+    pub request_id: RequestId,
+    pub server: String,
+    pub last_seen: u64,
+    pub epoch: u64,
+    pub consumer: Option<(RequestId, u32)>,
+    /// Whether the consumer is connected or sessionless.
+    pub present: bool,
+    /// The server of the consumer's session; `None` for a sessionless consumer.
+    pub session_server: Option<String>,
+    /// Every message that ever arrived. Index 0 is offset 1.
+    pub messages: Vec<Message>,
+    /// Offsets that are flagged as redelivered. `possibly_seen` is added if another process attaches.
+    pub redelivered: BTreeSet<u64>,
+    pub possibly_seen: BTreeSet<u64>,
+    /// The revision of the client's configuration.
+    pub revision: u64,
+    pub changed_by: RequestId,
+    pub filters: BTreeSet<String>,
+    pub settings: InboxSettings,
+    /// Retained messages, with their offsets and deadlines.
+    pub retained: Vec<(u64, Message, Option<u64>)>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Topic {
+    pub id: Id,
+    pub name: String,
+    pub request_id: RequestId,
+    pub subscribers: BTreeSet<RegistrationId>,
+}
+
+/// A message with an outstanding delivery receipt.
+#[derive(Debug, Clone)]
+pub struct Tracked {
+    pub message: Id,
+    pub sender: RegistrationId,
+    pub producer: ProducerId,
+    pub sequence: u64,
+    pub outcome: DeliveryOutcome,
+    pub left: u32,
+}
+
+impl Client {
+    pub fn backlog(&self) -> Vec<(u64, &Message)> {
+        (1u64..).zip(&self.messages).filter(|(_, message)| !message.acked).collect()
+    }
+
+    pub fn backlog_bytes(&self) -> u64 {
+        self.backlog().iter().map(|(_, message)| message.content.len() as u64).sum()
+    }
+
+    pub fn ack_floor(&self) -> u64 {
+        self.messages.iter().take_while(|message| message.acked).count() as u64
+    }
+
+    /// The server of the client's session, or else its assigned server.
+    pub fn server(&self) -> &str {
+        self.session().unwrap_or(&self.server)
+    }
+
+    pub fn session(&self) -> Option<&str> {
+        self.session_server.as_deref().filter(|_| self.present)
+    }
+
+    /// Disconnects the consumer if its session is on `server`.
+    pub fn lose(&mut self, server: &str, time: u64, effects: &mut Effects) {
+        if self.session() == Some(server) {
+            self.last_seen = time;
+            self.record_possibly_seen();
+            self.present = false;
+            let server = Name::new(server).expect("it was checked");
+            effects.push(Effect::ConsumerLost { registration: self.id, epoch: Epoch(self.epoch), server });
+        }
+    }
+
+    /// Applies an ack and returns the newly acked messages.
+    pub fn ack(
+        &mut self,
+        (time, bytes_max): (u64, u64),
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        effects: &mut Effects,
+    ) -> Vec<Id> {
+        let mut acked = Vec::new();
+        let mut retained = Vec::new();
+        for (offset, message) in (1u64..).zip(&mut self.messages) {
+            let named = |(from, to): &(Offset, Offset)| from.0 <= offset && offset <= to.0;
+            if !message.acked && (offset <= up_to.0 || ranges.iter().any(named)) {
+                message.acked = true;
+                acked.push(message.id);
+                retained.push((offset, message.clone()));
+            }
+        }
+        retained.retain(|(_, message)| self.settings.retain_messages > 0 && message.receipt.is_none());
+        if !retained.is_empty() {
+            retained.into_iter().for_each(|(offset, message)| self.retain(offset, message, time));
+            self.trim(bytes_max);
+        }
+        let (registration, epoch) = (self.id, Epoch(self.epoch));
+        effects.push(Effect::Acked { registration, epoch, up_to: Offset(self.ack_floor()) });
+        acked
+    }
+
+    pub fn record_possibly_seen(&mut self) {
+        if let Some((_, prefetch)) = self.consumer.filter(|_| self.present) {
+            let seen: Vec<u64> = self.backlog().iter().take(prefetch as usize).map(|(offset, _)| *offset).collect();
+            self.possibly_seen.extend(seen);
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Producer {
+    pub id: ProducerId,
+    pub owner: RegistrationId,
+    pub request_id: RequestId,
+    /// Recipients and options, content and outcome of every send, starting at sequence 1.
+    pub sends: Vec<(String, Vec<u8>, SendOutcome)>,
+    /// Every delivery receipt issued while the producer was open.
+    pub receipts: Vec<(Id, u64, DeliveryOutcome)>,
+    pub collected: u64,
+    pub confirmed: u64,
+    pub used: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Model {
+    pub time: u64,
+    pub quotas: Quotas,
+    pub malformed: u64,
+    pub boots: BTreeMap<u64, (u64, u64)>,
+    pub clients: Vec<Client>,
+    pub producers: Vec<Producer>,
+    pub topics: Vec<Topic>,
+    pub tracked: Vec<Tracked>,
+    pub delayed: Vec<Delayed>,
+    /// Every disk that ever joined: server name, replica id and disk id.
+    pub joined: Vec<(String, u64, RequestId)>,
+    /// The current members: name, address and replica id.
+    pub servers: Vec<(String, String, Option<u64>)>,
+    /// Names of removed servers.
+    pub removed: BTreeSet<String>,
+    pub added_by: BTreeMap<String, RequestId>,
+    pub removed_by: BTreeMap<String, RequestId>,
+    /// Names of drained servers.
+    pub drained: BTreeSet<String>,
+    pub drained_by: BTreeMap<(String, bool), RequestId>,
+    pub retired: BTreeSet<u64>,
+}
+
+impl Model {
+    pub fn batch(&mut self, origin: Origin, sequence: u64) -> BatchOutcome {
+        let (boot, last) = self.boots.get(&origin.replica_id).copied().unwrap_or((origin.boot, 0));
+        let last = if origin.boot > boot { 0 } else { last };
+        if origin.boot < boot || sequence <= last {
+            BatchOutcome::Duplicate
+        } else if sequence == last + 1 {
+            self.boots.insert(origin.replica_id, (origin.boot, sequence));
+            BatchOutcome::Applied
+        } else {
+            BatchOutcome::Gap { expected: last + 1 }
+        }
+    }
+
+    pub fn named(&self, name: &str) -> Option<&Client> {
+        self.clients.iter().find(|client| client.name == name)
+    }
+
+    pub fn client(&mut self, id: RegistrationId) -> Option<&mut Client> {
+        self.clients.iter_mut().find(|client| client.id == id)
+    }
+
+    pub fn command(&mut self, origin: Origin, id: Id, command: &Command<'_>, content: &[u8], effects: &mut Effects) {
+        match command {
+            Command::Send { producer, sequence: number, confirmed, to } => {
+                let (producer, number) = (*producer, *number);
+                let (result, repeated, arrived) = self.send((id, producer, number), *confirmed, to, content, effects);
+                effects.push(Effect::Sent { origin, producer, sequence: number, result, duplicate: repeated });
+                effects.extend(arrived.map(|(registration, offset)| Effect::Appended { registration, offset }));
+            }
+            Command::SendWithOptions { producer, sequence: number, confirmed, to, options } => {
+                self.send_with_options((origin, id), (*producer, *number, *confirmed), to, *options, content, effects);
+            }
+            Command::CollectReceipts { producer, up_to } => {
+                let time = self.time;
+                if let Some(known) = self.producers.iter_mut().find(|s| s.id == *producer) {
+                    known.used = time;
+                    known.collected = known.collected.max((*up_to).min(known.receipts.len() as u64));
+                    let rest = (1u64..).zip(&known.receipts).filter(|(sequence, _)| *sequence > known.collected);
+                    effects.extend(rest.map(|(sequence, (_, number, outcome))| Effect::DeliveryReceipt {
+                        producer: *producer,
+                        receipt_index: sequence,
+                        sequence: Sequence(*number),
+                        outcome: *outcome,
+                    }));
+                } else {
+                    let (producer, number) = (*producer, Sequence(0));
+                    let result = Err(SendFailure::ProducerClosed);
+                    effects.push(Effect::Sent { origin, producer, sequence: number, result, duplicate: false });
+                }
+            }
+            Command::Confirm { producer, confirmed } => {
+                let time = self.time;
+                if let Some(producer) = self.producers.iter_mut().find(|s| s.id == *producer) {
+                    producer.used = time;
+                    producer.confirmed = producer.confirmed.max(confirmed.0.min(producer.sends.len() as u64));
+                }
+            }
+            Command::AckSessionless { up_to, ranges, .. } if is_malformed(*up_to, ranges) => {
+                self.malformed += 1;
+                effects.push(Effect::Skipped { origin, reason: "" });
+            }
+            Command::Ack { registration, epoch, up_to, ranges } => {
+                self.ack(origin, *registration, *epoch, *up_to, ranges, effects);
+            }
+            Command::ConsumerLost { registration, epoch, server } => {
+                let time = self.time;
+                if let Some(client) = self.client(*registration).filter(|client| client.epoch == epoch.0) {
+                    client.lose(server, time, effects);
+                }
+            }
+            Command::ReassignClients { from, to, until } => {
+                let servers: Vec<&str> = to.iter().copied().filter(|to| to != from && Name::is_valid(to)).collect();
+                if self.time > until.0 || servers.is_empty() {
+                    return;
+                }
+                let time = self.time;
+                let mut there: Vec<_> = self.clients.iter_mut().filter(|client| client.server == *from).collect();
+                there.sort_by_key(|client| client.id);
+                for client in there {
+                    client.lose(from, time, effects);
+                    let place = (client.id.0 ^ client.id.index()) as usize % servers.len();
+                    client.server = servers[place].to_owned();
+                }
+            }
+            Command::SetQuotas(quotas) => self.quotas = *quotas,
+            Command::Tick => {
+                let (now, idle) = (self.time, self.quotas.producer_idle_ms);
+                let over: Vec<_> = self.producers.iter().filter(|s| now - s.used >= idle).map(|s| s.id).collect();
+                let mut over: Vec<_> =
+                    over.into_iter().filter_map(|producer| self.remove_producer(producer, effects)).collect();
+                over.sort_by_key(|producer| producer.id);
+                over.into_iter().for_each(|producer| self.enqueue_receipts(producer, effects));
+            }
+            other => {
+                let answer = self.request((origin, id), other, effects).unwrap_or_else(Response::Rejected);
+                let request_id = other.request_id().expect("all other commands have a request id");
+                effects.push(Effect::Responded { origin, request_id, response: answer });
+            }
+        }
+    }
+
+    fn send(
+        &mut self,
+        (id, producer, sequence): (Id, ProducerId, Sequence),
+        confirmed: Sequence,
+        to: &str,
+        content: &[u8],
+        effects: &mut Effects,
+    ) -> (Result<SendOutcome, SendFailure>, bool, Option<(RegistrationId, Offset)>) {
+        let (at, from) = match self.admit(producer, sequence, confirmed, to, content) {
+            Ok(admitted) => admitted,
+            Err(result) => {
+                let repeated = result.is_ok();
+                return (result, repeated, None);
+            }
+        };
+        let outcome = match self.named(to).map(|client| client.id) {
+            None => SendOutcome::Rejected(SendRejection::NoSuchClient),
+            Some(recipient) if self.is_full(recipient, content.len(), 0) => {
+                SendOutcome::Rejected(SendRejection::InboxFull)
+            }
+            Some(recipient) => {
+                self.free_capacity(recipient, content.len(), 0, effects);
+                SendOutcome::Accepted(self.put(recipient, (id, producer, sequence), &from, content))
+            }
+        };
+        self.producers[at].sends.push((to.to_owned(), content.to_vec(), outcome));
+        let arrived = match outcome {
+            SendOutcome::Accepted(offset) => self.named(to).map(|client| (client.id, offset)),
+            _ => None,
+        };
+        (Ok(outcome), false, arrived)
+    }
+
+    fn put(
+        &mut self,
+        recipient: RegistrationId,
+        (id, producer, sequence): (Id, ProducerId, Sequence),
+        from: &str,
+        content: &[u8],
+    ) -> Offset {
+        let time = self.time;
+        let client = self.client(recipient).expect("a recipient");
+        client.messages.push(Message {
+            id,
+            producer,
+            sequence: sequence.0,
+            time,
+            from: from.to_owned(),
+            content: content.to_vec(),
+            acked: false,
+            topic: None,
+            receipt: None,
+            expires: None,
+        });
+        Offset(client.messages.len() as u64)
+    }
+
+    /// Deduplicates a send. Returns the producer's index and the sender's name if it is new, and its result otherwise.
+    pub fn admit(
+        &mut self,
+        producer: ProducerId,
+        sequence: Sequence,
+        confirmed: Sequence,
+        to: &str,
+        content: &[u8],
+    ) -> Result<(usize, String), Result<SendOutcome, SendFailure>> {
+        let (time, quotas) = (self.time, self.quotas);
+        let Some(at) = self.producers.iter().position(|s| s.id == producer) else {
+            return Err(Err(SendFailure::ProducerClosed));
+        };
+        let known = &mut self.producers[at];
+        let last = known.sends.len() as u64;
+        known.used = time;
+        known.confirmed = known.confirmed.max(confirmed.0.min(last));
+        let (owner, unconfirmed) = (known.owner, last - known.confirmed);
+        let sender = self.client(owner).expect("an open producer has an owner");
+        sender.last_seen = time;
+        let from = sender.name.clone();
+        let known = &self.producers[at];
+        if sequence.0 <= known.confirmed {
+            return Err(Err(SendFailure::AlreadyConfirmed));
+        }
+        if sequence.0 <= last {
+            let (first_to, first_content, outcome) = &known.sends[sequence.0 as usize - 1];
+            let same = first_to == to && first_content == content;
+            return Err(if same { Ok(*outcome) } else { Err(SendFailure::ContentMismatch) });
+        }
+        if sequence.0 != last + 1 {
+            return Err(Err(SendFailure::Gap { expected: Sequence(last + 1) }));
+        }
+        if unconfirmed >= u64::from(quotas.producer_max_in_flight) {
+            return Err(Err(SendFailure::TooManyInFlight { max_in_flight: quotas.producer_max_in_flight }));
+        }
+        Ok((at, from))
+    }
+
+    fn ack(
+        &mut self,
+        origin: Origin,
+        registration: RegistrationId,
+        epoch: Epoch,
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        effects: &mut Effects,
+    ) {
+        if is_malformed(up_to, ranges) {
+            self.malformed += 1;
+            return effects.push(Effect::Skipped { origin, reason: "" });
+        }
+        let (time, bytes_max) = (self.time, self.quotas.inbox_bytes);
+        let Some(client) = self.client(registration) else { return };
+        if client.epoch != epoch.0 || epoch.0 == 0 {
+            return;
+        }
+        client.last_seen = time;
+        let acked = client.ack((time, bytes_max), up_to, ranges, effects);
+        self.settle(&acked, true, effects);
+    }
+
+    pub fn close(&mut self, producer: ProducerId, effects: &mut Effects) {
+        let closed = self.remove_producer(producer, effects);
+        closed.into_iter().for_each(|producer| self.enqueue_receipts(producer, effects));
+    }
+
+    fn remove_producer(&mut self, producer: ProducerId, effects: &mut Effects) -> Option<Producer> {
+        let at = self.producers.iter().position(|s| s.id == producer)?;
+        effects.push(Effect::ProducerClosed { producer });
+        Some(self.producers.remove(at))
+    }
+
+    fn enqueue_receipts(&mut self, producer: Producer, effects: &mut Effects) {
+        let Producer { id: producer, owner, receipts, collected, .. } = producer;
+        for (message, sequence, outcome) in receipts.into_iter().skip(collected as usize) {
+            self.enqueue_receipt(
+                owner,
+                message,
+                DeliveryReceipt { producer, sequence: Sequence(sequence), outcome },
+                effects,
+            );
+        }
+    }
+}
+
+fn is_malformed(up_to: Offset, ranges: &[(Offset, Offset)]) -> bool {
+    let mut below = up_to;
+    let mut malformed = ranges.len() > limits::ACK_RANGES_MAX;
+    for (from, to) in ranges {
+        malformed |= *from <= below || from > to;
+        below = *to;
+    }
+    malformed
+}
