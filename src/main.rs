@@ -1,6 +1,9 @@
 //! The `restante` command.
 
 mod cli;
+mod commands;
+mod common;
+mod local;
 
 fn main() -> std::process::ExitCode {
     cli::main()

@@ -8,7 +8,7 @@ use restante_proto::command::{self, Command, Headers};
 use restante_proto::{ErrorCode, Offset, Sequence};
 use serde_json::json;
 
-use super::api::{call, expect_status, message};
+use super::http_api::{call, expect_status, message};
 use crate::support::http::limit_hits;
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};

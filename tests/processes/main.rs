@@ -1,29 +1,29 @@
 //! End-to-end tests that run servers and clients as real processes, with real sockets and disks.
 //!
-//! They form one test binary to save link time. Filter by module, as in `cargo test --test processes damage`.
+//! They form one test binary to save link time. Filter by module, as in `cargo test --test processes corruption`.
 #![expect(clippy::disallowed_methods, reason = "these tests observe real processes in real time")]
 
-mod api;
-mod api_inbox;
 mod backup;
 mod bench;
-mod chat;
 mod cli;
+mod cli_chat;
 mod cli_cluster;
-mod cli_going;
-mod clients;
+mod cli_long_running;
+mod cli_operations;
 mod console;
-mod damage;
+mod corruption;
+mod data_directory;
 mod disk_faults;
 mod examples;
 mod failover;
-mod faults;
 mod full_disk;
-mod http;
-mod keeping;
+mod http_api;
+mod http_inbox;
+mod http_legacy;
 mod membership;
-mod operating;
-mod rescue;
-mod sharing;
+mod misbehaving_clients;
+mod observability;
+mod offline_backup;
+mod retention;
 mod support;
-mod watching;
+mod topics;

@@ -1,0 +1,181 @@
+//! The command-line interface: argument parsing and dispatch to the subcommands.
+//!
+//! Client commands use `restante_client`, except `top` and `peek`, which query over HTTP. `serve` runs
+//! `restante_server`. `cluster`, `demo` and `bench` spawn this executable to run servers as child processes.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
+use crate::commands::{
+    backup, bench, chat, clients, cluster, config, consume, demo, deregister, generate, inbox, register, request,
+    restore, send, serve, server, status, top, topic,
+};
+use crate::common::failure::{Exit, Failure};
+use crate::common::{connection, logging};
+
+/// A durable, replicated message broker.
+///
+/// A cluster usually has three servers. A client is a registered name with an inbox. Once a message has its publish
+/// ack, it is synced to disk on a majority of the servers and is delivered in order, even if servers fail.
+#[derive(Debug, Parser)]
+#[command(name = "restante", version, after_long_help = AFTER_HELP, max_term_width = 110)]
+pub struct Arguments {
+    /// TOML config file; flags and environment variables override it
+    #[arg(long, value_name = "FILE", env = "RESTANTE_CONFIG", global = true, help_heading = "Settings")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    logging: logging::Logging,
+    #[command(flatten)]
+    connection: connection::ConnectArgs,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+const AFTER_HELP: &str = "\
+Quick start, in two terminals:
+ restante cluster                              run three servers until Ctrl-C
+ restante register alice bob                   in the second terminal
+ restante send --from alice --to bob 'hello'   print the publish ack
+ restante consume bob --count 1                print the message
+ restante status                               show servers, leader and replication lag
+ restante top                                  show live throughput
+
+Flags marked [env: …] can also be set in a config file; see `restante config --help`.
+
+Exit codes:
+ 0    success
+ 1    other failure
+ 2    invalid arguments
+ 3    rejected by the cluster
+ 4    cluster unreachable, or timeout
+ 5    address in use
+ 6    data directory in use or not empty
+ 7    data is damaged, or from another version or cluster
+ 8    demo or benchmark verification failed
+ 9    disk failure
+ 130  interrupted";
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    Serve(Box<serve::Serve>),
+    Cluster(cluster::Cluster),
+    Register(register::Register),
+    Deregister(deregister::Deregister),
+    Send(send::Send),
+    Consume(consume::Consume),
+    Peek(consume::Peek),
+    Request(request::Request),
+    Reply(request::Reply),
+    Topic(topic::Topic),
+    Inbox(inbox::Inbox),
+    Replay(inbox::Replay),
+    Chat(chat::Chat),
+    Clients(clients::Clients),
+    Status(status::Status),
+    Top(top::Top),
+    Backup(backup::Backup),
+    Restore(restore::Restore),
+    Server(server::Server),
+    Config(config::Config),
+    Completions(generate::Completions),
+    Man(generate::Man),
+    Demo(demo::Demo),
+    Bench(bench::Bench),
+}
+
+/// Parses the arguments, runs the command and returns its exit code.
+pub fn main() -> ExitCode {
+    match arguments().and_then(|arguments| start(&arguments)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            failure.print();
+            failure.exit.code()
+        }
+    }
+}
+
+/// Parses the process arguments and the config file. Exits on invalid arguments, as clap does.
+fn arguments() -> Result<Arguments, Failure> {
+    let mut matches = config::matches(Arguments::command())?;
+    Arguments::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Arguments::command()).exit())
+}
+
+fn start(arguments: &Arguments) -> Result<(), Failure> {
+    let is_server = matches!(arguments.command, Command::Serve(_));
+    arguments.logging.start(is_server)?;
+    // Most commands only wait for servers and need one thread. Child processes must be spawned from the main thread,
+    // because Linux sends the parent-death signal when the spawning *thread* exits.
+    let threads = match &arguments.command {
+        Command::Serve(serve) => serve.threads().unwrap_or_else(default_threads),
+        // Use every core, so the load generator is not the bottleneck.
+        Command::Bench(_) => std::thread::available_parallelism().map_or(1, usize::from),
+        _ => 1,
+    };
+    let mut builder = match threads {
+        1 => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    if threads > 1 {
+        builder.worker_threads(threads);
+    }
+    let runtime = builder
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
+    let result = runtime.block_on(run(arguments));
+    // Do not wait for blocking threads: one may be stuck in an uninterruptible read of stdin.
+    runtime.shutdown_background();
+    result
+}
+
+/// Returns a server's default number of worker threads: one per two cores, at most four.
+///
+/// Disk I/O has its own threads, and most server work is sequential. A message passes through several tasks, and with
+/// few cores, waking another thread for each step costs more than the step itself.
+fn default_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 4))
+}
+
+async fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let connection = &arguments.connection;
+    match &arguments.command {
+        Command::Serve(serve) => serve.run().await,
+        Command::Cluster(cluster) => cluster.run(&arguments.logging, arguments.config.as_deref()).await,
+        Command::Register(register) => register.run(connection).await,
+        Command::Deregister(deregister) => deregister.run(connection).await,
+        Command::Send(send) => send.run(connection).await,
+        Command::Consume(consume) => consume.run(connection).await,
+        Command::Peek(peek) => peek.run(connection).await,
+        Command::Request(request) => request.run(connection).await,
+        Command::Reply(reply) => reply.run(connection).await,
+        Command::Topic(topic) => topic.run(connection).await,
+        Command::Inbox(inbox) => inbox.run(connection).await,
+        Command::Replay(replay) => replay.run(connection).await,
+        Command::Chat(chat) => chat.run(connection).await,
+        Command::Clients(clients) => clients.run(connection).await,
+        Command::Status(status) => status.run(connection).await,
+        Command::Top(top) => top.run(connection).await,
+        Command::Backup(backup) => backup.run(connection).await,
+        Command::Restore(restore) => restore.run().await,
+        Command::Server(server) => server.run(connection).await,
+        Command::Completions(completions) => completions.run(Arguments::command()),
+        Command::Man(man) => man.run(Arguments::command()),
+        Command::Config(config) => config.run(Arguments::command(), arguments.config.as_deref()),
+        Command::Demo(demo) => demo.run().await,
+        Command::Bench(bench) => bench.run(connection).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::Arguments;
+
+    #[test]
+    fn arguments_are_well_formed() {
+        Arguments::command().debug_assert();
+    }
+}

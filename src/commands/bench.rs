@@ -1,0 +1,446 @@
+//! `restante bench`: measures a cluster's performance and verifies every message.
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use restante_proto::limits;
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Exit, Failure};
+use crate::common::files;
+use crate::common::interrupt::Interrupt;
+use crate::common::output::{self, Output, grouped, human_duration};
+use crate::common::table::{self, Align};
+use crate::common::values::{self, Ports, Size};
+use crate::local::process;
+use crate::local::servers::Servers;
+use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
+
+/// Benchmark a cluster: throughput, latency, backlog, failover and crash recovery.
+///
+/// Every workload also counts lost, duplicated, reordered and corrupted messages, and the command
+/// exits with 8 if it finds any. It runs against --servers, or with --local against a temporary
+/// cluster of child processes.
+///
+///   w1  throughput: 64 senders to 64 recipients, each sender with 64 messages in flight
+///   w2  latency: one sender, one recipient, one message at a time
+///   w3  latency under load: 16 senders at a fixed rate; after w1, also at half of w1's rate
+///   w4  backlog: messages accumulate for an offline recipient, which then consumes them
+///   w5  failover: the leader is killed under the load of w3 (--local only)
+///   w6  crash recovery: all servers are killed under load and restarted (--local only)
+///
+/// Run only when named:
+///
+///   names  many clients: registration rate, memory per client, restart time (--local only)
+#[derive(Debug, Args)]
+#[command(
+    verbatim_doc_comment,
+    after_long_help = "\
+Examples:
+ restante bench --local 3                           all workloads on a temporary cluster
+ restante bench --local 3 w1 w2 --runs 5            medians of five runs
+ restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --payload 4KiB
+ restante bench --local 3 w4 --backlog 5000000 --serve-arg=--payload-cache=64MiB
+ restante bench --local 3 names --names 1000000     register a million clients
+ restante bench --local 3 --json | jq .             one JSON object per workload
+
+The benchmark registers clients whose names start with bench-, and deregisters them afterwards."
+)]
+pub struct Bench {
+    /// Workloads to run: w1 to w6, or names [default: all of w1 to w6 that the cluster allows]
+    #[arg(value_name = "WORKLOADS", value_delimiter = ',')]
+    workloads: Vec<Workload>,
+    /// Start a temporary cluster with this many servers
+    #[arg(long, value_name = "SERVERS", value_parser = clap::value_parser!(u16).range(1..=9))]
+    local: Option<u16>,
+    /// Ports on 127.0.0.1 for the --local servers [default: free ports]
+    #[arg(long, value_name = "PORTS", requires = "local")]
+    ports: Option<Ports>,
+    /// Data directory for the --local servers; must be empty, and is kept afterwards [default: a temporary directory]
+    #[arg(long, value_name = "DIR", requires = "local")]
+    data: Option<PathBuf>,
+    /// Extra `restante serve` argument for the --local servers; can be repeated
+    #[arg(long, value_name = "ARGUMENT", requires = "local", allow_hyphen_values = true)]
+    serve_arg: Vec<String>,
+    /// Number of times to run each workload
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    runs: u32,
+
+    /// Duration of w1, w3 and w5, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400),
+          help_heading = "Load")]
+    seconds: u64,
+    /// Payload size of each message; at least 16 bytes
+    #[arg(long, value_name = "SIZE", default_value_t = Size(256), help_heading = "Load")]
+    payload: Size,
+    /// Number of senders in w1, w4 and w6
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..),
+          help_heading = "Load")]
+    senders: u16,
+    /// Number of recipients in w1
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000),
+          help_heading = "Load")]
+    recipients: u32,
+    /// Maximum messages awaiting a publish ack, per sender, in w1, w4 and w6
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096),
+          help_heading = "Load")]
+    max_in_flight: u32,
+    /// Stop w1 after this many messages, even if time remains
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
+    messages: Option<u64>,
+    /// Number of messages in w2
+    #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..),
+          help_heading = "Load")]
+    singles: u64,
+    /// Messages per second in w3 and w5
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000),
+          help_heading = "Load")]
+    rate: u64,
+    /// Number of messages in w4
+    #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..),
+          help_heading = "Load")]
+    backlog: u64,
+    /// Number of clients that the names workload registers
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000),
+          help_heading = "Load")]
+    names: u32,
+    /// Maximum unacked deliveries per recipient in w1, w2, w3 and w5
+    #[arg(long, value_name = "N", default_value_t = limits::PREFETCH_DEFAULT,
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PREFETCH_MAX)), help_heading = "Load")]
+    prefetch: u32,
+    /// How long a client waits for an unresponsive server before failing over. Each client pings three times per
+    /// timeout, which adds load with thousands of clients
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = values::duration, help_heading = "Load")]
+    silence_timeout: Duration,
+
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Upper bound on a message's size in an inbox beyond its payload. Used to size the quotas of `--local` servers.
+const MESSAGE_OVERHEAD_BYTES: u64 = 64;
+
+impl Bench {
+    /// Runs the workloads and prints the results. Fails if any message was lost, duplicated, reordered or corrupted.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let mut interrupt = Interrupt::new()?;
+        let workloads = self.workloads()?;
+        if self.payload.0 > limits::PAYLOAD_BYTES_MAX as u64 {
+            let max = Size(limits::PAYLOAD_BYTES_MAX as u64);
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("--payload {} exceeds the maximum payload size of {max}", self.payload),
+            ));
+        }
+        let mut cluster = interrupt.race(self.cluster(connection)).await?;
+        let measured = self.measure_until_interrupted(&mut interrupt, &mut cluster, &workloads).await;
+        if let Target::Local(local) = &mut cluster {
+            tokio::select! {
+                biased;
+                // Ctrl-C skips the graceful stop; dropping the servers kills them.
+                _ = interrupt.next() => {}
+                _ = local.servers.stop() => {}
+            }
+        }
+        let results = measured?;
+        if !self.output.json {
+            output::print(&results_table(&results))?;
+        }
+        let faults = report::faults(&results);
+        if faults.is_empty() { Ok(()) } else { Err(Failure::new(Exit::VerificationFailed, faults.join("; "))) }
+    }
+
+    fn workloads(&self) -> Result<Vec<Workload>, Failure> {
+        if self.workloads.is_empty() {
+            let possible = |workload: &Workload| match workload {
+                // Failover needs a quorum to survive the leader.
+                Workload::W5 => self.local.is_some_and(|servers| servers >= 3),
+                other => self.local.is_some() || !other.kills(),
+            };
+            return Ok(Workload::DEFAULT.into_iter().filter(possible).collect());
+        }
+        match self.workloads.iter().find(|workload| workload.kills() && self.local.is_none()) {
+            Some(workload) => {
+                Err(Failure::new(Exit::Usage, format!("{workload} kills servers, so it requires --local"))
+                    .hint("Pass --local 3, or omit w5 and w6."))
+            }
+            None if self.workloads.contains(&Workload::W5) && self.local.is_some_and(|servers| servers < 3) => {
+                Err(Failure::new(Exit::Usage, "w5 kills the leader, so it requires at least three servers")
+                    .hint("Pass --local 3."))
+            }
+            None => Ok(self.workloads.clone()),
+        }
+    }
+
+    async fn cluster(&self, connection: &ConnectArgs) -> Result<Target, Failure> {
+        if let Some(count) = self.local {
+            return Ok(Target::Local(Box::new(self.local_cluster(count).await?)));
+        }
+        // Connect once with `--timeout`, so an unreachable cluster fails fast and not after the benchmark's longer
+        // timeout.
+        connection.connect(None).await?.close().await;
+        Ok(Target::External(connection.servers.0.clone()))
+    }
+
+    async fn local_cluster(&self, count: u16) -> Result<LocalCluster, Failure> {
+        let ports = match &self.ports {
+            Some(ports) if ports.0.len() == usize::from(count) => ports.clone(),
+            Some(ports) => {
+                let named = ports.0.len();
+                return Err(Failure::new(Exit::Usage, format!("--ports lists {named} ports, but --local is {count}")));
+            }
+            None => process::free_ports(usize::from(count)).await?,
+        };
+        process::check_ports(&ports, "bench --local 3").await?;
+        let (data, temporary) = files::data_directory(self.data.as_deref(), "restante-bench-")?;
+        let mut servers = Servers::new(&ports, &data)?;
+        let bytes = self.backlog.saturating_mul(self.payload.0 + MESSAGE_OVERHEAD_BYTES);
+        let mut arguments = vec![
+            format!("--inbox-messages={}", limits::INBOX_MESSAGES_DEFAULT.max(self.backlog + 1)),
+            format!("--inbox-bytes={}", limits::INBOX_BYTES_DEFAULT.max(bytes)),
+            format!("--clients={}", limits::CLIENTS_DEFAULT.max(u64::from(self.recipients.max(self.names)) * 2)),
+        ];
+        arguments.extend(self.serve_arg.iter().cloned());
+        servers.set_arguments(arguments);
+        Ok(LocalCluster { servers, _temporary: temporary })
+    }
+
+    /// Runs the workloads until Ctrl-C. On an external cluster, the first Ctrl-C deregisters the benchmark's clients
+    /// and the second exits immediately.
+    async fn measure_until_interrupted(
+        &self,
+        interrupt: &mut Interrupt,
+        cluster: &mut Target,
+        workloads: &[Workload],
+    ) -> Result<Vec<Value>, Failure> {
+        let mut is_external = matches!(cluster, Target::External(_));
+        let cancel = Notify::new();
+        let mut measuring = std::pin::pin!(self.measure(cluster, workloads, &cancel));
+        loop {
+            tokio::select! {
+                biased;
+                _ = interrupt.next() => match std::mem::take(&mut is_external) {
+                    true => cancel.notify_one(),
+                    false => return Err(Failure::interrupted()),
+                },
+                measured = &mut measuring => return measured,
+            }
+        }
+    }
+
+    async fn measure(
+        &self,
+        cluster: &mut Target,
+        workloads: &[Workload],
+        cancel: &Notify,
+    ) -> Result<Vec<Value>, Failure> {
+        let started_at = runtime::now();
+        if let Target::Local(local) = cluster {
+            local.servers.start_all()?;
+            local.servers.wait_for_leader().await?;
+        }
+        let start_s = started_at.elapsed().as_secs_f64();
+        let plan = self.plan();
+        let mut results = Vec::new();
+        for run in 0..self.runs {
+            let progress = Arc::new(Progress::default());
+            let mut bench = bench::Bench::new(cluster, plan.clone(), Arc::clone(&progress));
+            self.record(&mut results, run, self.start_record(&plan, start_s))?;
+            for workload in workloads {
+                let watched = with_progress(&progress, run, self.runs, bench.run(*workload, cancel)).await;
+                let measured = watched.map_err(|failure| failure.context(workload))?;
+                for result in measured.ok_or_else(Failure::interrupted)? {
+                    self.record(&mut results, run, result)?;
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    fn plan(&self) -> Plan {
+        Plan {
+            payload_bytes: self.payload.0 as usize,
+            senders: usize::from(self.senders),
+            recipients: self.recipients as usize,
+            max_in_flight: self.max_in_flight as usize,
+            seconds: self.seconds,
+            messages: self.messages,
+            singles: self.singles,
+            rate: self.rate,
+            backlog: self.backlog,
+            prefetch: self.prefetch,
+            names: self.names as usize,
+            heartbeat_timeout: self.silence_timeout,
+        }
+    }
+
+    fn start_record(&self, plan: &Plan, start_s: f64) -> Value {
+        json!({
+            "w": "start", "start_s": start_s, "unix": runtime::unix_millis() / 1000,
+            "config": {
+                "version": env!("CARGO_PKG_VERSION"), "servers": self.local, "serve": self.serve_arg,
+                "receipt": "synced on a majority", "body_bytes": plan.payload_bytes, "senders": plan.senders,
+                "recipients": plan.recipients, "window": plan.max_in_flight, "seconds": plan.seconds,
+            },
+        })
+    }
+
+    /// Stores a result, and prints it immediately with `--json`.
+    fn record(&self, results: &mut Vec<Value>, run: u32, mut result: Value) -> Result<(), Failure> {
+        result["target"] = "restante".into();
+        result["run"] = run.into();
+        if self.output.json {
+            output::print(&format!("{result}\n"))?;
+        }
+        results.push(result);
+        Ok(())
+    }
+}
+
+/// Awaits `work` while reporting progress on stderr: a spinner on a terminal, otherwise one line per stage.
+async fn with_progress<T>(progress: &Progress, run: u32, runs: u32, work: impl Future<Output = T>) -> T {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+    let bar = io::stderr().is_terminal().then(|| {
+        let style =
+            ProgressStyle::with_template("{spinner} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+        ProgressBar::new_spinner().with_style(style)
+    });
+    let (mut stage, mut since): (String, Instant) = (String::new(), runtime::now());
+    let mut work = std::pin::pin!(work);
+    loop {
+        let polled = runtime::timeout(POLL_INTERVAL, &mut work).await;
+        let (now, publish_acks, deliveries) = progress.now();
+        let changed = now != stage;
+        if changed {
+            (stage, since) = (now, runtime::now());
+        }
+        let which = if runs > 1 { format!("run {} of {runs}: ", run + 1) } else { String::new() };
+        match &bar {
+            Some(bar) => bar.set_message(format!(
+                "{which}{stage}: {} publish acks, {} deliveries, {}",
+                grouped(publish_acks),
+                grouped(deliveries),
+                human_duration(since.elapsed())
+            )),
+            None if changed => output::print_stderr(&format!("{which}{stage}")),
+            None => {}
+        }
+        if let Some(bar) = &bar {
+            bar.tick();
+        }
+        if let Ok(done) = polled {
+            bar.iter().for_each(ProgressBar::finish_and_clear);
+            return done;
+        }
+    }
+}
+
+/// Formats the median and range of each measurement across all runs.
+fn results_table(results: &[Value]) -> String {
+    let lines = report::lines(results);
+    let number = |value: f64, unit: report::Unit| {
+        let digits = if value.fract().abs() > 1e-9 {
+            format!(".{}", (value.fract().abs() * 10.0) as u64)
+        } else {
+            String::new()
+        };
+        format!("{}{digits} {}", grouped(value.abs() as u64), unit.suffix()).trim_end().to_owned()
+    };
+    let mut previous = "";
+    let mut rows = Vec::new();
+    for line in &lines {
+        let workload = if line.workload == previous { "" } else { &line.workload };
+        previous = &line.workload;
+        let [median, min, max] = line.values;
+        let spread =
+            if min < max { format!("{} to {}", number(min, line.unit), number(max, line.unit)) } else { String::new() };
+        rows.push([workload.to_owned(), line.what.to_owned(), number(median, line.unit), spread]);
+    }
+    let columns = [("", Align::Left), ("METRIC", Align::Left), ("MEDIAN", Align::Right), ("RANGE", Align::Left)];
+    table::render(columns, &rows)
+}
+
+/// The cluster being benchmarked.
+enum Target {
+    Local(Box<LocalCluster>),
+    External(Vec<String>),
+}
+
+struct LocalCluster {
+    servers: Servers,
+    _temporary: Option<tempfile::TempDir>,
+}
+
+impl Target {
+    fn local_servers(&mut self) -> Result<&mut Servers, Failure> {
+        match self {
+            Self::Local(local) => Ok(&mut local.servers),
+            Self::External(_) => {
+                Err(Failure::new(Exit::Usage, "cannot kill the servers of an external cluster; pass --local 3"))
+            }
+        }
+    }
+}
+
+impl Cluster for Target {
+    type Error = Failure;
+
+    fn addresses(&self) -> Vec<String> {
+        match self {
+            Self::Local(local) => local.servers.all().iter().map(process::Server::address).collect(),
+            Self::External(servers) => servers.clone(),
+        }
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        match self {
+            Self::Local(local) => local.servers.pids(),
+            Self::External(_) => Vec::new(),
+        }
+    }
+
+    async fn kill_leader(&mut self) -> Result<String, Failure> {
+        let servers = self.local_servers()?;
+        let (leader, _) = servers.wait_for_leader().await?;
+        servers.kill(leader).await?;
+        Ok(format!("server {}", servers.all()[leader].name))
+    }
+
+    async fn kill_all(&mut self) -> Result<(), Failure> {
+        self.local_servers()?.kill_all().await
+    }
+
+    fn restart_killed(&mut self) -> Result<(), Failure> {
+        self.local_servers()?.start_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::Arguments;
+    use crate::cli::Command;
+
+    #[test]
+    fn default_workloads_skip_failover_below_three_servers() {
+        let workloads = |given: &[&str]| {
+            let arguments = Arguments::try_parse_from([&["restante", "bench"][..], given].concat()).unwrap();
+            let Command::Bench(bench) = arguments.command else { unreachable!("parsed a bench command") };
+            bench.workloads().unwrap()
+        };
+        let [w1, w2, w3, w4, _, w6] = Workload::DEFAULT;
+        assert_eq!(workloads(&["--local", "3"]), Workload::DEFAULT);
+        assert_eq!(workloads(&["--local", "2"]), [w1, w2, w3, w4, w6]);
+        assert_eq!(workloads(&[]), [w1, w2, w3, w4]);
+    }
+}

@@ -1,0 +1,225 @@
+//! `restante clients`.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use clap::Args;
+use restante_client::{Client, Error, Presence, PresenceChange};
+use restante_proto::Time;
+use restante_proto::client::ClientInfo;
+use restante_runtime as runtime;
+use serde::Serialize;
+
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::Failure;
+use crate::common::interrupt::Interrupt;
+use crate::common::output::{self, Output, grouped, human_duration, human_size};
+use crate::common::table::{Align, render};
+
+/// Delay before `--watch` retries an unreachable cluster.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// List registered clients with their server, presence and backlog.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante clients
+ restante clients --backlog                     largest backlogs first
+ restante clients --watch                       print presence changes until Ctrl-C
+ restante clients --json | jq '.clients[] | select(.backlog > 0) | .name'")]
+pub struct Clients {
+    /// Print changes as clients register, connect, disconnect and move
+    #[arg(long)]
+    watch: bool,
+    /// List only clients with pending messages, largest backlog first
+    #[arg(long, conflicts_with = "watch")]
+    backlog: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Serialize)]
+struct ClientList {
+    clients: Vec<Row>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    /// A string, because ids exceed JavaScript's safe integer range.
+    registration: String,
+    server: String,
+    online: bool,
+    last_seen_ms: u64,
+    /// Time since `last_seen_ms`, by the cluster's clock.
+    idle_ms: u64,
+    backlog: u64,
+    backlog_bytes: u64,
+    producers: u32,
+}
+
+impl Clients {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
+        if self.watch {
+            return self.watch(&client).await;
+        }
+        let mut rows = client.clients().await?;
+        let now = client.status().await?.time;
+        client.close().await;
+        if self.backlog {
+            keep_backlogged(&mut rows);
+        }
+        let clients = ClientList { clients: rows.into_iter().map(|row| Row::new(row, now)).collect() };
+        self.output.print(&clients, |clients| match self.backlog && clients.clients.is_empty() {
+            true => "no client has pending messages\n".to_owned(),
+            false => text(clients),
+        })
+    }
+}
+
+/// A presence change, as printed by `--json`.
+#[derive(Serialize)]
+struct Changed<'a> {
+    change: &'static str,
+    name: &'a str,
+    server: &'a str,
+    online: bool,
+    last_seen_ms: u64,
+}
+
+impl Clients {
+    async fn watch(&self, client: &Client) -> Result<(), Failure> {
+        let mut interrupt = Interrupt::new()?;
+        let mut presence = client.presence();
+        loop {
+            let change = tokio::select! {
+                biased;
+                _ = interrupt.next() => return Ok(()),
+                change = next_change(&mut presence) => change?,
+            };
+            let (what, row, from) = match &change {
+                PresenceChange::Registered(row) => ("registered", row, None),
+                PresenceChange::Online(row) => ("online", row, None),
+                PresenceChange::Offline(row) => ("offline", row, None),
+                PresenceChange::Reassigned { client: row, from } => ("moved", row, Some(from)),
+                PresenceChange::Deregistered(row) => ("deregistered", row, None),
+            };
+            let changed = Changed {
+                change: what,
+                name: &row.name,
+                server: &row.server,
+                online: row.online,
+                last_seen_ms: row.last_seen.0,
+            };
+            self.output.print(&changed, |changed| match from {
+                Some(from) => format!("{} moved from server {from} to {}", changed.name, changed.server),
+                None if what == "online" => format!("{} is online at server {}", changed.name, changed.server),
+                None => format!("{} is {what}", changed.name),
+            })?;
+        }
+    }
+}
+
+/// Waits for the next presence change, retrying while the cluster is unreachable.
+async fn next_change(presence: &mut Presence) -> Result<PresenceChange, Error> {
+    loop {
+        match presence.next().await {
+            Err(error @ (Error::TimedOut { .. } | Error::Unreachable { .. })) => {
+                output::print_stderr(&format!("{error}; retrying"));
+                runtime::sleep(RETRY_INTERVAL).await;
+            }
+            change => return change,
+        }
+    }
+}
+
+impl Row {
+    fn new(row: ClientInfo, now: Time) -> Self {
+        Self {
+            name: row.name.to_string(),
+            registration: row.registration.to_string(),
+            server: row.server.to_string(),
+            online: row.online,
+            last_seen_ms: row.last_seen.0,
+            idle_ms: now.0.saturating_sub(row.last_seen.0),
+            backlog: row.backlog,
+            backlog_bytes: row.backlog_bytes,
+            producers: row.producers,
+        }
+    }
+}
+
+/// Keeps the clients with pending messages, sorted by backlog size in descending order.
+fn keep_backlogged(rows: &mut Vec<ClientInfo>) {
+    rows.retain(|row| row.backlog > 0);
+    rows.sort_by_key(|row| Reverse((row.backlog_bytes, row.backlog)));
+}
+
+fn text(clients: &ClientList) -> String {
+    if clients.clients.is_empty() {
+        return "no clients; register one with `restante register NAME`\n".to_owned();
+    }
+    let rows: Vec<_> = clients
+        .clients
+        .iter()
+        .map(|row| {
+            let seen = match row.online {
+                true => "online".to_owned(),
+                false => format!("seen {} ago", human_duration(Duration::from_millis(row.idle_ms))),
+            };
+            let (backlog, bytes) = (grouped(row.backlog), human_size(row.backlog_bytes));
+            [row.name.clone(), row.server.clone(), seen, backlog, bytes, row.producers.to_string()]
+        })
+        .collect();
+    let columns = [
+        ("CLIENT", Align::Left),
+        ("SERVER", Align::Left),
+        ("STATE", Align::Left),
+        ("BACKLOG", Align::Right),
+        ("SIZE", Align::Right),
+        ("PRODUCERS", Align::Right),
+    ];
+    render(columns, &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::{Id, Name};
+
+    use super::*;
+
+    fn row(online: bool, last_seen: u64) -> ClientInfo {
+        ClientInfo {
+            name: Name::new("alice").unwrap(),
+            registration: Id(1),
+            server: Name::new("a").unwrap(),
+            online,
+            last_seen: Time(last_seen),
+            backlog: 1500,
+            backlog_bytes: 2048,
+            producers: 1,
+        }
+    }
+
+    #[test]
+    fn backlog_filter_sorts_by_size() {
+        let with = |backlog, backlog_bytes| ClientInfo { backlog, backlog_bytes, ..row(false, 0) };
+        let mut rows = vec![with(9, 10), with(0, 0), with(1, 2000), with(2, 0)];
+        keep_backlogged(&mut rows);
+        assert_eq!(rows, [with(1, 2000), with(9, 10), with(2, 0)]);
+    }
+
+    #[test]
+    fn shows_online_or_last_seen() {
+        let shown = |row| text(&ClientList { clients: vec![Row::new(row, Time(10_000))] });
+        assert!(
+            shown(row(true, 0)).contains("alice   a       online    1,500  2.0 KiB          1"),
+            "{}",
+            shown(row(true, 0))
+        );
+        assert!(shown(row(false, 7_000)).contains("seen 3.00 s ago"));
+        assert!(shown(row(false, 12_000)).contains("seen 0.00 s ago"), "a clock that is behind must not underflow");
+        assert!(text(&ClientList { clients: vec![] }).contains("no clients"));
+    }
+}

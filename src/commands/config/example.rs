@@ -1,0 +1,73 @@
+//! Generates the output of `restante config example`.
+
+use super::schema::Setting;
+
+/// Sample values for deployment-specific settings, which have no default.
+const SAMPLES: [(&str, &str); 6] = [
+    ("name", "\"a\""),
+    ("listen", "\"127.0.0.1:8080\""),
+    ("cluster", "[\"a=127.0.0.1:8080\", \"b=127.0.0.1:8081\", \"c=127.0.0.1:8082\"]"),
+    ("data", "\"/var/lib/restante/a\""),
+    ("threads", "2"),
+    ("log", "\"info,restante_broker::raft=debug\""),
+];
+
+/// Renders a config file with every setting described and commented out.
+pub fn example(settings: &[Setting]) -> String {
+    let mut text = "\
+# Restante configuration. Lines starting with #: show a setting's default, or a sample if it has none.
+# Precedence, highest first: command-line flags, environment variables, this file, defaults.
+# Run `restante config check FILE` to validate a file and see the effective settings.
+"
+    .to_owned();
+    let mut heading = "";
+    for setting in settings {
+        if setting.heading != heading {
+            heading = &setting.heading;
+            text.push_str(&format!("\n# --- {heading}\n"));
+        }
+        let scope = match setting.commands.as_slice() {
+            [] => String::new(),
+            commands => format!(" ({})", commands.join(", ")),
+        };
+        text.push_str(&format!("\n# {}{scope}.\n# Environment variable: {}.\n", setting.help, setting.variable));
+        text.push_str(&format!("#: {} = {}\n", setting.name, value(setting)));
+    }
+    text
+}
+
+fn value(setting: &Setting) -> String {
+    let sample = SAMPLES.iter().find(|(name, _)| *name == setting.name).map(|(_, sample)| (*sample).to_owned());
+    let default = setting.default.as_ref().map(|default| match default {
+        plain if setting.is_switch || plain.parse::<u64>().is_ok() => plain.clone(),
+        list if list.contains(',') => {
+            format!("[{}]", list.split(',').map(|item| format!("{item:?}")).collect::<Vec<_>>().join(", "))
+        }
+        text => format!("{text:?}"),
+    });
+    sample.or(default).unwrap_or_else(|| "\"\"".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::super::{file, schema};
+    use super::*;
+    use crate::cli::Arguments;
+
+    #[test]
+    fn example_lists_every_setting_with_its_default() {
+        let settings = schema::settings(&Arguments::command());
+        let text = example(&settings);
+        assert_eq!(file::parse(&text, &settings).map(|values| values.len()), Ok(0), "every setting is commented out");
+        let values =
+            file::parse(&text.replace("#: ", ""), &settings).unwrap_or_else(|problems| panic!("{problems:#?}"));
+        assert!(settings.len() > 20, "every flag with an environment variable is a setting");
+        for setting in &settings {
+            let (value, _) = &values[&setting.name];
+            let is_sample = SAMPLES.iter().any(|(name, _)| *name == setting.name);
+            assert!(is_sample || setting.default.as_ref() == Some(value), "{}: {value}", setting.name);
+        }
+    }
+}

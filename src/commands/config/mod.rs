@@ -1,0 +1,196 @@
+//! `restante config`, and the loading of the config file for every command.
+
+mod example;
+mod file;
+mod schema;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgMatches, Args, Command, FromArgMatches as _, Subcommand};
+use serde::Serialize;
+
+use self::file::File;
+use self::schema::Setting;
+use crate::commands::serve::Serve;
+use crate::common::failure::{Exit, Failure};
+use crate::common::output::{self, Output};
+use crate::common::table::{Align, render};
+
+/// Validate a config file, show the effective settings, or print an example.
+///
+/// Every flag that has an environment variable can also be set in a TOML file, using the flag's name as the key. Flags
+/// override environment variables, which override the file, which overrides the defaults.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante config example > restante.toml
+ restante config check restante.toml
+ restante serve --config restante.toml
+ RESTANTE_CONFIG=restante.toml restante serve --name b
+
+Sample file:
+ name = \"a\"
+ data = \"/var/lib/restante\"
+ heartbeat = \"50ms\"
+ insecure = true        # only on a trusted network
+ servers = [\"10.0.0.1:8080\", \"10.0.0.2:8080\", \"10.0.0.3:8080\"]
+ [cluster]
+ a = \"10.0.0.1:8080\"
+ b = \"10.0.0.2:8080\"
+ c = \"10.0.0.3:8080\"")]
+pub struct Config {
+    #[command(subcommand)]
+    command: ConfigCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ConfigCommand {
+    /// Validate a config file, and show the settings that would apply and their sources
+    Check {
+        /// Path of the config file
+        file: PathBuf,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Show the effective settings from --config and the environment, and their sources
+    Show {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Print a config file with every setting, its description and its default
+    Example,
+}
+
+/// Matches the process arguments against `command`, using the config file's values as defaults.
+///
+/// Exits on invalid arguments, as clap does. Fails if the config file is unreadable or invalid.
+pub fn matches(command: Command) -> Result<ArgMatches, Failure> {
+    let given: Vec<std::ffi::OsString> = std::env::args_os().collect();
+    // Parse without the config file first, so that `restante config` and `--help` work even if it is invalid.
+    match command.clone().try_get_matches_from(&given) {
+        Ok(matches) if !matches.contains_id("config") || matches.subcommand_name() == Some("config") => {
+            return Ok(matches);
+        }
+        Err(error) if !error.use_stderr() => error.exit(),
+        _ => {}
+    }
+    let Some(path) = config_path(&given) else { return Ok(command.get_matches_from(&given)) };
+    let file = File::read(&path, &schema::settings(&command))?;
+    Ok(schema::with_defaults(command, &file.values()).get_matches_from(&given))
+}
+
+/// Finds the config path in `--config` or `RESTANTE_CONFIG`. Scans the arguments by hand, because clap would reject
+/// them if the file supplies a required flag.
+fn config_path(given: &[std::ffi::OsString]) -> Option<PathBuf> {
+    let mut rest = given.iter().skip(1).take_while(|argument| *argument != "--");
+    while let Some(argument) = rest.next() {
+        if argument == "--config" {
+            return rest.next().map(PathBuf::from);
+        }
+        if let Some(path) = argument.to_str().and_then(|text| text.strip_prefix("--config=")) {
+            return Some(PathBuf::from(path));
+        }
+    }
+    std::env::var_os("RESTANTE_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+/// The output of `config check` and `config show`.
+#[derive(Serialize)]
+struct EffectiveConfig {
+    file: Option<String>,
+    settings: Vec<EffectiveValue>,
+}
+
+#[derive(Serialize)]
+struct EffectiveValue {
+    name: String,
+    /// `None` if the setting is unset and has no default.
+    value: Option<String>,
+    /// `environment`, `file` or `default`; `None` if unset.
+    source: Option<&'static str>,
+    /// The environment variable's name, or `path:line`.
+    location: Option<String>,
+    /// The commands that use the setting. Empty for global settings.
+    commands: Vec<String>,
+}
+
+impl Config {
+    pub fn run(&self, command: Command, config_file: Option<&Path>) -> Result<(), Failure> {
+        let settings = schema::settings(&command);
+        match &self.command {
+            ConfigCommand::Example => output::print(&example::example(&settings)),
+            ConfigCommand::Check { file, output } => show(command, &settings, Some(file), *output),
+            ConfigCommand::Show { output } => show(command, &settings, config_file, *output),
+        }
+    }
+}
+
+fn show(command: Command, settings: &[Setting], path: Option<&Path>, output: Output) -> Result<(), Failure> {
+    let file = path.map(|path| File::read(path, settings)).transpose()?;
+    let mut values = Vec::new();
+    let mut given = BTreeMap::new();
+    for setting in settings {
+        let variable = std::env::var(&setting.variable).ok();
+        let in_file = file.as_ref().and_then(|file| Some((file, file.values.get(&setting.name)?)));
+        let (value, source, location) = match (variable, in_file) {
+            (Some(value), _) => {
+                let wrong = |what: String| Failure::new(Exit::Usage, format!("{}: {what}", setting.variable));
+                setting.check(&value).map_err(wrong)?;
+                (Some(value), Some("environment"), Some(setting.variable.clone()))
+            }
+            (None, Some((file, (value, line)))) => {
+                (Some(value.clone()), Some("file"), Some(format!("{}:{line}", file.path)))
+            }
+            (None, None) => (setting.default.clone(), setting.default.as_ref().map(|_| "default"), None),
+        };
+        if source != Some("default")
+            && let Some(value) = &value
+        {
+            given.insert(setting.name.clone(), value.clone());
+        }
+        values.push(EffectiveValue {
+            name: setting.name.clone(),
+            value,
+            source,
+            location,
+            commands: setting.commands.clone(),
+        });
+    }
+    validate_serve_settings(command, &given)?;
+    let effective = EffectiveConfig { file: file.map(|file| file.path), settings: values };
+    output.print(&effective, text)
+}
+
+/// Checks that the `serve` settings are consistent with each other. Skipped if required ones are missing.
+fn validate_serve_settings(command: Command, given: &BTreeMap<String, String>) -> Result<(), Failure> {
+    let command = schema::with_defaults(command, given);
+    let Ok(matches) = command.try_get_matches_from(["restante", "serve"]) else { return Ok(()) };
+    match matches.subcommand_matches("serve").map(Serve::from_arg_matches) {
+        Some(Ok(serve)) => serve.settings().map(drop),
+        _ => Ok(()),
+    }
+}
+
+fn text(effective: &EffectiveConfig) -> String {
+    let rows: Vec<_> = effective
+        .settings
+        .iter()
+        .map(|value| {
+            let source = match (&value.location, value.source) {
+                (Some(location), _) => location.clone(),
+                (None, Some(source)) => source.to_owned(),
+                (None, None) => "not set".to_owned(),
+            };
+            let commands = if value.commands.is_empty() { "all".to_owned() } else { value.commands.join(", ") };
+            [value.name.clone(), value.value.clone().unwrap_or_else(|| "-".to_owned()), source, commands]
+        })
+        .collect();
+    let columns =
+        [("SETTING", Align::Left), ("VALUE", Align::Left), ("SOURCE", Align::Left), ("COMMANDS", Align::Left)];
+    let head = effective.file.as_ref().map_or_else(
+        || "No config file. Set one with --config or RESTANTE_CONFIG.\n\n".to_owned(),
+        |file| format!("{file} is valid. Command-line flags override these values.\n\n"),
+    );
+    head + &render(columns, &rows)
+}

@@ -1,0 +1,398 @@
+//! `restante consume` and `restante peek`.
+
+use clap::Args;
+use restante_client::{Consumer, Delivery};
+use restante_proto::Name;
+use restante_proto::limits;
+use serde::{Deserialize, Serialize};
+
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::http;
+use crate::common::interrupt::Interrupt;
+use crate::common::output::{self, Output, Payload, grouped, printable};
+
+/// Size limit of a peek response. It holds up to 1 MiB of payloads, and JSON escaping can use six bytes per byte.
+const PEEK_RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// Consume messages from an inbox and print them as they arrive.
+///
+/// Each message is acked after it is printed, which removes it from the inbox. An inbox has one consumer at a time: a
+/// new consumer fences the previous one. Ctrl-C detaches cleanly.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante consume alice                         until Ctrl-C
+ restante consume alice --count 1               the next message only
+ restante consume alice --json | jq -r .payload
+ restante consume alice --no-ack                leave the messages in the inbox
+
+Each --json line has offset, message_id, from, producer, sequence, time_ms, redelivered, headers, and
+payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. Delivery
+receipts, requested with `send --receipt delivered`, also have receipt.")]
+pub struct Consume {
+    /// Client name
+    name: Name,
+    /// Exit after this many messages
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Do not ack: messages stay in the inbox, and at most 65,536 are printed
+    ///
+    /// This still fences the current consumer. Use `restante peek` to avoid that.
+    #[arg(long)]
+    no_ack: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// A message, as printed by `--json`. Ids are strings because they exceed JavaScript's safe integer range.
+#[derive(Serialize)]
+struct MessageView<'a> {
+    offset: u64,
+    /// Not available from `peek`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_id: Option<String>,
+    from: &'a str,
+    producer: String,
+    sequence: u64,
+    time_ms: u64,
+    redelivered: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    receipt: Option<Receipt>,
+    headers: &'a [(String, String)],
+    #[serde(flatten)]
+    payload: Payload,
+}
+
+/// A delivery receipt, as printed by `--json`: the outcome of a message that this client sent earlier.
+#[derive(Serialize)]
+struct Receipt {
+    producer: String,
+    sequence: u64,
+    acked: u32,
+    ended: u32,
+    expired: u32,
+    dropped: u32,
+}
+
+impl Consume {
+    /// Prints messages until `--count` is reached or Ctrl-C. Fails if another consumer takes over.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let mut interrupt = Interrupt::new()?;
+        let attaching = async {
+            let client = connection.connect(None).await?;
+            let prefetch = if self.no_ack { limits::PREFETCH_MAX } else { limits::PREFETCH_DEFAULT };
+            let consumer =
+                client.consume(&self.name, prefetch).await.map_err(|error| self.add_context(error.into()))?;
+            Ok::<_, Failure>((client, consumer))
+        };
+        let (client, mut consumer) = interrupt.race(attaching).await?;
+        let printed = tokio::select! {
+            biased;
+            _ = interrupt.next() => Ok(()),
+            printed = self.print_all(&mut consumer) => printed,
+        };
+        // A second Ctrl-C skips the graceful detach. Unacked messages are then redelivered.
+        let detaching = async {
+            if !self.no_ack && printed.is_ok() {
+                consumer.flush().await?;
+            }
+            consumer.close().await?;
+            client.close().await;
+            Ok::<_, Failure>(())
+        };
+        let detached = tokio::select! {
+            biased;
+            _ = interrupt.next() => Err(Failure::interrupted()),
+            detached = detaching => detached.map_err(|failure| self.add_context(failure)),
+        };
+        printed.and(detached)
+    }
+
+    async fn print_all(&self, consumer: &mut Consumer) -> Result<(), Failure> {
+        let mut remaining = self.count.unwrap_or(u64::MAX);
+        while remaining > 0 {
+            let Some(delivery) = consumer.next().await else { return Ok(()) };
+            let delivery = delivery.map_err(|error| self.add_context(error.into()))?;
+            let shown = message_view(&delivery);
+            self.output.print(&shown, |shown| text(shown, delivery.payload.len()))?;
+            if !self.no_ack {
+                consumer.ack_up_to(delivery.offset);
+            }
+            remaining -= 1;
+        }
+        Ok(())
+    }
+
+    fn add_context(&self, failure: Failure) -> Failure {
+        failure.context(format_args!("cannot consume as {}", self.name))
+    }
+}
+
+/// Formats a delivery as text or JSON, without a trailing newline.
+pub fn line(delivery: &Delivery, output: Output) -> String {
+    let shown = message_view(delivery);
+    if output.json { output::json(&shown) } else { text(&shown, delivery.payload.len()) }
+}
+
+/// Show an inbox's pending messages without consuming them.
+///
+/// The current consumer is not affected, and the messages are not marked as redelivered.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante peek alice                            the ten oldest messages
+ restante peek alice --after 17                 messages after offset 17
+ restante peek alice --count 1000 --json | jq -r .payload
+
+The --json format is that of `restante consume`, without message_id.")]
+pub struct Peek {
+    /// Client name
+    name: Name,
+    /// Maximum number of messages to show
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    count: u64,
+    /// Show only messages after this offset
+    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
+    after: u64,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The fields of `GET /v1/clients/{name}/inbox` that `peek` uses.
+#[derive(Debug, Deserialize)]
+struct PeekResponse {
+    registration: u64,
+    /// Pending messages after the requested offset, including those in `messages`.
+    backlog: u64,
+    messages: Vec<PeekedMessage>,
+}
+
+#[derive(Debug, Deserialize)]
+struct PeekedMessage {
+    offset: u64,
+    from: String,
+    payload: Option<String>,
+    payload_base64: Option<String>,
+    headers: Vec<(String, String)>,
+    time: u64,
+    producer: u64,
+    sequence: u64,
+    redelivered: bool,
+    topic: Option<String>,
+    receipt: Option<PeekedReceipt>,
+}
+
+#[derive(Debug, Deserialize)]
+struct PeekedReceipt {
+    producer: u64,
+    sequence: u64,
+    outcome: PeekedOutcome,
+}
+
+#[derive(Debug, Deserialize)]
+struct PeekedOutcome {
+    acked: u32,
+    expired: u32,
+    ended: u32,
+    dropped: u32,
+}
+
+/// An HTTP error response.
+#[derive(Debug, Deserialize)]
+struct Problem {
+    detail: String,
+}
+
+impl Peek {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let (mut after, mut remaining, mut registration) = (self.after, self.count, None);
+        loop {
+            let result = self.fetch_page(connection, after, remaining, registration).await;
+            let page = result.context(format_args!("cannot peek at the inbox of {}", self.name))?;
+            for message in &page.messages {
+                self.output.print(&message.message_view(), |shown| text(shown, message.payload_len()))?;
+                after = message.offset;
+            }
+            let shown = page.messages.len() as u64;
+            remaining = remaining.saturating_sub(shown);
+            registration = Some(page.registration);
+            let more = page.backlog.saturating_sub(shown);
+            if shown == 0 || remaining == 0 || more == 0 {
+                return self.print_footer(after, more);
+            }
+        }
+    }
+
+    /// Fetches one page. Later pages pass `registration`, because offsets are only meaningful within one registration.
+    async fn fetch_page(
+        &self,
+        connection: &ConnectArgs,
+        after: u64,
+        count: u64,
+        registration: Option<u64>,
+    ) -> Result<PeekResponse, Failure> {
+        let limit = count.min(limits::HTTP_INBOX_MESSAGES_MAX as u64);
+        let registration = registration.map_or(String::new(), |registration| format!("&registration={registration}"));
+        let path = format!("/v1/clients/{}/inbox?after={after}&limit={limit}{registration}", self.name);
+        let (status, answer) = http::get_from_any(connection, &path, PEEK_RESPONSE_BYTES_MAX).await?;
+        if status.is_success() {
+            let other = |error| {
+                Failure::new(
+                    Exit::Failed,
+                    format!("cannot parse the response; the server may run another version: {error}"),
+                )
+            };
+            return serde_json::from_slice(&answer).map_err(other);
+        }
+        let problem = serde_json::from_slice(&answer).map(|Problem { detail }| detail);
+        Err(Failure::new(Exit::Rejected, problem.unwrap_or_else(|_| format!("the server returned {status}"))))
+    }
+
+    /// Reports how many messages were not shown, or that there were none.
+    fn print_footer(&self, last: u64, more: u64) -> Result<(), Failure> {
+        if more > 0 {
+            output::print_stderr(&format!("{} more after offset {last}", grouped(more)));
+        } else if last == self.after && !self.output.json {
+            return output::print("no pending messages\n");
+        }
+        Ok(())
+    }
+}
+
+impl PeekedMessage {
+    fn message_view(&self) -> MessageView<'_> {
+        let payload = match (&self.payload, &self.payload_base64) {
+            (None, Some(base64)) => Payload::Base64(base64.clone()),
+            (text, _) => Payload::Text(text.clone().unwrap_or_default()),
+        };
+        MessageView {
+            offset: self.offset,
+            message_id: None,
+            from: &self.from,
+            producer: self.producer.to_string(),
+            sequence: self.sequence,
+            time_ms: self.time,
+            redelivered: self.redelivered,
+            topic: self.topic.as_deref(),
+            receipt: self.receipt.as_ref().map(|PeekedReceipt { producer, sequence, outcome }| Receipt {
+                producer: producer.to_string(),
+                sequence: *sequence,
+                acked: outcome.acked,
+                ended: outcome.ended,
+                expired: outcome.expired,
+                dropped: outcome.dropped,
+            }),
+            headers: &self.headers,
+            payload,
+        }
+    }
+
+    /// The decoded payload length in bytes.
+    fn payload_len(&self) -> usize {
+        let of_base64 = |text: &String| text.trim_end_matches('=').len() * 3 / 4;
+        self.payload.as_ref().map_or_else(|| self.payload_base64.as_ref().map_or(0, of_base64), String::len)
+    }
+}
+
+fn message_view(delivery: &Delivery) -> MessageView<'_> {
+    MessageView {
+        offset: delivery.offset.0,
+        message_id: Some(delivery.message_id.to_string()),
+        from: &delivery.from,
+        producer: delivery.producer.to_string(),
+        sequence: delivery.sequence.0,
+        time_ms: delivery.time.0,
+        redelivered: delivery.redelivered,
+        topic: delivery.topic.as_deref(),
+        receipt: delivery.receipt.map(|receipt| Receipt {
+            producer: receipt.producer.to_string(),
+            sequence: receipt.sequence.0,
+            acked: receipt.outcome.acked,
+            ended: receipt.outcome.ended,
+            expired: receipt.outcome.expired,
+            dropped: receipt.outcome.dropped,
+        }),
+        headers: &delivery.headers,
+        payload: Payload::new(&delivery.payload),
+    }
+}
+
+fn text(shown: &MessageView<'_>, bytes: usize) -> String {
+    if let Some(Receipt { producer, sequence, acked, ended, expired, dropped }) = &shown.receipt {
+        let mut lost = if *ended > 0 { format!(", {ended} deregistered") } else { String::new() };
+        if *expired > 0 {
+            lost.push_str(&format!(", {expired} expired"));
+        }
+        if *dropped > 0 {
+            lost.push_str(&format!(", {dropped} dropped on overflow"));
+        }
+        let of = format!("sequence {sequence} of producer {producer}");
+        return format!("{:>6}  receipt for {of}: {acked} acked{lost}", shown.offset);
+    }
+    let topic = shown.topic.map_or(String::new(), |topic| format!(" on {topic}"));
+    let redelivered = if shown.redelivered { " (redelivered)" } else { "" };
+    let mut headers = String::new();
+    for (name, value) in shown.headers {
+        headers.push_str(&format!(" [{}={}]", printable(name), printable(value)));
+    }
+    format!("{:>6}  {}{topic}{redelivered}:{headers} {}", shown.offset, shown.from, shown.payload.display_text(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(payload: &[u8], redelivered: bool) -> MessageView<'static> {
+        MessageView {
+            offset: 12,
+            message_id: Some("65536".into()),
+            from: "alice",
+            producer: "131072".into(),
+            sequence: 3,
+            time_ms: 5,
+            redelivered,
+            topic: None,
+            receipt: None,
+            headers: &[],
+            payload: Payload::new(payload),
+        }
+    }
+
+    #[test]
+    fn text_is_one_line_and_marks_redeliveries() {
+        assert_eq!(text(&sample(b"hello\n", false), 6), "    12  alice: hello");
+        assert_eq!(text(&sample(b"hello", true), 5), "    12  alice (redelivered): hello");
+        let in_topic = MessageView { topic: Some("orders"), ..sample(b"hello", false) };
+        assert_eq!(text(&in_topic, 5), "    12  alice on orders: hello");
+        let receipt = Some(Receipt { producer: "7".into(), sequence: 3, acked: 1, ended: 0, expired: 0, dropped: 0 });
+        let receipt = MessageView { receipt, ..sample(b"", false) };
+        assert_eq!(text(&receipt, 0), "    12  receipt for sequence 3 of producer 7: 1 acked");
+    }
+
+    #[test]
+    fn json_payload_is_text_or_base64() {
+        let json = output::json(&sample(b"hello", false));
+        assert!(json.contains(r#""offset":12"#) && json.contains(r#""payload":"hello""#), "{json}");
+        assert!(output::json(&sample(&[0xff], false)).contains(r#""payload_base64":"/w==""#));
+    }
+
+    #[test]
+    fn peek_output_matches_consume_output() {
+        let peek = |message: &str| {
+            let peek = format!(r#"{{"client": "bob", "registration": 9, "backlog": 1, "messages": [{message}]}}"#);
+            let PeekResponse { messages, .. } = serde_json::from_str(&peek).expect("a valid peek response");
+            text(&messages[0].message_view(), messages[0].payload_len())
+        };
+        let about = r#""from": "alice", "headers": [], "time": 1, "producer": 7, "sequence": 3, "redelivered": false"#;
+        assert_eq!(peek(&format!(r#"{{"offset": 12, "payload": "hello", {about}}}"#)), "    12  alice: hello");
+        let bytes = peek(&format!(r#"{{"offset": 12, "payload_base64": "/w==", "topic": "orders", {about}}}"#));
+        assert!(bytes.starts_with("    12  alice on orders: (1 bytes of binary data"), "{bytes}");
+        let outcome = r#"{"acked": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true}"#;
+        let receipt =
+            format!(r#"{{"offset": 2, "receipt": {{"producer": 7, "sequence": 3, "outcome": {outcome}}}, {about}}}"#);
+        assert!(peek(&receipt).starts_with("     2  receipt: 1 acked"));
+    }
+}

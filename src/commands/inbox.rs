@@ -1,0 +1,248 @@
+//! `restante inbox` (overflow and retention settings) and `restante replay`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use restante_client::{Client, Delivery, InboxSettings, Overflow};
+use restante_proto::limits;
+use restante_proto::{Name, Offset};
+use serde::Serialize;
+
+use crate::commands::consume;
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{self, Output, grouped, human_duration};
+use crate::common::values;
+
+/// Retained messages fetched per request.
+const PAGE_SIZE: u32 = 1000;
+
+/// Show or change an inbox's overflow policy and retention.
+///
+/// By default a full inbox rejects new messages, so senders get backpressure and nothing is lost. It can drop its
+/// oldest messages instead. An inbox can also retain acked messages for `restante replay`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante inbox show bob
+ restante inbox set bob --retain 1000 --retain-for 24h
+ restante inbox set prices --overflow drop-oldest
+ restante inbox set bob --retain 0")]
+pub struct Inbox {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show an inbox's settings
+    Show {
+        /// Client name
+        name: Name,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Change an inbox's settings. Omitted settings keep their values
+    Set {
+        /// Client name
+        name: Name,
+        /// What to do when a message arrives at a full inbox
+        #[arg(long, value_name = "POLICY", required_unless_present_any = ["retain", "retain_for"])]
+        overflow: Option<OverflowPolicy>,
+        /// Number of acked messages to retain; 0 disables retention
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(limits::RETAINED_MESSAGES_MAX)))]
+        retain: Option<u32>,
+        /// How long to retain a message after its ack, e.g. 24h, or `forever` for no age limit
+        #[arg(long, value_name = "DURATION", value_parser = retain_for)]
+        retain_for: Option<Duration>,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum OverflowPolicy {
+    /// Reject the new message and return an error to the sender
+    Reject,
+    /// Drop the oldest pending messages to free space
+    DropOldest,
+}
+
+/// An inbox's settings, as printed by `--json`.
+#[derive(Serialize)]
+struct Settings<'a> {
+    name: &'a str,
+    overflow: &'static str,
+    retain_messages: u32,
+    retain_ms: u64,
+    /// Number of messages currently retained.
+    retained: u64,
+}
+
+/// Parses `--retain-for`. Zero encodes `forever`, so other durations are raised to at least 1 ms.
+fn retain_for(text: &str) -> Result<Duration, String> {
+    if text == "forever" { Ok(Duration::ZERO) } else { Ok(values::duration(text)?.max(Duration::from_millis(1))) }
+}
+
+impl Inbox {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
+        let done = self.command.execute(&client).await;
+        client.close().await;
+        done
+    }
+}
+
+impl Command {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        let (Self::Show { name, output } | Self::Set { name, output, .. }) = self;
+        let fetch = async || {
+            let result = client.inbox_settings(name).await;
+            result.context(format_args!("cannot read the inbox settings of {name}"))
+        };
+        let (mut settings, mut retained) = fetch().await?;
+        if let Self::Set { overflow, retain, retain_for, .. } = self {
+            match overflow {
+                Some(OverflowPolicy::Reject) => settings.overflow = Overflow::Reject,
+                Some(OverflowPolicy::DropOldest) => settings.overflow = Overflow::DropOldest,
+                None => {}
+            }
+            settings.retain_messages = retain.unwrap_or(settings.retain_messages);
+            if let Some(time) = retain_for {
+                settings.retain_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            }
+            let set = client.set_inbox(name, settings).await;
+            set.context(format_args!("cannot change the inbox settings of {name}"))?;
+            (settings, retained) = fetch().await?;
+        }
+        let InboxSettings { overflow, retain_messages, retain_ms } = settings;
+        let shown = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, retained };
+        output.print(&shown, text)
+    }
+}
+
+fn text(settings: &Settings<'_>) -> String {
+    let full = match settings.overflow {
+        "reject" => "rejects new messages when full",
+        _ => "drops its oldest messages when full",
+    };
+    let retention = match (settings.retain_messages, settings.retain_ms) {
+        (0, _) => "retains no acked messages".to_owned(),
+        (messages, ms) => {
+            let last = match messages {
+                1 => "the last acked message".to_owned(),
+                more => format!("the last {} acked messages", grouped(more.into())),
+            };
+            let time =
+                if ms > 0 { format!(", for {}", human_duration(Duration::from_millis(ms))) } else { String::new() };
+            format!("retains {last}{time}")
+        }
+    };
+    let now = if settings.retain_messages > 0 {
+        format!(" ({} retained now)", grouped(settings.retained))
+    } else {
+        String::new()
+    };
+    format!("{}'s inbox {full}, and {retention}{now}", settings.name)
+}
+
+/// Print the acked messages that an inbox has retained.
+///
+/// This does not change the inbox or affect its consumer. Enable retention with `restante inbox set`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante replay bob
+ restante replay bob --last 10
+ restante replay bob --from 120 --json | jq -r .payload")]
+pub struct Replay {
+    /// Client name
+    name: Name,
+    /// Start at this offset
+    #[arg(long, value_name = "OFFSET", default_value_t = 1)]
+    from: u64,
+    /// Print only the last N messages
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    last: Option<u32>,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Replay {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(None).await?;
+        let done = self.print_all(&client).await;
+        client.close().await;
+        done
+    }
+
+    async fn print_all(&self, client: &Client) -> Result<(), Failure> {
+        let mut tail: VecDeque<Delivery> = VecDeque::new();
+        let mut printed = false;
+        let mut next = Some(Offset(self.from));
+        while let Some(from) = next {
+            let page = client.retained(&self.name, from, PAGE_SIZE).await;
+            let page = page.context(format_args!("cannot replay the inbox of {}", self.name))?;
+            next = page.next;
+            match self.last {
+                Some(last) => {
+                    tail.extend(page.messages);
+                    let surplus = tail.len().saturating_sub(last as usize);
+                    tail.drain(..surplus);
+                }
+                None => {
+                    printed |= !page.messages.is_empty();
+                    page.messages.iter().try_for_each(|message| self.print(message))?;
+                }
+            }
+        }
+        tail.iter().try_for_each(|message| self.print(message))?;
+        if !printed && tail.is_empty() && !self.output.json {
+            let (settings, _) = client.inbox_settings(&self.name).await?;
+            if settings.retain_messages == 0 {
+                let name = &self.name;
+                output::print_stderr(&format!(
+                    "retention is off for {name}'s inbox; enable it with `restante inbox set {name} \
+                         --retain 1000`"
+                ));
+            } else {
+                output::print_stderr(&format!(
+                    "{}'s inbox has no retained messages at or after offset {}",
+                    self.name, self.from
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn print(&self, message: &Delivery) -> Result<(), Failure> {
+        output::print(&(consume::line(message, self.output) + "\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_forever_disables_the_age_limit() {
+        assert_eq!(retain_for("forever"), Ok(Duration::ZERO));
+        assert_eq!(retain_for("24h"), Ok(Duration::from_secs(86_400)));
+        assert_eq!(retain_for("10us"), Ok(Duration::from_millis(1)));
+        assert!(retain_for("0s").is_err());
+    }
+
+    #[test]
+    fn settings_are_described_in_one_sentence() {
+        let settings = Settings { name: "bob", overflow: "reject", retain_messages: 0, retain_ms: 5, retained: 0 };
+        assert_eq!(text(&settings), "bob's inbox rejects new messages when full, and retains no acked messages");
+        let settings =
+            Settings { overflow: "drop-oldest", retain_messages: 1000, retain_ms: 3_600_000, retained: 7, ..settings };
+        assert_eq!(
+            text(&settings),
+            "bob's inbox drops its oldest messages when full, and retains the last 1,000 acked \
+                 messages, for 60 min (7 retained now)"
+        );
+    }
+}

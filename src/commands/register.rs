@@ -1,0 +1,71 @@
+//! `restante register`.
+
+use clap::Args;
+use restante_client::Error;
+use restante_proto::{ErrorCode, Name};
+use serde::Serialize;
+
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::Output;
+
+/// Register clients and create their inboxes.
+///
+/// Messages to a registered client are stored until it consumes them, from any server. Names are unique; `deregister`
+/// frees a name.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante register alice
+ restante register alice bob carol
+ restante register bob --server b               prefer server b
+ restante register bob --if-not-exists          succeed if bob is already registered")]
+pub struct Register {
+    /// Client names: 1 to 64 characters from A-Z a-z 0-9 . _ -
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<Name>,
+    /// Name of the server to assign the clients to; another is used if it is unreachable
+    #[arg(long, value_name = "SERVER")]
+    server: Option<Name>,
+    /// Skip clients that are already registered, instead of failing
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// A registration, as printed by `--json`.
+#[derive(Serialize)]
+struct Registered<'a> {
+    name: &'a str,
+    /// A string, because ids exceed JavaScript's safe integer range.
+    registration: String,
+    /// The assigned server. `None` if the client was already registered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server: Option<&'a str>,
+}
+
+impl Register {
+    /// Registers the names in order and stops at the first error. Earlier names stay registered.
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let client = connection.connect(self.server.clone()).await?;
+        for name in &self.names {
+            let (id, server) = match client.register(name).await {
+                Err(Error::Rejected(ErrorCode::AlreadyRegistered { registration })) if self.if_not_exists => {
+                    (registration, None)
+                }
+                result => {
+                    let new = result.context(format_args!("cannot register {name}"))?;
+                    (new.id, Some(new.server))
+                }
+            };
+            let registered = Registered { name, registration: id.to_string(), server: server.as_deref() };
+            self.output.print(&registered, |r| match r.server {
+                Some(server) => format!("registered {} at server {server}", r.name),
+                None => format!("{} is already registered", r.name),
+            })?;
+        }
+        client.close().await;
+        Ok(())
+    }
+}

@@ -1,0 +1,101 @@
+//! `restante restore`.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use restante_broker::backup::{RestoreError, Restored, restore};
+use restante_proto::Name;
+use restante_runtime as runtime;
+use restante_runtime::RealDisk;
+use restante_storage::OpenError;
+use serde::Serialize;
+
+use crate::commands::backup::BackupInfo;
+use crate::common::failure::{Exit, Failure, with_causes};
+use crate::common::files;
+use crate::common::output::Output;
+
+/// Create the data directories of a new cluster from a backup.
+///
+/// Restore the same file for every server, then start them all with the same --cluster list to bootstrap the cluster.
+/// The new cluster has a new id, so clients still attached to the old cluster are rejected. Pending messages are marked
+/// as redelivered, because they may have been delivered after the backup was taken.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante restore monday.restante --data ./a                      run on each server before starting it
+ restante restore monday.restante --data ./new --for a,b,c        create ./new/a, ./new/b and ./new/c
+ restante cluster --data ./new                                    start those three servers")]
+pub struct Restore {
+    /// Path of the backup file
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Data directory, which must be empty or absent. With --for, the parent of the data directories
+    #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
+    data: PathBuf,
+    /// Create one data directory per server name, as DIR/NAME
+    #[arg(long = "for", value_name = "NAMES", value_delimiter = ',')]
+    names: Vec<Name>,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Serialize)]
+struct RestoreReport {
+    directories: Vec<String>,
+    /// The new cluster's log starts after this index.
+    start_after_index: u64,
+    backup: BackupInfo,
+}
+
+impl Restore {
+    pub async fn run(&self) -> Result<(), Failure> {
+        let directories: Vec<PathBuf> = match &self.names[..] {
+            [] => vec![self.data.clone()],
+            names => names.iter().map(|name| self.data.join(name.as_str())).collect(),
+        };
+        // Check every directory before writing to any.
+        directories.iter().try_for_each(|directory| files::ensure_empty(directory))?;
+        let mut outcome: Option<Restored> = None;
+        for directory in &directories {
+            let file = files::open_to_read(&self.file)?;
+            let disk = RealDisk::new(directory).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+            let restored = runtime::blocking(move || restore(&file, Arc::new(disk))).await;
+            let restored = restored.map_err(|error| self.to_failure(&error))?;
+            if outcome.as_ref().is_some_and(|before| *before != restored) {
+                return Err(self.to_failure(&RestoreError::Changed));
+            }
+            outcome = Some(restored);
+        }
+        let Some(Restored { contents, applied }) = outcome else { return Ok(()) };
+        let outcome = RestoreReport {
+            directories: directories.iter().map(|directory| directory.display().to_string()).collect(),
+            start_after_index: applied,
+            backup: BackupInfo::verified(&self.file, &contents),
+        };
+        self.output.print(&outcome, |outcome| {
+            format!(
+                "restored {}data directories: {}\nStart all servers with the same --cluster list to \
+                     bootstrap the new cluster.\n",
+                outcome.backup.text(),
+                outcome.directories.join(", ")
+            )
+        })
+    }
+
+    fn to_failure(&self, error: &RestoreError) -> Failure {
+        let exit = match error {
+            RestoreError::Directory(
+                OpenError::InUse { .. } | OpenError::NotADataDirectory { .. } | OpenError::NotEmpty { .. },
+            ) => Exit::DirectoryInUse,
+            RestoreError::Directory(OpenError::IncompleteRestore { .. }) => Exit::DirectoryInUse,
+            RestoreError::Disk(_) | RestoreError::Directory(_) => Exit::Failed,
+            RestoreError::Backup(_)
+            | RestoreError::Changed
+            | RestoreError::Record(_)
+            | RestoreError::IndexExhausted { .. } => Exit::BadData,
+        };
+        Failure::new(exit, format!("{}: {}", self.file.display(), with_causes(error)))
+    }
+}

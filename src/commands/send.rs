@@ -1,0 +1,502 @@
+//! `restante send`.
+
+use std::collections::VecDeque;
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::Args;
+use restante_client::{
+    DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
+};
+use restante_proto::limits;
+use restante_proto::{Name, SendRejection};
+use serde::Serialize;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
+
+use crate::commands::topic;
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::files;
+use crate::common::interrupt::Interrupt;
+use crate::common::output::{self, Output, grouped};
+use crate::common::values;
+
+/// Send a message to clients or a topic, and print the publish ack.
+///
+/// The publish ack confirms that the message is synced to disk on a majority of the servers, and gives its offset in
+/// the recipient's inbox. After a timeout, the message may or may not have been accepted.
+///
+/// With --receipt delivered, the command also waits until the recipients have acked the message. If it is interrupted
+/// first, the delivery receipt goes to the sender's inbox.
+///
+/// With --lines, it sends until the input ends. Ctrl-C stops reading; a second Ctrl-C stops waiting for publish acks.
+///
+/// The sender and all recipients must be registered. Sending does not affect the sender's own consumer.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+ restante send --from alice --to bob 'see you at eight'
+ restante send --from alice --to bob --receipt delivered 'please sign'
+ restante send --from alice --to bob --to carol 'both of you, or neither'
+ restante send --from alice --topic orders.new.eu '3 chairs'
+ restante send --from alice --broadcast 'lunch is ready'
+ restante send --from alice --to alice --delay 2h 'call the dentist'
+ restante send --from alice --to bob --file photo.jpg --content-type image/jpeg
+ date | restante send --from alice --to bob -
+ seq 10000 | restante send --from alice --to bob --lines")]
+pub struct Send {
+    /// Client name of the sender
+    #[arg(long, value_name = "NAME")]
+    from: Name,
+    /// Client name of the recipient. If repeated, the message goes to all of them or none
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["topic", "broadcast"])]
+    to: Vec<Name>,
+    /// Publish to this topic
+    #[arg(long, value_name = "TOPIC", value_parser = topic::topic, conflicts_with = "to")]
+    topic: Option<Name>,
+    /// Send to every registered client
+    #[arg(long, conflicts_with_all = ["to", "topic"])]
+    broadcast: bool,
+    /// Which confirmation to wait for
+    #[arg(long, value_name = "LEVEL", default_value = "accepted", conflicts_with = "lines")]
+    receipt: WaitFor,
+    /// Message payload, or - to read it from stdin. Put -- before text that starts with a dash
+    #[arg(value_name = "TEXT", required_unless_present_any = ["file", "lines"], allow_negative_numbers = true)]
+    text: Option<String>,
+    /// Read the payload from a file
+    #[arg(long, value_name = "FILE", conflicts_with = "text")]
+    file: Option<PathBuf>,
+    /// Send each line of stdin (or --file) as a separate message, pipelined
+    #[arg(long)]
+    lines: bool,
+    /// Add a header to the message; can be repeated
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = values::header)]
+    headers: Vec<(String, String)>,
+    /// Discard the message if it is still pending this long after reaching the inbox, e.g. 30s
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
+    ttl: Option<std::time::Duration>,
+    /// Delay delivery by this long, e.g. 2h. The TTL starts after the delay
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
+    delay: Option<std::time::Duration>,
+    /// Set the content-type header, e.g. application/json
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The confirmation that `send` waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum WaitFor {
+    /// The publish ack: the message is durable on a majority of the servers
+    Accepted,
+    /// The delivery receipt: the recipients have acked the message
+    Delivered,
+}
+
+/// A publish ack, as printed by `--json`.
+#[derive(Serialize)]
+struct Accepted<'a> {
+    from: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<&'a str>,
+    sequence: u64,
+    /// The offset in the inbox, if there is a single recipient.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<u64>,
+    /// For a fan-out, the number of inboxes reached; `full` counts those skipped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inboxes: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    full: Option<u32>,
+    /// The delivery time of a delayed message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deliver_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivered: Option<Delivered>,
+}
+
+/// A delivery receipt, as printed by `--json`.
+#[derive(Serialize)]
+struct Delivered {
+    acked: u32,
+    ended: u32,
+    expired: u32,
+    dropped: u32,
+}
+
+type Input = Box<dyn AsyncRead + core::marker::Send + Unpin>;
+
+impl Send {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let content_type_bytes = self.content_type.as_ref().map_or(0, |content_type| content_type.len() + 20);
+        let headers: usize =
+            content_type_bytes + self.headers.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>();
+        if headers > limits::HEADERS_BYTES_MAX {
+            let max = limits::HEADERS_BYTES_MAX;
+            return Err(Failure::new(Exit::Usage, format!("the headers exceed the limit of {max} bytes")));
+        }
+        if self.lines && self.text.as_deref().is_some_and(|text| text != "-") {
+            return Err(Failure::new(Exit::Usage, "--lines reads stdin or --file, and takes no TEXT"));
+        }
+        // Open the input before connecting, so a missing file fails without creating a producer.
+        let payload = if self.lines { None } else { Some(self.read_payload().await?) };
+        let input = if self.lines { Some(BufReader::with_capacity(256 << 10, self.input()?)) } else { None };
+
+        let client = connection.connect(None).await?;
+        let producer = client.open_producer(&self.from).await.context(format_args!("cannot send as {}", self.from))?;
+        let sent = match (payload, input) {
+            (Some(payload), _) => self.send_one(&producer, payload).await,
+            (None, Some(input)) => self.send_lines(&producer, input).await,
+            (None, None) => unreachable!("there is a payload unless --lines is set"),
+        };
+        // A failed close does not affect accepted messages, and the cluster expires idle producers.
+        if sent.is_err() {
+            // Drop the producer: closing it would wait for unacked sends throughout an outage, while `Client::close`
+            // has a timeout.
+            drop(producer);
+        } else if let Err(error) = producer.close().await {
+            tracing::debug!(%error, "could not close the producer; it will expire");
+        }
+        client.close().await;
+        sent
+    }
+
+    async fn send_one(&self, producer: &Producer, payload: Bytes) -> Result<(), Failure> {
+        let message = self.message(payload);
+        if self.receipt == WaitFor::Delivered {
+            return self.send_and_wait(producer, message).await;
+        }
+        let pending = self.submit(producer, message).await.map_err(|error| self.add_context(error.into()))?;
+        let ack = pending.await.map_err(|error| self.rejection_failure(error))?;
+        self.output.print(&self.accepted(ack), |accepted| self.text(accepted))
+    }
+
+    /// Submits a message, using the plain send command when there is a single recipient.
+    async fn submit(&self, producer: &Producer, message: Message) -> Result<PublishAckFuture, Error> {
+        match self.recipients() {
+            Recipients::Client(to) => producer.send(&to, message).await,
+            others => producer.publish(others, message).await,
+        }
+    }
+
+    /// Sends a message, and prints its publish ack and then its delivery receipt.
+    async fn send_and_wait(&self, producer: &Producer, message: Message) -> Result<(), Failure> {
+        let sent = producer.publish_with_receipt(self.recipients(), message).await;
+        let TrackedSend { ack: accepted, receipt: delivered } = sent.map_err(|error| self.add_context(error.into()))?;
+        let ack = accepted.await.map_err(|error| self.rejection_failure(error))?;
+        let mut accepted = self.accepted(ack);
+        if !self.output.json {
+            output::print(&(self.text(&accepted) + "\n"))?;
+        }
+        // Handle Ctrl-C only from here on; until now the default handler terminates the process.
+        let mut interrupt = Interrupt::new()?;
+        let outcome = tokio::select! {
+            biased;
+            _ = interrupt.next() => None,
+            outcome = delivered => Some(outcome),
+        };
+        // Only the graceful close remains, so a further Ctrl-C may exit immediately.
+        interrupt.exit_on_next_signal();
+        let Some(outcome) = outcome else {
+            let hint = format!("The message was accepted. Its delivery receipt will go to {}'s inbox.", self.from);
+            return Err(Failure::interrupted().hint(hint));
+        };
+        let outcome = outcome?;
+        let DeliveryOutcome { acked, ended, expired, dropped } = outcome;
+        accepted.delivered = Some(Delivered { acked, ended, expired, dropped });
+        self.output.print(&accepted, |_| match (acked, ended + expired + dropped) {
+            (1, 0) => "delivered: acked by its recipient".to_owned(),
+            (acked, 0) => format!("delivered: acked by {} recipients", grouped(acked.into())),
+            (acked, lost) => format!(
+                "not delivered to all recipients: {} acked; {} deregistered, expired or dropped on overflow",
+                grouped(acked.into()),
+                grouped(lost.into())
+            ),
+        })?;
+        if outcome.is_delivered() {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Rejected, "the message was accepted but not delivered to every recipient"))
+    }
+
+    fn recipients(&self) -> Recipients {
+        match (&self.topic, &self.to[..]) {
+            (Some(topic), _) => Recipients::Topic(topic.clone()),
+            (None, _) if self.broadcast => Recipients::Broadcast,
+            (None, [one]) => Recipients::Client(one.clone()),
+            (None, several) => Recipients::Clients(several.to_vec()),
+        }
+    }
+
+    /// Describes the recipients for output and errors.
+    fn recipients_text(&self) -> String {
+        match self.recipients() {
+            Recipients::Client(name) => name.to_string(),
+            Recipients::Clients(names) => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+            Recipients::Topic(name) => format!("topic {name}"),
+            Recipients::Broadcast => "broadcast".to_owned(),
+        }
+    }
+
+    fn text(&self, accepted: &Accepted<'_>) -> String {
+        if let Some(after) = self.delay.filter(|_| accepted.deliver_at_ms.is_some()) {
+            return format!(
+                "accepted: will be delivered to {} in {}",
+                self.recipients_text(),
+                output::human_duration(after)
+            );
+        }
+        match (accepted.offset, accepted.inboxes, accepted.full) {
+            (Some(offset), ..) => format!("accepted: offset {} in {}'s inbox", grouped(offset), self.recipients_text()),
+            (None, inboxes, full) => {
+                let (inboxes, full) = (inboxes.unwrap_or(0), full.unwrap_or(0));
+                let without = if full > 0 { format!("; {} were full", grouped(full.into())) } else { String::new() };
+                let noun = if inboxes == 1 { "inbox" } else { "inboxes" };
+                format!("accepted: in {} {noun}{without}", grouped(inboxes.into()))
+            }
+        }
+    }
+
+    async fn send_lines(&self, producer: &Producer, input: impl AsyncBufRead + Unpin) -> Result<(), Failure> {
+        let mut counters = LineCounters::default();
+        let mut interrupt = Interrupt::new()?;
+        let read = self.read_lines(producer, input, &mut counters, &mut interrupt).await;
+        // Only outstanding publish acks remain, each bounded by `--timeout`. A further Ctrl-C exits immediately.
+        interrupt.exit_on_next_signal();
+        while !counters.in_flight.is_empty() {
+            let received = next_publish_ack(&mut counters.in_flight).await;
+            self.record_outcome(received, &mut counters)?;
+        }
+        if !self.output.json {
+            output::print(&counters.text(&self.recipients_text()))?;
+        }
+        let ended = read?;
+        match counters.failure {
+            Some(failure) => Err(failure.context(format_args!(
+                "{} of {} lines were not accepted; first error",
+                grouped(counters.sent - counters.accepted),
+                grouped(counters.sent)
+            ))),
+            // Ctrl-C stopped the reading, so some input may be unsent.
+            None if !ended => Err(Failure::interrupted().hint("The remaining input was not sent.")),
+            None => Ok(()),
+        }
+    }
+
+    /// Sends each input line without waiting for its publish ack. Returns `false` if Ctrl-C came before end of input.
+    async fn read_lines(
+        &self,
+        producer: &Producer,
+        mut input: impl AsyncBufRead + Unpin,
+        counters: &mut LineCounters,
+        interrupt: &mut Interrupt,
+    ) -> Result<bool, Failure> {
+        let mut line = Vec::new();
+        loop {
+            // Bound the read, so an oversized line is detected without buffering all of it.
+            let mut rest = (&mut input).take(limits::PAYLOAD_BYTES_MAX as u64 + 2);
+            let reading = rest.read_until(b'\n', &mut line);
+            let Some(read) = self.await_while_acking(reading, counters, interrupt).await? else { return Ok(false) };
+            if read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read input: {error}")))? == 0 {
+                return Ok(true);
+            }
+            if line.last() == Some(&b'\n') {
+                line.pop();
+            }
+            if line.len() > limits::PAYLOAD_BYTES_MAX {
+                return Err(too_large(&format!("line {}", counters.sent + 1)));
+            }
+            let submitting = self.submit(producer, self.message(Bytes::copy_from_slice(&line)));
+            let Some(pending) = self.await_while_acking(submitting, counters, interrupt).await? else {
+                return Ok(false);
+            };
+            counters.in_flight.push_back(pending?);
+            counters.sent += 1;
+            line.clear();
+        }
+    }
+
+    /// Awaits `work` while recording publish acks, which take priority so that a fast input cannot make them pile up.
+    /// Returns `None` on Ctrl-C.
+    async fn await_while_acking<T>(
+        &self,
+        work: impl Future<Output = T>,
+        counters: &mut LineCounters,
+        interrupt: &mut Interrupt,
+    ) -> Result<Option<T>, Failure> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let received = tokio::select! {
+                biased;
+                _ = interrupt.next() => return Ok(None),
+                received = next_publish_ack(&mut counters.in_flight) => received,
+                done = &mut work => return Ok(Some(done)),
+            };
+            self.record_outcome(received, counters)?;
+        }
+    }
+
+    /// Records the outcome of the oldest in-flight line.
+    fn record_outcome(
+        &self,
+        received: Result<PublishAck, SendError>,
+        counters: &mut LineCounters,
+    ) -> Result<(), Failure> {
+        match received {
+            Ok(ack) => {
+                counters.accepted += 1;
+                let offset = ack.offset.0;
+                counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
+                counters.delayed |= ack.scheduled.is_some();
+                counters.offsets = Some(counters.offsets.map_or((offset, offset), |(first, _)| (first, offset)));
+                if self.output.json {
+                    output::print(&(output::json(&self.accepted(ack)) + "\n"))?;
+                }
+            }
+            Err(error) if counters.failure.is_none() => {
+                let failure = self.add_context(error.into());
+                let line_number = counters.sent - counters.in_flight.len() as u64;
+                // Report the first failure now, because the input may stay open indefinitely.
+                failure.clone().context(format_args!("line {}", grouped(line_number))).print();
+                counters.failure = Some(failure);
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    fn message(&self, payload: Bytes) -> Message {
+        let mut message = Message::new(payload);
+        if let Some(ttl) = self.ttl {
+            message = message.ttl(ttl);
+        }
+        if let Some(delay) = self.delay {
+            message = message.delay(delay);
+        }
+        if let Some(content_type) = &self.content_type {
+            message = message.header("content-type", content_type);
+        }
+        self.headers.iter().fold(message, |message, (name, value)| message.header(name, value))
+    }
+
+    fn accepted(&self, ack: PublishAck) -> Accepted<'_> {
+        let one = ack.offset.0 > 0;
+        let many = !one && ack.scheduled.is_none();
+        Accepted {
+            from: &self.from,
+            to: self.to.first().filter(|_| one || self.to.len() == 1).map(Name::as_str),
+            topic: self.topic.as_deref(),
+            sequence: ack.sequence.0,
+            offset: one.then_some(ack.offset.0),
+            inboxes: many.then_some(ack.inboxes),
+            full: many.then_some(ack.skipped_full),
+            deliver_at_ms: ack.scheduled.map(|time| time.0),
+            delivered: None,
+        }
+    }
+
+    /// Converts a send error. For a multi-recipient send, names the recipients that caused the rejection.
+    fn rejection_failure(&self, error: SendError) -> Failure {
+        let SendError::Rejected(SendRejection::Recipients(unreached)) = &error else {
+            return self.add_context(error.into());
+        };
+        let named = |bits: u64| {
+            let names = self.to.iter().enumerate().filter(|(index, _)| bits >> index & 1 == 1);
+            names.map(|(_, name)| name.as_str()).collect::<Vec<_>>().join(", ")
+        };
+        let mut reasons = Vec::new();
+        if unreached.unknown > 0 {
+            reasons.push(format!("not registered: {}", named(unreached.unknown)));
+        }
+        if unreached.full > 0 {
+            reasons.push(format!("inbox full: {}", named(unreached.full)));
+        }
+        Failure::new(
+            Exit::Rejected,
+            format!(
+                "cannot send to {}, so none of them received the message; {}",
+                self.recipients_text(),
+                reasons.join("; ")
+            ),
+        )
+    }
+
+    fn add_context(&self, failure: Failure) -> Failure {
+        failure.context(format_args!("cannot send to {}", self.recipients_text()))
+    }
+
+    async fn read_payload(&self) -> Result<Bytes, Failure> {
+        if let Some(text) = self.text.as_deref().filter(|text| *text != "-") {
+            return match text.len() {
+                0..=limits::PAYLOAD_BYTES_MAX => Ok(Bytes::copy_from_slice(text.as_bytes())),
+                _ => Err(too_large("the message")),
+            };
+        }
+        let mut payload = Vec::new();
+        let read = self.input()?.take(limits::PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut payload).await;
+        read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read the message: {error}")))?;
+        if payload.len() > limits::PAYLOAD_BYTES_MAX { Err(too_large("the message")) } else { Ok(payload.into()) }
+    }
+
+    fn input(&self) -> Result<Input, Failure> {
+        if let Some(path) = &self.file {
+            return Ok(Box::new(tokio::fs::File::from_std(files::open(path)?)));
+        }
+        if std::io::stdin().is_terminal() {
+            output::print_stderr("Type the message, then press Ctrl-D.");
+        }
+        Ok(Box::new(tokio::io::stdin()))
+    }
+}
+
+/// Waits for the outcome of the oldest send; a producer's acks arrive in order. Never completes if none is in flight.
+async fn next_publish_ack(flying: &mut VecDeque<PublishAckFuture>) -> Result<PublishAck, SendError> {
+    let Some(pending) = flying.front_mut() else { return std::future::pending().await };
+    let received = pending.await;
+    flying.pop_front();
+    received
+}
+
+/// The progress of `send --lines`.
+#[derive(Default)]
+struct LineCounters {
+    /// Sends awaiting a publish ack, oldest first.
+    in_flight: VecDeque<PublishAckFuture>,
+    sent: u64,
+    accepted: u64,
+    offsets: Option<(u64, u64)>,
+    /// Whether the messages were accepted for delayed delivery.
+    delayed: bool,
+    /// The largest number of inboxes that any line reached.
+    max_inboxes: u32,
+    failure: Option<Failure>,
+}
+
+impl LineCounters {
+    fn text(&self, to: &str) -> String {
+        let sent = grouped(self.sent);
+        let accepted = grouped(self.accepted);
+        match self.offsets {
+            Some((0, _)) if self.delayed => format!("sent {sent}, accepted {accepted}: delayed delivery to {to}\n"),
+            Some((0, _)) => {
+                format!("sent {sent}, accepted {accepted}: in up to {} inboxes\n", grouped(self.max_inboxes.into()))
+            }
+            Some((first, last)) => format!(
+                "sent {sent}, accepted {accepted}: offsets {} to {} in {to}'s inbox\n",
+                grouped(first),
+                grouped(last)
+            ),
+            None => format!("sent {sent}, accepted {accepted}\n"),
+        }
+    }
+}
+
+fn too_large(what: &str) -> Failure {
+    let max = output::human_size(limits::PAYLOAD_BYTES_MAX as u64);
+    Failure::new(Exit::Usage, format!("{what} is larger than {max}, the maximum payload size"))
+        .hint("Split it, or store it elsewhere and send a reference.")
+}

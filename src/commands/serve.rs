@@ -1,0 +1,284 @@
+//! `restante serve`: runs one server.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use restante_broker::{ServerError, Settings};
+use restante_proto::limits;
+use restante_proto::{Name, Quotas};
+use restante_runtime::{Host, RealDisk, RealNetwork};
+use restante_storage::OpenError;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::common::failure::{Exit, Failure, with_causes};
+use crate::common::interrupt::Interrupt;
+use crate::common::values::{self, ClusterList, Size};
+
+/// Run one server of a cluster.
+///
+/// Give every server the same --cluster list. The cluster bootstraps once all listed servers have started with empty
+/// data directories. After that, a server can be stopped or killed at any time, and catches up when it restarts. On
+/// SIGTERM or Ctrl-C it transfers leadership and redirects its clients before exiting. The same port serves the native
+/// protocol, the HTTP API and the web console.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Example, the first of three servers:
+ restante serve --name a --listen 127.0.0.1:8080 \\
+     --cluster a=127.0.0.1:8080,b=127.0.0.1:8081,c=127.0.0.1:8082 --data ./a
+
+To run all three on one machine, use: restante cluster")]
+pub struct Serve {
+    /// Name of this server; must appear in --cluster
+    #[arg(long, env = "RESTANTE_NAME")]
+    name: Name,
+    /// Address to listen on, as HOST:PORT [default: this server's address in --cluster]
+    #[arg(long, value_name = "ADDRESS", env = "RESTANTE_LISTEN", value_parser = values::address)]
+    listen: Option<String>,
+    /// All servers of the cluster, as NAME=HOST:PORT,…
+    #[arg(long, value_name = "SERVERS", env = "RESTANTE_CLUSTER")]
+    cluster: ClusterList,
+    /// Data directory; created if missing
+    #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
+    data: PathBuf,
+    /// Allow listening on a non-loopback address. There is no authentication, so anyone who can reach the port has full
+    /// access
+    #[arg(long, env = "RESTANTE_INSECURE")]
+    insecure: bool,
+
+    /// Interval between the leader's heartbeats
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "40ms",
+          value_parser = values::duration, help_heading = "Elections")]
+    heartbeat: Duration,
+    /// Election timeout. A follower starts an election after hearing nothing from the leader for MAX plus a random time
+    /// in this range
+    #[arg(long, value_name = "MIN..MAX", env = "RESTANTE_ELECTION_TIMEOUT", default_value = "100ms..150ms",
+          value_parser = values::duration_range, help_heading = "Elections")]
+    election_timeout: (Duration, Duration),
+
+    /// Number of worker threads, excluding disk I/O threads [default: one per two cores, at most four]
+    ///
+    /// One thread has the lowest cost per message, and suits servers that share a few cores. More threads handle more
+    /// clients on dedicated cores.
+    #[arg(long, value_name = "N", env = "RESTANTE_THREADS", value_parser = clap::value_parser!(u16).range(1..=1024),
+          help_heading = "Server limits")]
+    threads: Option<u16>,
+    /// Maximum number of connections
+    #[arg(long, value_name = "N", env = "RESTANTE_CONNECTIONS", default_value_t = limits::CONNECTIONS_DEFAULT,
+          help_heading = "Server limits")]
+    connections: usize,
+    /// Maximum size of client commands waiting to be applied, after which backpressure starts
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_MAX_PENDING_BYTES", default_value_t = Size(limits::PENDING_BYTES_DEFAULT as u64),
+          help_heading = "Server limits")]
+    max_pending_bytes: Size,
+    /// Memory for cached payloads; the rest are read from disk
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_PAYLOAD_CACHE", default_value_t = Size(limits::PAYLOAD_CACHE_BYTES_DEFAULT),
+          help_heading = "Server limits")]
+    payload_cache: Size,
+    /// Memory for cached recent log entries
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_LOG_CACHE", default_value_t = Size(limits::LOG_CACHE_BYTES_DEFAULT),
+          help_heading = "Server limits")]
+    log_cache: Size,
+    /// Memory for cached checkpoint pages
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_CACHE",
+          default_value_t = Size(limits::CHECKPOINT_CACHE_BYTES_DEFAULT as u64), help_heading = "Server limits")]
+    checkpoint_cache: Size,
+    /// Write a checkpoint and truncate the WAL after this much new log
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_INTERVAL_BYTES", default_value_t = Size(limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT),
+          help_heading = "Server limits")]
+    checkpoint_interval_bytes: Size,
+    /// Size of each WAL segment file
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_SEGMENT", default_value_t = Size(limits::SEGMENT_BYTES_DEFAULT),
+          help_heading = "Server limits")]
+    segment: Size,
+    /// Reject sends when free disk space falls below this
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_DISK_RESERVE", default_value_t = Size(limits::DISK_RESERVE_BYTES_DEFAULT),
+          help_heading = "Server limits")]
+    disk_reserve: Size,
+    /// Treat the disk as stalled, and give up leadership, when a write makes no progress for this long
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_DISK_STALL_TIMEOUT", default_value = "1s",
+          value_parser = values::duration, help_heading = "Server limits")]
+    disk_stall_timeout: Duration,
+    /// Read and verify all data on disk once per period
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_SCRUB_PERIOD", default_value = "24h",
+          value_parser = values::duration, help_heading = "Server limits")]
+    scrub_period: Duration,
+
+    /// Maximum number of concurrent backups from this server
+    #[arg(long, value_name = "N", env = "RESTANTE_BACKUPS", default_value_t = limits::BACKUPS_DEFAULT,
+          help_heading = "Server limits")]
+    backups: usize,
+
+    /// Maximum number of pending messages per inbox
+    #[arg(long, value_name = "N", env = "RESTANTE_INBOX_MESSAGES", default_value_t = limits::INBOX_MESSAGES_DEFAULT,
+          help_heading = "Cluster quotas (fixed at bootstrap)")]
+    inbox_messages: u64,
+    /// Maximum size of pending messages per inbox
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_INBOX_BYTES",
+          default_value_t = Size(limits::INBOX_BYTES_DEFAULT), help_heading = "Cluster quotas (fixed at bootstrap)")]
+    inbox_bytes: Size,
+    /// Maximum number of open producers per client
+    #[arg(long, value_name = "N", env = "RESTANTE_PRODUCERS_PER_CLIENT",
+          default_value_t = limits::PRODUCERS_PER_CLIENT_DEFAULT,
+          help_heading = "Cluster quotas (fixed at bootstrap)")]
+    producers_per_client: u32,
+    /// Maximum number of sends awaiting a publish ack, per producer
+    #[arg(long, value_name = "N", env = "RESTANTE_PRODUCER_MAX_IN_FLIGHT", default_value_t = limits::PRODUCER_IN_FLIGHT_DEFAULT,
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PRODUCER_IN_FLIGHT_MAX)),
+          help_heading = "Cluster quotas (fixed at bootstrap)")]
+    producer_max_in_flight: u32,
+    /// Maximum number of registered clients
+    #[arg(long, value_name = "N", env = "RESTANTE_CLIENTS", default_value_t = limits::CLIENTS_DEFAULT,
+          help_heading = "Cluster quotas (fixed at bootstrap)")]
+    clients: u64,
+    /// Close a producer after it has been idle for this long
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_PRODUCER_IDLE_TIMEOUT", default_value = "1h",
+          value_parser = values::duration, help_heading = "Cluster quotas (fixed at bootstrap)")]
+    producer_idle_timeout: Duration,
+
+    /// Exit when the parent process PID dies
+    #[arg(long, value_name = "PID", hide = true)]
+    die_with_parent: Option<i32>,
+}
+
+impl Serve {
+    /// Returns the value of `--threads`, if set.
+    pub fn threads(&self) -> Option<usize> {
+        self.threads.map(usize::from)
+    }
+
+    /// Runs the server until a signal or a fatal error.
+    pub async fn run(&self) -> Result<(), Failure> {
+        if let Some(parent) = self.die_with_parent {
+            die_with_parent(parent)?;
+        }
+        let mut settings = self.settings()?;
+        settings.connections = raise_open_file_limit(settings.connections);
+        let mut interrupt = Interrupt::new()?;
+        let disk = RealDisk::new(&self.data).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(disk)) };
+        let shutdown = async move {
+            let signal = interrupt.next().await;
+            tracing::info!(signal, "shutting down; repeat the signal to exit immediately");
+            interrupt.exit_on_next_signal();
+        };
+        restante_server::run(settings, host, Box::pin(shutdown)).await.map_err(|error| to_failure(&error))
+    }
+
+    /// Builds the server settings from the flags and validates them.
+    pub fn settings(&self) -> Result<Settings, Failure> {
+        let usage = |text: String| Failure::new(Exit::Usage, text);
+        let Some(own) = self.cluster.0.iter().find(|server| server.name == self.name) else {
+            let names: Vec<&str> = self.cluster.0.iter().map(|server| server.name.as_str()).collect();
+            return Err(usage(format!("{} is not in --cluster, which lists {}", self.name, names.join(", "))));
+        };
+        let listen = self.listen.clone().unwrap_or_else(|| own.address.clone());
+        if !self.insecure && !values::is_loopback(&listen) {
+            return Err(usage(format!("cannot listen on the non-loopback address {listen} without --insecure")).hint(
+                "There is no authentication yet: anyone who can reach the port can read and send \
+                         all messages.\nListen on 127.0.0.1, or pass --insecure if the network is trusted.",
+            ));
+        }
+        let mut settings = Settings::new(self.name.clone(), listen, self.cluster.0.clone());
+        settings.heartbeat = self.heartbeat;
+        settings.election_timeout = self.election_timeout;
+        settings.connections = self.connections;
+        settings.max_pending_bytes = usize::try_from(self.max_pending_bytes.0).unwrap_or(usize::MAX);
+        settings.payload_cache_bytes = self.payload_cache.0;
+        settings.log_cache_bytes = self.log_cache.0;
+        settings.checkpoint_cache_bytes = usize::try_from(self.checkpoint_cache.0).unwrap_or(usize::MAX);
+        settings.checkpoint_interval_bytes = self.checkpoint_interval_bytes.0;
+        settings.segment_bytes = self.segment.0;
+        settings.disk_reserve_bytes = self.disk_reserve.0;
+        settings.disk_stall_timeout = self.disk_stall_timeout;
+        settings.scrub_period = self.scrub_period;
+        settings.backups = self.backups;
+        settings.quotas = Quotas {
+            inbox_messages: self.inbox_messages,
+            inbox_bytes: self.inbox_bytes.0,
+            producers_per_client: self.producers_per_client,
+            producer_max_in_flight: self.producer_max_in_flight,
+            clients: self.clients,
+            producer_idle_ms: self.producer_idle_timeout.as_millis().try_into().unwrap_or(u64::MAX),
+        };
+        settings.check().and_then(|()| settings.check_log()).map_err(|error| usage(error.to_string()))?;
+        Ok(settings)
+    }
+}
+
+/// Maps a fatal server error to a message and an exit code.
+fn to_failure(error: &ServerError) -> Failure {
+    let exit = match error {
+        ServerError::Settings(_) => Exit::Usage,
+        ServerError::Io(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            return Failure::new(Exit::AddressInUse, error.to_string())
+                .hint("Stop the process using it, or choose another address.");
+        }
+        ServerError::Data(
+            OpenError::InUse { .. } | OpenError::NotADataDirectory { .. } | OpenError::NotEmpty { .. },
+        ) => Exit::DirectoryInUse,
+        ServerError::Data(
+            OpenError::NewerFormat { .. } | OpenError::Damaged { .. } | OpenError::IncompleteRestore { .. },
+        )
+        | ServerError::OtherServer { .. }
+        | ServerError::Retired(_) => Exit::BadData,
+        ServerError::Disk(_) => Exit::DiskFailed,
+        ServerError::Io(_) | ServerError::Data(OpenError::Io(_)) | ServerError::Stopped(_) => Exit::Failed,
+    };
+    Failure::new(exit, with_causes(error))
+}
+
+/// File descriptors reserved for the WAL, the checkpoint and outgoing peer connections.
+const RESERVED_FILES: u64 = 256;
+
+/// Raises the open file limit to its hard maximum and returns `connections`, capped to fit. Without the cap, clients
+/// could use up the descriptors that the WAL needs, which would stop the server.
+fn raise_open_file_limit(connections: usize) -> usize {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    // Some systems reject the hard maximum as a soft limit, and keep the old one.
+    let max_files = if raised.is_ok() { limit.maximum } else { limit.current };
+    let max_connections =
+        max_files.map_or(u64::MAX, |max_files| max_files.saturating_sub(RESERVED_FILES).max(RESERVED_FILES));
+    let max_connections = usize::try_from(max_connections).unwrap_or(usize::MAX);
+    if max_connections < connections {
+        tracing::warn!(
+            connections = max_connections,
+            asked = connections,
+            "lowering the connection limit to fit the open file limit; raise `ulimit -Hn`"
+        );
+    }
+    connections.min(max_connections)
+}
+
+/// Asks the kernel to kill this process when its parent dies, then checks that the parent has not died already.
+fn die_with_parent(parent: i32) -> Result<(), Failure> {
+    let failed = |text: String| Failure::new(Exit::Failed, text);
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
+        .map_err(|error| failed(format!("cannot set the parent-death signal: {error}")))?;
+    match rustix::process::getppid() {
+        Some(pid) if pid.as_raw_nonzero().get() == parent => Ok(()),
+        _ => Err(failed(format!("parent process {parent} has already exited"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::Arguments;
+    use crate::cli::Command;
+
+    #[test]
+    fn defaults_match_the_library() {
+        let line = ["restante", "serve", "--name", "a", "--cluster", "a=127.0.0.1:8080", "--data", "a"];
+        let arguments = Arguments::try_parse_from(line).unwrap();
+        let Command::Serve(serve) = arguments.command else { unreachable!("parsed a serve command") };
+        let settings = serve.settings().unwrap();
+        let (name, listen, cluster) = (settings.name.clone(), settings.listen.clone(), settings.cluster.clone());
+        assert_eq!(settings, Settings::new(name, listen, cluster));
+    }
+}

@@ -1,0 +1,149 @@
+//! File system helpers for user-supplied files and directories.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "these are the user's files, not a server's disk, and the simulator never accesses them"
+)]
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use restante_runtime::{Disk, File, RealDisk};
+
+use crate::common::failure::{Exit, Failure};
+
+pub fn open(path: &Path) -> Result<fs::File, Failure> {
+    fs::File::open(path).map_err(|error| io_failure("read", path, &error))
+}
+
+pub fn read_text(path: &Path) -> Result<String, Failure> {
+    fs::read_to_string(path).map_err(|error| {
+        let failure = io_failure("read", path, &error);
+        Failure { exit: Exit::Usage, ..failure }
+    })
+}
+
+/// Opens a server's log file for appending.
+pub fn open_log(path: &Path) -> Result<fs::File, Failure> {
+    fs::OpenOptions::new().create(true).append(true).open(path).map_err(|error| io_failure("write", path, &error))
+}
+
+/// Returns the last `lines` lines of a file, or none if it cannot be read.
+pub fn tail(path: &Path, lines: usize) -> Vec<String> {
+    let text = fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
+    let all: Vec<&str> = text.lines().collect();
+    all[all.len().saturating_sub(lines)..].iter().map(|line| (*line).to_owned()).collect()
+}
+
+/// Creates a directory and its parents. Fails if it exists and is not empty.
+fn create_empty(path: &Path) -> Result<(), Failure> {
+    match fs::read_dir(path) {
+        Ok(mut entries) => match entries.next() {
+            None => Ok(()),
+            Some(_) => Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display())).hint(
+                "It may contain data from an earlier run. Remove it, or choose another directory with \
+                     --data.",
+            )),
+        },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            fs::create_dir_all(path).map_err(|error| io_failure("create", path, &error))
+        }
+        Err(error) => Err(io_failure("read", path, &error)),
+    }
+}
+
+/// Creates a directory and its parents if they do not exist.
+pub fn create(path: &Path) -> Result<(), Failure> {
+    fs::create_dir_all(path).map_err(|error| io_failure("create", path, &error))
+}
+
+/// Prepares a data directory for local servers: `explicit`, which must be empty, or else a temporary directory that is
+/// removed when the returned guard is dropped.
+pub fn data_directory(explicit: Option<&Path>, prefix: &str) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
+    if let Some(path) = explicit {
+        create_empty(path)?;
+        return Ok((path.to_owned(), None));
+    }
+    let created = tempfile::Builder::new().prefix(prefix).tempdir();
+    let created = created.map_err(|error| io_failure("create a directory in", &std::env::temp_dir(), &error))?;
+    Ok((created.path().to_owned(), Some(created)))
+}
+
+/// Returns the path of this executable, for spawning servers.
+pub fn current_executable() -> Result<PathBuf, Failure> {
+    let path = std::env::current_exe()
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot locate the restante executable: {error}")))?;
+    // Linux appends " (deleted)" when the executable was replaced. The file now at that path is the upgrade.
+    let replaced = path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
+    Ok(replaced.filter(|path| path.exists()).unwrap_or(path))
+}
+
+/// A read-only implementation of the runtime's `File` trait.
+#[derive(Debug)]
+pub struct ReadOnly(fs::File);
+
+impl File for ReadOnly {
+    fn len(&self) -> io::Result<u64> {
+        self.0.metadata().map(|metadata| metadata.len())
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.0.read_exact_at(buffer, offset)
+    }
+
+    fn write_at(&self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::PermissionDenied.into())
+    }
+
+    fn set_len(&self, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::PermissionDenied.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Opens a file for random-access reads.
+pub fn open_to_read(path: &Path) -> Result<ReadOnly, Failure> {
+    open(path).map(ReadOnly)
+}
+
+/// Splits `path` into its directory, as a `Disk`, and its file name. The directory must exist.
+pub fn directory_of(path: &Path) -> Result<(Arc<dyn Disk>, String), Failure> {
+    let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
+        return Err(Failure::new(Exit::Usage, format!("{} is not a file name", path.display())));
+    };
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if !directory.is_dir() {
+        return Err(Failure::new(Exit::Usage, format!("{} is not a directory; create it first", directory.display())));
+    }
+    let disk = RealDisk::new(directory).map_err(|error| io_failure("write to", directory, &error))?;
+    Ok((Arc::new(disk), name.to_owned()))
+}
+
+/// Checks that a directory is absent or empty, ignoring `lock` and `lost+found`.
+pub fn ensure_empty(path: &Path) -> Result<(), Failure> {
+    match fs::read_dir(path) {
+        Ok(entries) => {
+            for entry in entries {
+                let name = entry.map_err(|error| io_failure("read", path, &error))?.file_name();
+                if !["lock", "lost+found"].iter().any(|ignored| name == *ignored) {
+                    return Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display())).hint(
+                        "A backup can only be restored into an empty directory. Empty it, or choose \
+                             another.",
+                    ));
+                }
+            }
+            Ok(())
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(io_failure("read", path, &error)),
+    }
+}
+
+fn io_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot {verb} {}: {error}", path.display()))
+}

@@ -1,0 +1,12 @@
+//! Code shared by the subcommands: connecting, argument values, output and errors.
+
+pub mod connection;
+pub mod failure;
+pub mod files;
+pub mod http;
+pub mod interrupt;
+pub mod logging;
+pub mod output;
+pub mod status_query;
+pub mod table;
+pub mod values;

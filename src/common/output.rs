@@ -1,0 +1,178 @@
+//! Text and JSON output, and formatting helpers.
+
+use std::io::{self, Write as _};
+use std::time::{Duration, UNIX_EPOCH};
+
+use base64::Engine as _;
+use clap::Args;
+use serde::Serialize;
+
+use crate::common::failure::{Failure, stdout_failure};
+
+/// The `--json` flag, shared by commands with machine-readable output.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Output {
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl Output {
+    /// Prints `value` as one line of JSON, or formatted by `text`, and flushes stdout.
+    pub fn print<T: Serialize>(self, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), Failure> {
+        let mut line = if self.json { json(value) } else { text(value) };
+        if !line.ends_with('\n') {
+            line.push('\n');
+        }
+        print(&line)
+    }
+}
+
+/// Writes `text` to stdout and flushes it.
+pub fn print(text: &str) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| stdout_failure(&error))
+}
+
+/// Writes a line to stderr. Unlike `eprintln!`, it does not panic if stderr is closed.
+pub fn print_stderr(text: &str) {
+    drop(writeln!(io::stderr(), "{text}"));
+}
+
+/// Serializes one of the CLI's output types.
+pub fn json<T: Serialize>(value: &T) -> String {
+    // Serialization cannot fail, because all output types use string keys.
+    serde_json::to_string(value)
+        .unwrap_or_else(|error| unreachable!("output type cannot be serialized as JSON: {error}"))
+}
+
+/// A payload in JSON output: a string if it is valid UTF-8, otherwise base64.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub enum Payload {
+    #[serde(rename = "payload")]
+    Text(String),
+    #[serde(rename = "payload_base64")]
+    Base64(String),
+}
+
+impl Payload {
+    pub fn new(bytes: &[u8]) -> Self {
+        match std::str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text.to_owned()),
+            Err(_) => Self::Base64(base64::engine::general_purpose::STANDARD.encode(bytes)),
+        }
+    }
+
+    /// Formats the payload for a terminal, escaping control characters so a message cannot inject escape sequences.
+    /// `bytes` is the decoded length.
+    pub fn display_text(&self, bytes: usize) -> String {
+        match self {
+            Self::Text(text) => printable(text.strip_suffix('\n').unwrap_or(text)),
+            Self::Base64(_) => format!("({} bytes of binary data; use --json to see them)", grouped(bytes as u64)),
+        }
+    }
+}
+
+/// Escapes control characters except newlines and tabs, and indents continuation lines.
+pub fn printable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\n' => escaped.push_str("\n    "),
+            '\t' => escaped.push('\t'),
+            c if c.is_control() => escaped.extend(c.escape_default()),
+            c => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+/// Formats a number with thousands separators: `12,345`.
+pub fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (i, digit) in digits.chars().enumerate() {
+        if i > 0 && (digits.len() - i).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats a size in bytes: `812 B`, `1.5 KiB`.
+pub fn human_size(bytes: u64) -> String {
+    let mut value = bytes as f64;
+    for unit in ["B", "KiB", "MiB", "GiB"] {
+        if value < 1024.0 {
+            return if unit == "B" { format!("{bytes} B") } else { format!("{value:.1} {unit}") };
+        }
+        value /= 1024.0;
+    }
+    format!("{value:.1} TiB")
+}
+
+/// Formats Unix milliseconds as RFC 3339: `2023-11-14T22:13:20Z`. Returns `None` after the year 9999, which the format
+/// cannot represent.
+pub fn timestamp(unix_ms: u64) -> Option<String> {
+    let seconds = unix_ms / 1000;
+    let representable = seconds < 253_402_300_800;
+    representable.then(|| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string())
+}
+
+/// Formats a duration: `0.38 s`, `12 s`, `5 min`, `3 h`, `2 d`.
+pub fn human_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        0..10 => format!("{:.2} s", duration.as_secs_f64()),
+        seconds @ 10..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} d", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn payloads_are_text_or_base64() {
+        assert_eq!(json(&Payload::new("grüß".as_bytes())), r#"{"payload":"grüß"}"#);
+        assert_eq!(json(&Payload::new(&[0xff, 0, 1])), r#"{"payload_base64":"/wAB"}"#);
+        assert_eq!(
+            Payload::new(&[0xff; 2000]).display_text(2000),
+            "(2,000 bytes of binary data; use --json to see them)"
+        );
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(Payload::new(b"red \x1b[31m\r\n").display_text(10), "red \\u{1b}[31m\\r");
+        assert_eq!(printable("one\ntwo\tthree"), "one\n    two\tthree");
+        assert_eq!(printable("\u{9b}31m"), "\\u{9b}31m");
+    }
+
+    #[test]
+    fn numbers_are_grouped_by_thousands() {
+        for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
+            assert_eq!(grouped(number), text);
+        }
+    }
+
+    #[test]
+    fn timestamps_after_year_9999_are_none() {
+        assert_eq!(timestamp(1_700_000_000_999).as_deref(), Some("2023-11-14T22:13:20Z"));
+        assert_eq!(timestamp(253_402_300_799_999).as_deref(), Some("9999-12-31T23:59:59Z"));
+        assert_eq!((timestamp(253_402_300_800_000), timestamp(u64::MAX)), (None, None));
+    }
+
+    #[test]
+    fn durations_and_sizes_use_a_suitable_unit() {
+        assert_eq!(human_duration(Duration::from_millis(384)), "0.38 s");
+        assert_eq!(human_duration(Duration::from_secs(125)), "2 min");
+        assert_eq!(human_duration(Duration::from_secs(200_000)), "2 d");
+        assert_eq!(human_size(1023), "1023 B");
+        assert_eq!(human_size(1536), "1.5 KiB");
+        assert_eq!(human_size(1 << 41), "2.0 TiB");
+    }
+}
