@@ -35,27 +35,27 @@ pub struct Arguments {
 
 const AFTER_HELP: &str = "\
 Quick start, in two terminals:
- restante cluster                              run three servers until Ctrl-C
- restante register alice bob                   in the second terminal
- restante send --from alice --to bob 'hello'   print the publish ack
- restante consume bob --count 1                print the message
- restante status                               show servers, leader and replication lag
- restante top                                  show live throughput
+  restante cluster                              run three servers until Ctrl-C
+  restante register alice bob                   in the second terminal
+  restante send --from alice --to bob 'hello'   print the publish ack
+  restante consume bob --count 1                print the message
+  restante status                               show servers, leader and replication lag
+  restante top                                  show live throughput
 
 Flags marked [env: …] can also be set in a config file; see `restante config --help`.
 
 Exit codes:
- 0    success
- 1    other failure
- 2    invalid arguments
- 3    rejected by the cluster
- 4    cluster unreachable, or timeout
- 5    address in use
- 6    data directory in use or not empty
- 7    data is damaged, or from another version or cluster
- 8    demo or benchmark verification failed
- 9    disk failure
- 130  interrupted";
+  0    success
+  1    other failure
+  2    invalid arguments
+  3    rejected by the cluster
+  4    cluster unreachable, or timeout
+  5    address in use
+  6    data directory in use or not empty
+  7    data is damaged, or from another version or cluster
+  8    demo or benchmark verification failed
+  9    disk failure
+  130  interrupted";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {

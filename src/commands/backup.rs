@@ -33,9 +33,9 @@ const MAJORITY_LOST_HINT: &str = "If a majority of the servers is permanently lo
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante backup monday.restante
- restante backup --verify monday.restante          check a backup and summarize it
- restante backup rescued.restante --from ./data    back up a stopped server's data directory")]
+  restante backup monday.restante
+  restante backup --verify monday.restante          check a backup and summarize it
+  restante backup rescued.restante --from ./data    back up a stopped server's data directory")]
 pub struct Backup {
     /// Path of the backup file
     #[arg(value_name = "FILE")]

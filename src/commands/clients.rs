@@ -23,10 +23,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante clients
- restante clients --backlog                     largest backlogs first
- restante clients --watch                       print presence changes until Ctrl-C
- restante clients --json | jq '.clients[] | select(.backlog > 0) | .name'")]
+  restante clients
+  restante clients --backlog                     largest backlogs first
+  restante clients --watch                       print presence changes until Ctrl-C
+  restante clients --json | jq '.clients[] | select(.backlog > 0) | .name'")]
 pub struct Clients {
     /// Print changes as clients register, connect, disconnect and move
     #[arg(long)]

@@ -22,10 +22,10 @@ const PEEK_RESPONSE_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante consume alice                         until Ctrl-C
- restante consume alice --count 1               the next message only
- restante consume alice --json | jq -r .payload
- restante consume alice --no-ack                leave the messages in the inbox
+  restante consume alice                         until Ctrl-C
+  restante consume alice --count 1               the next message only
+  restante consume alice --json | jq -r .payload
+  restante consume alice --no-ack                leave the messages in the inbox
 
 Each --json line has offset, message_id, from, producer, sequence, time_ms, redelivered, headers, and
 payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. Delivery
@@ -143,9 +143,9 @@ pub fn line(delivery: &Delivery, output: Output) -> String {
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante peek alice                            the ten oldest messages
- restante peek alice --after 17                 messages after offset 17
- restante peek alice --count 1000 --json | jq -r .payload
+  restante peek alice                            the ten oldest messages
+  restante peek alice --after 17                 messages after offset 17
+  restante peek alice --count 1000 --json | jq -r .payload
 
 The --json format is that of `restante consume`, without message_id.")]
 pub struct Peek {

@@ -25,10 +25,10 @@ const PAGE_SIZE: u32 = 1000;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante inbox show bob
- restante inbox set bob --retain 1000 --retain-for 24h
- restante inbox set prices --overflow drop-oldest
- restante inbox set bob --retain 0")]
+  restante inbox show bob
+  restante inbox set bob --retain 1000 --retain-for 24h
+  restante inbox set prices --overflow drop-oldest
+  restante inbox set bob --retain 0")]
 pub struct Inbox {
     #[command(subcommand)]
     command: Command,
@@ -153,9 +153,9 @@ fn text(settings: &Settings<'_>) -> String {
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante replay bob
- restante replay bob --last 10
- restante replay bob --from 120 --json | jq -r .payload")]
+  restante replay bob
+  restante replay bob --last 10
+  restante replay bob --from 120 --json | jq -r .payload")]
 pub struct Replay {
     /// Client name
     name: Name,

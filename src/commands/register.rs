@@ -16,10 +16,10 @@ use crate::common::output::Output;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante register alice
- restante register alice bob carol
- restante register bob --server b               prefer server b
- restante register bob --if-not-exists          succeed if bob is already registered")]
+  restante register alice
+  restante register alice bob carol
+  restante register bob --server b               prefer server b
+  restante register bob --if-not-exists          succeed if bob is already registered")]
 pub struct Register {
     /// Client names: 1 to 64 characters from A-Z a-z 0-9 . _ -
     #[arg(value_name = "NAME", required = true)]

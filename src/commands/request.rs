@@ -23,8 +23,8 @@ use crate::common::values;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante request --from alice --to bob 'what is the time?'
- restante request --from alice --to bob --deadline 500ms 'quick!' --json | jq -r .payload")]
+  restante request --from alice --to bob 'what is the time?'
+  restante request --from alice --to bob --deadline 500ms 'quick!' --json | jq -r .payload")]
 pub struct Request {
     /// Client name of the sender
     #[arg(long, value_name = "NAME")]

@@ -36,15 +36,15 @@ use crate::common::values;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante send --from alice --to bob 'see you at eight'
- restante send --from alice --to bob --receipt delivered 'please sign'
- restante send --from alice --to bob --to carol 'both of you, or neither'
- restante send --from alice --topic orders.new.eu '3 chairs'
- restante send --from alice --broadcast 'lunch is ready'
- restante send --from alice --to alice --delay 2h 'call the dentist'
- restante send --from alice --to bob --file photo.jpg --content-type image/jpeg
- date | restante send --from alice --to bob -
- seq 10000 | restante send --from alice --to bob --lines")]
+  restante send --from alice --to bob 'see you at eight'
+  restante send --from alice --to bob --receipt delivered 'please sign'
+  restante send --from alice --to bob --to carol 'both of you, or neither'
+  restante send --from alice --topic orders.new.eu '3 chairs'
+  restante send --from alice --broadcast 'lunch is ready'
+  restante send --from alice --to alice --delay 2h 'call the dentist'
+  restante send --from alice --to bob --file photo.jpg --content-type image/jpeg
+  date | restante send --from alice --to bob -
+  seq 10000 | restante send --from alice --to bob --lines")]
 pub struct Send {
     /// Client name of the sender
     #[arg(long, value_name = "NAME")]

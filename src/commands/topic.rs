@@ -21,13 +21,13 @@ use crate::common::table::{Align, render};
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante topic create orders.new.eu
- restante topic subscribe alice orders.new.eu
- restante topic subscribe-filter bob 'orders.*.eu'
- restante topic subscribe-filter carol 'orders.>'
- restante send --from dave --topic orders.new.eu '3 chairs'
- restante topic list
- restante topic subscribers orders.new.eu --json | jq -r '.subscribers[].name'")]
+  restante topic create orders.new.eu
+  restante topic subscribe alice orders.new.eu
+  restante topic subscribe-filter bob 'orders.*.eu'
+  restante topic subscribe-filter carol 'orders.>'
+  restante send --from dave --topic orders.new.eu '3 chairs'
+  restante topic list
+  restante topic subscribers orders.new.eu --json | jq -r '.subscribers[].name'")]
 pub struct Topic {
     #[command(subcommand)]
     command: Command,

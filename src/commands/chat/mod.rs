@@ -25,15 +25,15 @@ use crate::common::output::Output;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Chat commands:
- /to NAME      set the recipient
- /quit         exit (or press Ctrl-D or Ctrl-C)
- /help         list these commands
- //text        send a line that starts with a slash
+  /to NAME      set the recipient
+  /quit         exit (or press Ctrl-D or Ctrl-C)
+  /help         list these commands
+  //text        send a line that starts with a slash
 With piped input, lines that start with any other /word are sent unchanged.
 
 Examples:
- restante chat alice --to bob
- restante chat bob                        then type: /to alice
+  restante chat alice --to bob
+  restante chat bob                        then type: /to alice
 
 To send every line of a log, use: tail -f log | restante send --from alice --to bob --lines")]
 pub struct Chat {

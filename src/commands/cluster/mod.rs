@@ -28,9 +28,9 @@ use supervisor::Supervisor;
     subcommand_negates_reqs = true,
     after_long_help = "\
 Examples:
- restante cluster                      servers a, b and c on ports 8080, 8081 and 8082
- restante cluster --ports 9001,9002,9003,9004,9005 --data /tmp/five
- restante cluster restart --rolling    from another terminal: restart the servers one at a time"
+  restante cluster                      servers a, b and c on ports 8080, 8081 and 8082
+  restante cluster --ports 9001,9002,9003,9004,9005 --data /tmp/five
+  restante cluster restart --rolling    from another terminal: restart the servers one at a time"
 )]
 pub struct Cluster {
     #[command(subcommand)]

@@ -24,21 +24,21 @@ use crate::common::table::{Align, render};
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante config example > restante.toml
- restante config check restante.toml
- restante serve --config restante.toml
- RESTANTE_CONFIG=restante.toml restante serve --name b
+  restante config example > restante.toml
+  restante config check restante.toml
+  restante serve --config restante.toml
+  RESTANTE_CONFIG=restante.toml restante serve --name b
 
 Sample file:
- name = \"a\"
- data = \"/var/lib/restante\"
- heartbeat = \"50ms\"
- insecure = true        # only on a trusted network
- servers = [\"10.0.0.1:8080\", \"10.0.0.2:8080\", \"10.0.0.3:8080\"]
- [cluster]
- a = \"10.0.0.1:8080\"
- b = \"10.0.0.2:8080\"
- c = \"10.0.0.3:8080\"")]
+  name = \"a\"
+  data = \"/var/lib/restante\"
+  heartbeat = \"50ms\"
+  insecure = true        # only on a trusted network
+  servers = [\"10.0.0.1:8080\", \"10.0.0.2:8080\", \"10.0.0.3:8080\"]
+  [cluster]
+  a = \"10.0.0.1:8080\"
+  b = \"10.0.0.2:8080\"
+  c = \"10.0.0.3:8080\"")]
 pub struct Config {
     #[command(subcommand)]
     command: ConfigCommand,

@@ -27,9 +27,9 @@ use narrator::Narrator;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
- restante demo
- restante demo --ports 9001,9002,9003 --messages 100000
- restante demo --json | jq .counts                  progress goes to stderr")]
+  restante demo
+  restante demo --ports 9001,9002,9003 --messages 100000
+  restante demo --json | jq .counts                  progress goes to stderr")]
 pub struct Demo {
     /// Ports on 127.0.0.1 for the three servers
     #[arg(long, value_name = "PORTS", default_value = "8080,8081,8082")]

@@ -30,13 +30,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 Examples:
 
 Rolling restart. Clients see only a short pause. For each server in turn:
- restante server drain b      move leadership and clients away
- (stop, upgrade and start the server)
- restante server undrain b
+  restante server drain b      move leadership and clients away
+  (stop, upgrade and start the server)
+  restante server undrain b
 
 Replace server a with d:
- restante server add d=10.0.0.4:8080        then start d with the printed command
- restante server remove a")]
+  restante server add d=10.0.0.4:8080        then start d with the printed command
+  restante server remove a")]
 pub struct Server {
     #[command(subcommand)]
     command: Command,

@@ -27,16 +27,16 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Columns:
- SERVING   number of connected clients, or whether the server is drained
- LAG       log entries behind the leader
- REPLICA   Raft id of the server's disk; changes when the disk is replaced
+  SERVING   number of connected clients, or whether the server is drained
+  LAG       log entries behind the leader
+  REPLICA   Raft id of the server's disk; changes when the disk is replaced
 
 Examples:
- restante status
- restante status --watch                                        refresh until Ctrl-C
- restante status --json | jq -r .leader
- restante status --digest                                       compare the servers' states
- until restante status >/dev/null 2>&1; do sleep 0.1; done      wait for a leader")]
+  restante status
+  restante status --watch                                        refresh until Ctrl-C
+  restante status --json | jq -r .leader
+  restante status --digest                                       compare the servers' states
+  until restante status >/dev/null 2>&1; do sleep 0.1; done      wait for a leader")]
 pub struct Status {
     /// Refresh until Ctrl-C. If stdout is not a terminal, print the status whenever it changes
     #[arg(long)]

@@ -32,9 +32,9 @@ const TEXT_WIDTH: u16 = 140;
 Press q, Esc or Ctrl-C to quit.
 
 Examples:
- restante top
- restante top --interval 5s
- restante top --once                  print one frame as text")]
+  restante top
+  restante top --interval 5s
+  restante top --once                  print one frame as text")]
 pub struct Top {
     /// Refresh interval
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = crate::common::values::duration)]
