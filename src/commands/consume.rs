@@ -393,6 +393,6 @@ mod tests {
         let outcome = r#"{"acked": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true}"#;
         let receipt =
             format!(r#"{{"offset": 2, "receipt": {{"producer": 7, "sequence": 3, "outcome": {outcome}}}, {about}}}"#);
-        assert!(peek(&receipt).starts_with("     2  receipt: 1 acked"));
+        assert!(peek(&receipt).starts_with("     2  receipt for sequence 3 of producer 7: 1 acked"));
     }
 }

@@ -250,7 +250,9 @@ impl OfflineBackup<'_> {
                 Ok(_) => {}
                 Err(StartError::Damaged(reason)) => {
                     // Strip the advice to rejoin, which only applies while the rest of the cluster is running.
-                    let reason = reason.strip_suffix(". Quarantine the data and rejoin").unwrap_or(&reason);
+                    let reason = reason
+                        .strip_suffix(". Quarantine the data directory and rejoin the cluster")
+                        .unwrap_or(&reason);
                     damage.get_or_insert_with(|| reason.to_owned());
                 }
                 Err(StartError::Other(ServerError::Disk(reason))) => return Err(unreadable(&reason)),

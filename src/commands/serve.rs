@@ -27,7 +27,7 @@ use crate::common::values::{self, ClusterList, Size};
 #[command(after_long_help = "\
 Example, the first of three servers:
   restante serve --name a --listen 127.0.0.1:8080 \\
-     --cluster a=127.0.0.1:8080,b=127.0.0.1:8081,c=127.0.0.1:8082 --data ./a
+      --cluster a=127.0.0.1:8080,b=127.0.0.1:8081,c=127.0.0.1:8082 --data ./a
 
 To run all three on one machine, use: restante cluster")]
 pub struct Serve {

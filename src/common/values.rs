@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn addresses_have_a_host_and_a_port() {
-        for good in ["127.0.0.1:8080", "localhost:1", "[::1]:8080", "server-1.example:65535"] {
-            assert_eq!(address(good).as_deref(), Ok(good));
+        for valid in ["127.0.0.1:8080", "localhost:1", "[::1]:8080", "server-1.example:65535"] {
+            assert_eq!(address(valid).as_deref(), Ok(valid));
         }
         for bad in ["", "8080", "127.0.0.1", ":8080", "host:0", "host:65536", "host:http", "::1:8080", "a b:1"] {
             assert!(address(bad).is_err(), "{bad}");

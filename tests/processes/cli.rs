@@ -14,13 +14,13 @@ const COMMANDS: [&str; 19] = [
     "register",
     "deregister",
     "send",
-    "listen",
+    "consume",
     "peek",
     "topic",
     "request",
     "reply",
     "chat",
-    "who",
+    "clients",
     "status",
     "server",
     "config",
@@ -55,7 +55,7 @@ fn every_command_has_an_example() {
 
 #[test]
 fn commands_with_output_accept_json() {
-    for command in ["register", "deregister", "send", "listen", "peek", "chat", "who", "status", "demo", "bench"] {
+    for command in ["register", "deregister", "send", "consume", "peek", "chat", "clients", "status", "demo", "bench"] {
         assert!(run_args(&[command, "--help"]).ok().contains("--json"), "{command}");
     }
     for command in [
@@ -99,9 +99,9 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["request", "--from", "a", "--to", "b", "--jsn"], "unexpected argument '--jsn'"),
         (&["reply", "a", "--exce"], "unexpected argument '--exce'"),
         (&["send", "--from", "a", "--to", "b", "text", "--header", "novalue"], "NAME=VALUE"),
-        (&["listen", "a", "--count", "0"], "0 is not in"),
-        (&["who", "--servers", "localhost"], "HOST:PORT"),
-        (&["who", "--timeout", "10"], "unit"),
+        (&["consume", "a", "--count", "0"], "0 is not in"),
+        (&["clients", "--servers", "localhost"], "HOST:PORT"),
+        (&["clients", "--timeout", "10"], "unit"),
         (&["status", "--log", "a=b=c"], "log filter"),
         (&["demo", "--ports", "1,2"], "three servers"),
         (&["demo", "--ports", "1,2,2"], "twice"),
@@ -118,7 +118,7 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--election-timeout", "9ms..1ms"], "longer"),
         (
             &["serve", "--name", "a", "--data", "d", "--cluster", "a=localhost:1", "--heartbeat", "140ms"],
-            "must be shorter than half the shortest election timeout",
+            "must be at most half the minimum election timeout",
         ),
         (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--payload-cache", "much"], "not a size"),
     ];
@@ -129,7 +129,7 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
 
 #[test]
 fn settings_are_taken_from_the_environment() {
-    run(restante().arg("who").env("RESTANTE_SERVERS", "nonsense")).fails(2, "HOST:PORT");
+    run(restante().arg("clients").env("RESTANTE_SERVERS", "nonsense")).fails(2, "HOST:PORT");
     let mut serve = restante();
     serve.arg("serve").env("RESTANTE_NAME", "z").env("RESTANTE_CLUSTER", "a=localhost:1").env("RESTANTE_DATA", "d");
     run(&mut serve).fails(2, "z is not in --cluster");
@@ -205,11 +205,11 @@ fn demo_requires_an_empty_directory() {
 fn client_commands_time_out_without_a_server() {
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     for arguments in [
-        &["who"][..],
+        &["clients"][..],
         &["status"],
         &["register", "a"],
         &["deregister", "a"],
-        &["listen", "a", "--count", "1"],
+        &["consume", "a", "--count", "1"],
         &["peek", "a"],
         &["send", "--from", "a", "--to", "b", "text"],
         &["send", "--from", "a", "--to", "b", "-5"],
@@ -218,7 +218,7 @@ fn client_commands_time_out_without_a_server() {
         let mut command = restante();
         // `--timeout` must override this variable, or the command outlasts the test's own timeout.
         command.env("RESTANTE_TIMEOUT", "60s").args(["--servers", &address, "--timeout", "300ms"]).args(arguments);
-        let ran = run_briefly(&mut command).fails(4, "reachable");
+        let ran = run_briefly(&mut command).fails(4, "reach");
         assert_eq!(ran.stdout, "");
     }
 }
@@ -392,11 +392,11 @@ fn config_check_reports_effective_values_and_all_errors() {
     let (_directory, good) = config("heartbeat = \"30ms\"\n\n[cluster]\na = \"h:1\"\n");
     let shown = run(restante().args(["config", "check", &good, "--json"]).env("RESTANTE_SEGMENT", "64MiB")).json();
     let setting = |name: &str| shown["settings"].as_array().unwrap().iter().find(|s| s["name"] == name).unwrap();
-    assert_eq!((&setting("heartbeat")["value"], &setting("heartbeat")["from"]), (&"30ms".into(), &"file".into()));
+    assert_eq!((&setting("heartbeat")["value"], &setting("heartbeat")["source"]), (&"30ms".into(), &"file".into()));
     assert!(setting("heartbeat")["location"].as_str().unwrap().ends_with("restante.toml:1"));
     assert_eq!(setting("cluster")["value"], "a=h:1");
-    assert_eq!((&setting("segment")["from"], &setting("segment")["value"]), (&"environment".into(), &"64MiB".into()));
-    assert_eq!((&setting("timeout")["from"], &setting("timeout")["value"]), (&"default".into(), &"10s".into()));
+    assert_eq!((&setting("segment")["source"], &setting("segment")["value"]), (&"environment".into(), &"64MiB".into()));
+    assert_eq!((&setting("timeout")["source"], &setting("timeout")["value"]), (&"default".into(), &"10s".into()));
     assert!(setting("name")["value"].is_null());
     assert!(run_args(&["config", "check", &good]).ok().contains("restante.toml is valid"));
 
@@ -411,7 +411,7 @@ fn config_check_reports_effective_values_and_all_errors() {
 
     let contradictory = "name = \"a\"\ndata = \"d\"\nheartbeat = \"90ms\"\n[cluster]\na = \"127.0.0.1:1\"\n";
     let (_directory, contradictory) = config(contradictory);
-    run_args(&["config", "check", &contradictory]).fails(2, "must be shorter than half");
+    run_args(&["config", "check", &contradictory]).fails(2, "must be at most half");
 
     let example = run_args(&["config", "example"]).ok();
     assert!(example.contains("#: heartbeat = \"40ms\"") && example.contains("RESTANTE_HEARTBEAT"), "{example}");

@@ -69,7 +69,7 @@ fn chat_survives_server_failures() {
     assert!(stderr.iter().all(|(code, _)| *code == Some(0)), "{stderr:?}");
     assert!(stderr.iter().any(|(_, stderr)| stderr.contains("reconnected to server")), "{stderr:?}");
     // Every printed message was acked.
-    let clients = cluster.run(&["who", "--json"]).json();
+    let clients = cluster.run(&["clients", "--json"]).json();
     assert!(clients["clients"].as_array().expect("clients").iter().all(|row| row["backlog"] == 0), "{clients:#}");
 }
 

@@ -49,14 +49,14 @@ fn send_then_consume(cluster: &Cluster) {
     let ack = cluster.run(&["send", "--from", "alice", "--to", "bob", "-", "--json"]);
     assert_eq!(ack.json()["offset"], 2, "empty stdin sends an empty message");
 
-    let clients = cluster.run(&["who", "--json"]).json();
+    let clients = cluster.run(&["clients", "--json"]).json();
     let bob = clients["clients"].as_array().unwrap().iter().find(|row| row["name"] == "bob").unwrap();
     assert_eq!((&bob["backlog"], &bob["online"]), (&Value::from(2), &Value::from(false)));
-    let table = cluster.run(&["who"]).ok();
+    let table = cluster.run(&["clients"]).ok();
     assert!(table.contains("CLIENT") && table.contains("alice") && table.contains("bob"), "{table}");
 
-    assert_eq!(cluster.run(&["listen", "bob", "--count", "1"]).ok(), "     1  alice: hello\n");
-    let second = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    assert_eq!(cluster.run(&["consume", "bob", "--count", "1"]).ok(), "     1  alice: hello\n");
+    let second = json_lines(cluster.run(&["consume", "bob", "--count", "1", "--json"]));
     assert_eq!(second.len(), 1);
     assert_eq!((&second[0]["offset"], &second[0]["payload"]), (&Value::from(2), &Value::from("")));
     assert_eq!((&second[0]["from"], &second[0]["redelivered"]), (&Value::from("alice"), &Value::from(false)));
@@ -72,7 +72,7 @@ fn rejections_give_a_reason(cluster: &Cluster) {
     cluster.run(&["deregister", "dave"]).ok();
     cluster.run(&["send", "--from", "alice", "--to", "unknown", "hello"]).fails(3, "no client of that name");
     cluster.run(&["send", "--from", "unknown", "--to", "alice", "hello"]).fails(3, "cannot send as unknown");
-    cluster.run(&["listen", "unknown"]).fails(3, "cannot consume as unknown");
+    cluster.run(&["consume", "unknown"]).fails(3, "cannot consume as unknown");
     cluster.run(&["peek", "unknown"]).fails(3, "cannot peek at the inbox of unknown");
     cluster.run(&["deregister", "unknown"]).fails(3, "cannot deregister unknown");
     cluster.run(&["register", "carol", "--server", "z"]).fails(2, "no server is named z");
@@ -93,7 +93,7 @@ fn lines_are_sent_in_order(cluster: &Cluster) {
     let lines: String = (1..=5000).map(|n| format!("line {n}\n")).collect();
     let sent = run_with_input(cluster, &["send", "--from", "alice", "--to", "bob", "--lines"], lines.as_bytes()).ok();
     assert_eq!(sent, "sent 5,000, accepted 5,000: offsets 3 to 5,002 in bob's inbox\n");
-    let got = json_lines(cluster.run(&["listen", "bob", "--count", "5000", "--json"]));
+    let got = json_lines(cluster.run(&["consume", "bob", "--count", "5000", "--json"]));
     let payloads: String = got.iter().map(|delivery| format!("{}\n", delivery["payload"].as_str().unwrap())).collect();
     assert!(payloads == lines, "the consumed lines differ from those sent");
 
@@ -105,21 +105,21 @@ fn lines_are_sent_in_order(cluster: &Cluster) {
 fn binary_payloads_and_headers_round_trip(cluster: &Cluster) {
     let arguments = ["send", "--from", "alice", "--to", "bob", "-", "--header", "kind=raw", "--header", "kind=again"];
     run_with_input(cluster, &arguments, &[0xff, 0, b'\n']).ok();
-    let got = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    let got = json_lines(cluster.run(&["consume", "bob", "--count", "1", "--json"]));
     assert_eq!(got[0]["payload_base64"], "/wAK");
     assert_eq!(got[0]["headers"], serde_json::json!([["kind", "raw"], ["kind", "again"]]));
 
     let file = cluster.directory().join("payload");
     fs::write(&file, vec![b'x'; 1 << 20]).unwrap();
     cluster.run(&["send", "--from", "alice", "--to", "bob", "--file", file.to_str().unwrap()]).ok();
-    let got = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    let got = json_lines(cluster.run(&["consume", "bob", "--count", "1", "--json"]));
     assert_eq!(got[0]["payload"].as_str().unwrap().len(), 1 << 20);
 }
 
 fn unacked_messages_are_redelivered(cluster: &Cluster) {
     cluster.run(&["send", "--from", "alice", "--to", "bob", "stay"]).ok();
-    let unacked = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json", "--no-ack"]));
-    let taken = json_lines(cluster.run(&["listen", "bob", "--count", "1", "--json"]));
+    let unacked = json_lines(cluster.run(&["consume", "bob", "--count", "1", "--json", "--no-ack"]));
+    let taken = json_lines(cluster.run(&["consume", "bob", "--count", "1", "--json"]));
     assert_eq!((&unacked[0]["payload"], &unacked[0]["offset"]), (&taken[0]["payload"], &taken[0]["offset"]));
     assert_eq!((&unacked[0]["redelivered"], &taken[0]["redelivered"]), (&Value::from(false), &Value::from(true)));
 }
@@ -165,7 +165,7 @@ impl Background {
 
 fn peek_does_not_fence_consumer(cluster: &Cluster) {
     assert_eq!(cluster.run(&["peek", "bob"]).ok(), "no pending messages\n");
-    let mut consumer = Background::start(&mut cluster.restante(&["listen", "bob", "--no-ack"]));
+    let mut consumer = Background::start(&mut cluster.restante(&["consume", "bob", "--no-ack"]));
     for text in ["one", "two"] {
         cluster.run(&["send", "--from", "alice", "--to", "bob", text]).ok();
         consumer.line_with(text);
@@ -176,14 +176,14 @@ fn peek_does_not_fence_consumer(cluster: &Cluster) {
     assert_eq!(first.json()["payload"], "one");
     signal(consumer.child.id(), "INT");
     assert_eq!(consumer.wait().code, 0);
-    assert_eq!(json_lines(cluster.run(&["listen", "bob", "--count", "2", "--json"])).len(), 2);
+    assert_eq!(json_lines(cluster.run(&["consume", "bob", "--count", "2", "--json"])).len(), 2);
 }
 
 fn new_consumer_fences_old_one(cluster: &Cluster) {
-    let mut older = Background::start(&mut cluster.restante(&["listen", "bob"]));
+    let mut older = Background::start(&mut cluster.restante(&["consume", "bob"]));
     cluster.run(&["send", "--from", "alice", "--to", "bob", "to the older"]).ok();
     older.line_with("to the older");
-    let newer = Background::start(&mut cluster.restante(&["listen", "bob", "--count", "1"]));
+    let newer = Background::start(&mut cluster.restante(&["consume", "bob", "--count", "1"]));
     older.wait().fails(3, "another consumer");
     cluster.run(&["send", "--from", "alice", "--to", "bob", "to the newer"]).ok();
     let newer = newer.wait();
@@ -191,12 +191,12 @@ fn new_consumer_fences_old_one(cluster: &Cluster) {
 }
 
 fn ctrl_c_detaches_consumer(cluster: &Cluster) {
-    let mut consumer = Background::start(&mut cluster.restante(&["listen", "bob"]));
+    let mut consumer = Background::start(&mut cluster.restante(&["consume", "bob"]));
     cluster.run(&["send", "--from", "alice", "--to", "bob", "last words"]).ok();
     consumer.line_with("last words");
     signal(consumer.child.id(), "INT");
     assert_eq!(consumer.wait().code, 0);
-    let clients = cluster.run(&["who", "--json"]).json();
+    let clients = cluster.run(&["clients", "--json"]).json();
     let bob = clients["clients"].as_array().unwrap().iter().find(|row| row["name"] == "bob").unwrap();
     assert_eq!((&bob["backlog"], &bob["online"]), (&Value::from(0), &Value::from(false)), "detached and acked");
 }
@@ -204,7 +204,7 @@ fn ctrl_c_detaches_consumer(cluster: &Cluster) {
 fn closed_stdout_is_not_a_failure(cluster: &Cluster) {
     let (consumer, writer) = std::io::pipe().unwrap();
     drop(consumer);
-    let ran = run(cluster.restante(&["who"]).stdout(writer));
+    let ran = run(cluster.restante(&["clients"]).stdout(writer));
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
 }
 
@@ -222,7 +222,7 @@ fn without_a_majority_status_says_why_there_is_no_leader() {
         assert_eq!(row["reachable"], false);
         let text = cluster.run(&["status"]).fails(4, "no leader").stdout;
         assert!(text.contains(&format!("{name} is unreachable")), "{text}");
-        assert!(text.contains(&format!("{left} reports: no leader")), "{text}");
+        assert!(text.contains(&format!("{left} reports: no leader: a quorum is 2 of 3 servers")), "{text}");
     }
 }
 

@@ -86,14 +86,14 @@ fn interrupted_benchmark_deregisters_its_clients() {
     let mut stages = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     assert!(stages.any(|stage| stage == "w1 throughput"));
     assert_eq!(interrupt(child).code, 130);
-    assert!(stages.any(|stage| stage.ends_with("interrupted, tidying up")));
-    assert_eq!(cluster.run(&["who", "--json"]).json()["clients"], serde_json::json!([]));
+    assert!(stages.any(|stage| stage.ends_with("interrupted, cleaning up")));
+    assert_eq!(cluster.run(&["clients", "--json"]).json()["clients"], serde_json::json!([]));
 }
 
 #[test]
 fn clients_watch_resumes_after_outage() {
     let mut cluster = Cluster::start(1);
-    let mut child = start(&mut cluster.restante(&["who", "--watch", "--timeout", "3s"]));
+    let mut child = start(&mut cluster.restante(&["clients", "--watch", "--timeout", "3s"]));
     let mut changes = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     let mut stderr = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     cluster.run(&["register", "alice"]).ok();

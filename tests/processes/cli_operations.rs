@@ -249,8 +249,8 @@ fn drained_server_serves_only_as_last_resort() {
     }
     assert_eq!(cluster.wait_for_leader(), last, "only the undrained server may lead");
     let only = cluster.name(last);
-    cluster.run(&["server", "drain", &only]).fails(3, "no other server could serve");
-    cluster.run(&["server", "remove", &only]).fails(3, "no other server could serve");
+    cluster.run(&["server", "drain", &only]).fails(3, "no other server could take over");
+    cluster.run(&["server", "remove", &only]).fails(3, "no other server could take over");
     cluster.run(&["server", "transfer", &cluster.name(first)]).fails(3, "is drained");
     cluster.run(&send).ok();
     // Only drained servers remain, but they form a quorum, so they keep serving.
@@ -277,7 +277,7 @@ fn drained_server_serves_only_as_last_resort() {
     cluster.run(&["server", "transfer", &name]).ok();
     // Each of the three messages was stored exactly once.
     cluster.run(&["consume", "alice", "--count", "3"]).ok();
-    assert_eq!(cluster.run(&["who", "--json"]).json()["clients"][0]["backlog"], 0);
+    assert_eq!(cluster.run(&["clients", "--json"]).json()["clients"][0]["backlog"], 0);
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn removal_that_loses_quorum_requires_confirmation_phrase() {
     // Wait until the leader has noticed the failure. Before that, it would allow the removal.
     let missed = format!("{} reports: {}: ", cluster.name(leader), cluster.name(down));
     cluster.wait_until("the leader to notice the failure", |status| problems(status).contains(&missed));
-    let rejected = cluster.run(&["server", "remove", &up]).fails(3, "only 1 can be reached");
+    let rejected = cluster.run(&["server", "remove", &up]).fails(3, "only 1 of the 2 remaining servers are reachable");
     let phrase = rejected.stderr.split('"').nth(1).expect("a quoted phrase").to_owned();
     assert!(phrase.starts_with(&format!("I accept that without {up} ")), "{rejected:#?}");
     cluster.run(&["server", "remove", &up, "--force", &phrase[1..]]).fails(3, &phrase);
@@ -326,5 +326,5 @@ fn status_watch_prints_changes_until_ctrl_c() {
     let lines = lines();
     assert!(lines.windows(2).all(|pair| pair[0] != pair[1]), "an unchanged status must not be printed again");
     let disk = &serde_json::from_str::<Value>(&lines[0]).expect("a line of JSON")["servers"][0]["disk"];
-    assert!(disk["free_bytes"].as_u64() > Some(0) && disk["condition"] == "good", "{disk:#}");
+    assert!(disk["free_bytes"].as_u64() > Some(0) && disk["condition"] == "healthy", "{disk:#}");
 }

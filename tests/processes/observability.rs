@@ -107,7 +107,7 @@ fn traffic_is_counted_on_the_server_that_handles_it() {
     assert!(after["restante_publish_ack_latency_seconds_sum"] > 0.0);
     assert!(grew("restante_wal_sync_seconds_count") >= 1.0);
     assert_eq!(grew("restante_http_requests_total{status=\"4xx\"}"), 1.0);
-    assert_eq!(after["restante_inbox_messages"], 10.0);
+    assert_eq!(after["restante_backlog_messages"], 10.0);
     assert!(grew("restante_network_bytes_total{connections=\"accepted\",direction=\"received\"}") > 1000.0);
     let to_leader =
         format!("restante_network_bytes_total{{connections=\"{}\",direction=\"sent\"}}", cluster.name(leader));
@@ -257,8 +257,8 @@ async fn message_can_be_traced_through_server_logs() {
             log.lines().find(|line| words.iter().all(|word| line.contains(word))).map(str::to_owned)
         })
     };
-    let outcome_line = line(followers[1], &["order-17", "judged", "send="]);
+    let outcome_line = line(followers[1], &["order-17", "outcome", "send="]);
     let send = outcome_line.split_whitespace().find(|word| word.starts_with("send=")).expect("a send id");
     line(leader, &[send, "proposed"]);
-    line(followers[0], &[send, "handed to its reader", "offset=1"]);
+    line(followers[0], &[send, "delivered to the consumer", "offset=1"]);
 }

@@ -438,7 +438,7 @@ mod tests {
         assert!(start.contains("--cluster a=h:1,d=h:4") && start.ends_with(" --insecure"), "{start}");
         let joined = Row { replica_id: Some(7), reachable: true, ..Row::default() };
         assert!(with(Row { reachable: false, ..joined.clone() }).contains("is unreachable"));
-        assert!(with(Row { lag: Some(12), ..joined.clone() }).contains("lacks 12 entries"));
+        assert!(with(Row { lag: Some(12), ..joined.clone() }).contains("12 entries behind"));
         assert!(with(Row { lag: Some(0), ..joined }).contains("has caught up"));
     }
 

@@ -132,7 +132,7 @@ mod tests {
         }];
         let disk = Disk {
             path: "/data/b".to_owned(),
-            condition: "good",
+            condition: "healthy",
             damage: None,
             free_bytes: Some(3 << 30),
             checkpoint_bytes: 1536,

@@ -48,7 +48,7 @@ pub struct Server {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Disk {
     pub path: String,
-    /// `good`, `full`, `hangs` or `damaged`.
+    /// `healthy`, `full`, `stalled` or `damaged`.
     pub condition: &'static str,
     pub damage: Option<String>,
     pub free_bytes: Option<u64>,

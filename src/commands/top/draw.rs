@@ -127,7 +127,7 @@ fn row<'a>(view: &View, server: &'a Server) -> Row<'a> {
     let condition = disk.map_or("-", |disk| disk.condition.as_str());
     let style =
         if status.role == "leader" { Style::new().fg(ACCENT).add_modifier(Modifier::BOLD) } else { Style::new() };
-    let condition_style = if matches!(condition, "good" | "-") { Style::new() } else { Style::new().fg(Color::Red) };
+    let condition_style = if matches!(condition, "healthy" | "-") { Style::new() } else { Style::new().fg(Color::Red) };
     Row::new([
         Cell::from(name),
         Cell::from(server.address.clone()),
@@ -167,7 +167,7 @@ mod tests {
         let status: Status = serde_json::from_value(serde_json::json!({
             "server": name, "version": "1.2.3", "role": role, "leader": "a", "term": 7, "applied_index": 41, "clients": 12_000, "backlog": 1234,
             "backlog_bytes": 2048, "sessions": 5, "log_bytes": 1 << 20,
-            "disk": { "condition": if name == "b" { "full" } else { "good" }, "free_bytes": 3_u64 << 30, "checkpoint_bytes": 1 << 20 },
+            "disk": { "condition": if name == "b" { "full" } else { "healthy" }, "free_bytes": 3_u64 << 30, "checkpoint_bytes": 1 << 20 },
             "servers": servers, "problems": [],
             "counts": { "uptime_ms": uptime_ms, "accepted": accepted, "delivered": accepted / 2, "acked": 0, "received_bytes": 0, "sent_bytes": 2048 },
         })).expect("a status");

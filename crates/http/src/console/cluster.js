@@ -127,7 +127,7 @@ function serverRows(status) {
       live ? it.version : "–", live ? upFor(it.counts.uptime_ms) : "–"];
     cells.forEach((text, column) => { if (text != null) setText(row.children[column], text); });
     row.children[1].className = `role ${kind === "down" ? "bad" : kind === "leader" ? "lead" : ""}`;
-    row.children[11].className = live && it.disk && it.disk.condition !== "good" ? "bad" : "";
+    row.children[11].className = live && it.disk && it.disk.condition !== "healthy" ? "bad" : "";
   });
 }
 
