@@ -1,7 +1,6 @@
-//! What the fuzz targets do: one function each, from bytes to nothing. A panic is a finding.
+//! Fuzz target bodies. Each is a function that takes arbitrary bytes; a panic is a finding.
 //!
-//! The functions are here, and not in `fuzz_targets/`, so that ordinary tests run them over the corpus, too
-//! (`tests/corpus.rs`).
+//! They live here rather than in `fuzz_targets/` so that `tests/corpus.rs` can run them without libFuzzer.
 
 // Some modules are included by path from other crates. Their unit tests run there, not here.
 #![cfg(not(test))]

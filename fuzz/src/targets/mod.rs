@@ -3,28 +3,28 @@
 mod backup;
 mod checkpoint;
 mod http;
-mod log;
 mod model;
 mod peer;
 mod plan;
-mod post_office;
 mod records;
+mod replies;
 mod session;
 mod snapshot;
-mod wild;
+mod state_machine;
+mod wal;
 mod wire;
 
 pub use self::backup::backup;
 pub use self::checkpoint::checkpoint;
 pub use self::http::http;
-pub use self::log::log;
 pub use self::model::model;
 pub use self::peer::peer;
 pub use self::plan::plan;
-pub use self::post_office::state_machine;
 pub use self::records::records;
 pub use self::session::session;
 pub use self::snapshot::snapshot;
+pub use self::state_machine::state_machine;
+pub use self::wal::wal;
 pub use self::wire::wire;
 
 /// A target's name and entry point.
@@ -34,13 +34,13 @@ pub type Target = (&'static str, fn(&[u8]));
 pub const TARGETS: [Target; 12] = [
     ("wire", wire),
     ("peer", peer),
-    ("post_office", state_machine),
+    ("state_machine", state_machine),
     ("model", model),
     ("records", records),
     ("checkpoint", checkpoint),
     ("snapshot", snapshot),
     ("backup", backup),
-    ("log", log),
+    ("wal", wal),
     ("session", session),
     ("plan", plan),
     ("http", http),

@@ -14,7 +14,7 @@ use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
 
-use super::wild::{ArbitraryReply, address, id, name};
+use super::replies::{ArbitraryReply, address, id, name};
 use restante_client::session::{AdminRequest, Next, Output, Response, SendAttempt, Session};
 use restante_client::{ClientSettings, Message};
 

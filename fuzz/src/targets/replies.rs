@@ -97,7 +97,7 @@ pub(super) enum ArbitraryFailure {
     ProducerClosed,
     OtherContent,
     AlreadyAnswered,
-    WindowFull(u32),
+    TooManyInFlight(u32),
     Unavailable(ArbitraryErrorCode),
 }
 
@@ -245,7 +245,7 @@ impl ArbitraryFailure {
             Self::ProducerClosed => SendFailure::ProducerClosed,
             Self::OtherContent => SendFailure::ContentMismatch,
             Self::AlreadyAnswered => SendFailure::AlreadyConfirmed,
-            Self::WindowFull(window) => SendFailure::TooManyInFlight { max_in_flight: window },
+            Self::TooManyInFlight(max_in_flight) => SendFailure::TooManyInFlight { max_in_flight },
             Self::Unavailable(error_code) => SendFailure::Unavailable(error_code.error_code()),
         }
     }

@@ -55,7 +55,7 @@ enum Step {
         server: u8,
         expected: u8,
         resumes: Option<SmallId>,
-        window: u32,
+        prefetch: u32,
     },
     Detach {
         request_id: u8,
@@ -72,7 +72,7 @@ enum Step {
         messages: u8,
         bytes: u16,
         producers: u8,
-        window: u8,
+        max_in_flight: u8,
         clients: u8,
         idle: u16,
     },
@@ -210,9 +210,9 @@ impl Run {
             self.commands += 1;
         };
         match step {
-            Step::Send { producer, sequence: number, confirmed, to, content } => {
-                let (number, confirmed) = (Sequence(number.into()), Sequence(confirmed.into()));
-                put(Command::Send { producer: producer.id(), sequence: number, confirmed, to: name(to) }, &content);
+            Step::Send { producer, sequence, confirmed, to, content } => {
+                let (sequence, confirmed) = (Sequence(sequence.into()), Sequence(confirmed.into()));
+                put(Command::Send { producer: producer.id(), sequence, confirmed, to: name(to) }, &content);
             }
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
@@ -238,7 +238,7 @@ impl Run {
             Step::CloseProducer { request_id, producer } => {
                 put(Command::CloseProducer { request_id: request_id.into(), producer: producer.id() }, b"");
             }
-            Step::Attach { request_id, name: n, server: assigned_server, expected, resumes, window } => {
+            Step::Attach { request_id, name: n, server: assigned_server, expected, resumes, prefetch } => {
                 let (request_id, expected, resumes) =
                     (request_id.into(), Epoch(expected.into()), resumes.map(SmallId::id));
                 put(
@@ -248,7 +248,7 @@ impl Run {
                         server: name(assigned_server),
                         expected,
                         resumes,
-                        prefetch: window,
+                        prefetch,
                     },
                     b"",
                 );
@@ -268,19 +268,19 @@ impl Run {
             Step::Join { server, address, disk } => {
                 put(Command::Join { server: name(server), address: &address, disk: disk.into() }, b"");
             }
-            Step::SetQuotas { messages, bytes, producers, window, clients, idle } => put(
+            Step::SetQuotas { messages, bytes, producers, max_in_flight, clients, idle } => put(
                 Command::SetQuotas(Quotas {
                     inbox_messages: messages.into(),
                     inbox_bytes: bytes.into(),
                     producers_per_client: producers.into(),
-                    producer_max_in_flight: window.into(),
+                    producer_max_in_flight: max_in_flight.into(),
                     clients: clients.into(),
                     producer_idle_ms: idle.into(),
                 }),
                 b"",
             ),
-            Step::SendWithOptions { producer, sequence: number, confirmed, to, target, receipt, ttl, content } => {
-                let (number, confirmed) = (Sequence(number.into()), Sequence(confirmed.into()));
+            Step::SendWithOptions { producer, sequence, confirmed, to, target, receipt, ttl, content } => {
+                let (sequence, confirmed) = (Sequence(sequence.into()), Sequence(confirmed.into()));
                 let first = to.first().copied().unwrap_or_default();
                 let to = match target % 4 {
                     0 => Target::Client(name(first)),
@@ -291,7 +291,7 @@ impl Run {
                 put(
                     Command::SendWithOptions {
                         producer: producer.id(),
-                        sequence: number,
+                        sequence,
                         confirmed,
                         to,
                         options: SendOptions { receipt, ttl_ms: ttl.into(), delay_ms: u64::from(target / 4) },

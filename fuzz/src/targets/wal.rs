@@ -31,7 +31,7 @@ fn settings() -> WalSettings {
 }
 
 /// Interprets `data` as edits to a valid WAL, then opens it.
-pub fn log(data: &[u8]) {
+pub fn wal(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut files = sample_files().clone();
     while !input.is_empty() {

@@ -1,3 +1,0 @@
-//! See `restante_fuzz::state_machine`.
-#![no_main]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| restante_fuzz::post_office(data));
