@@ -19,7 +19,7 @@ mod run;
 use arbitrary::{Arbitrary, Result, Unstructured};
 use restante_proto::Quotas;
 
-use self::operation::{Batch, Operation, Step, Whom, opening};
+use self::operation::{Batch, Destination, Operation, Step, opening};
 
 /// Longer histories only slow the target down: the model compares the full state after each step.
 const STEPS_MAX: usize = 60;
@@ -69,15 +69,15 @@ fn step(u: &mut Unstructured<'_>) -> Result<Step> {
             let durable = bool::arbitrary(u)?;
             Step::Finish { durable, effective: durable || bool::arbitrary(u)? }
         }
-        2 => Step::Release { keep: u.int_in_range(0..=255)? },
+        2 => Step::Release { max_bytes: u.int_in_range(0..=255)? },
         3 => Step::Restart,
         _ => {
-            let elapsed = u.int_in_range(0..=60)?;
+            let elapsed_ms = u.int_in_range(0..=60)?;
             let mut batches = vec![batch(u)?];
             if u.ratio(1, 8)? {
                 batches.push(batch(u)?);
             }
-            Step::Entry { elapsed, batches }
+            Step::Entry { elapsed_ms, batches }
         }
     })
 }
@@ -113,7 +113,7 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         8..=11 => {
             let ranges = u.int_in_range(0..=2)?;
             let range = |u: &mut Unstructured<'_>| Ok((u.int_in_range(-1..=3)?, u.int_in_range(-1..=2)?));
-            Operation::Acknowledge {
+            Operation::Ack {
                 client: client(u)?,
                 epoch: small_delta(u)?,
                 up_to: u.int_in_range(-1..=3)?,
@@ -121,7 +121,7 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
             }
         }
         12 => Operation::Confirm { producer: producer(u)?, confirmed: small_delta(u)? },
-        13 => Operation::Register { request_id: request_id(u)?, name: name(u)?, home: name(u)? },
+        13 => Operation::Register { request_id: request_id(u)?, name: name(u)?, server: name(u)? },
         14 => {
             Operation::Deregister { name: name(u)?, registration: Option::<u8>::arbitrary(u)?.map(|n| (n % 4).into()) }
         }
@@ -130,17 +130,17 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         17 | 18 => Operation::Attach {
             request_id: request_id(u)?,
             name: name(u)?,
-            home: name(u)?,
+            server: name(u)?,
             epoch: small_delta(u)?,
             resumes: if bool::arbitrary(u)? { Some(Option::<u8>::arbitrary(u)?.map(|n| (n % 4).into())) } else { None },
-            window: u.int_in_range(0..=3)?,
+            prefetch: u.int_in_range(0..=3)?,
         },
         19 => {
             let delivered = if bool::arbitrary(u)? { Some(u.int_in_range(-1..=4)?) } else { None };
             Operation::Detach { client: client(u)?, epoch: small_delta(u)?, delivered }
         }
-        20 => Operation::Vanish { client: client(u)?, epoch: small_delta(u)?, home: name(u)? },
-        21 => Operation::Enroll { server: name(u)?, address: u.int_in_range(0..=2)?, disk: request_id(u)? },
+        20 => Operation::ConsumerLost { client: client(u)?, epoch: small_delta(u)?, server: name(u)? },
+        21 => Operation::Join { server: name(u)?, address: u.int_in_range(0..=2)?, disk: request_id(u)? },
         22 => {
             Operation::AddServer { request_id: request_id(u)? + 1, server: name(u)?, address: u.int_in_range(0..=2)? }
         }
@@ -163,26 +163,26 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
     let named = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=4u8)?.into()) };
     let topic = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=3u8)?.into()) };
     Ok(match u.int_in_range(0..=7)? {
-        0..=3 => Operation::Post {
-            stream: named(u)?,
+        0..=3 => Operation::SendWithOptions {
+            producer: named(u)?,
             ahead: small_delta(u)?,
             confirmed: small_delta(u)? - 1,
             to: match u.int_in_range(0..=3)? {
-                0 => Whom::Client(named(u)?),
-                1 => Whom::Clients((0..=u.int_in_range(0..=2)?).map(|_| named(u)).collect::<Result<_>>()?),
-                2 => Whom::Channel(topic(u)?),
-                _ => Whom::Everybody,
+                0 => Destination::Client(named(u)?),
+                1 => Destination::Clients((0..=u.int_in_range(0..=2)?).map(|_| named(u)).collect::<Result<_>>()?),
+                2 => Destination::Topic(topic(u)?),
+                _ => Destination::Broadcast,
             },
             receipt: bool::arbitrary(u)?,
             expires: if bool::arbitrary(u)? { u.int_in_range(1..=100)? } else { 0 },
             delay: if u.ratio(1, 3)? { u.int_in_range(1..=100)? } else { 0 },
             content: topic(u)?,
         },
-        4 => Operation::Collect { stream: named(u)?, up_to: small_delta(u)? },
-        5 => Operation::CreateChannel { nonce: u.int_in_range(0..=3u8)?.into(), topic: topic(u)? },
-        6 => Operation::DeleteChannel { topic: topic(u)? },
-        _ => Operation::Enlist {
-            nonce: u128::from(u.int_in_range(0..=3u8)?) + 1,
+        4 => Operation::Collect { producer: named(u)?, up_to: small_delta(u)? },
+        5 => Operation::CreateTopic { request_id: u.int_in_range(0..=3u8)?.into(), topic: topic(u)? },
+        6 => Operation::DeleteTopic { topic: topic(u)? },
+        _ => Operation::UpdateClient {
+            request_id: u128::from(u.int_in_range(0..=3u8)?) + 1,
             name: named(u)?,
             ahead: small_delta(u)?,
             change: named(u)?,
@@ -195,26 +195,26 @@ fn sessionless(u: &mut Unstructured<'_>) -> Result<Operation> {
     let small = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=3u8)?.into()) };
     let named = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=4u8)?.into()) };
     Ok(match u.int_in_range(0..=3)? {
-        0 => Operation::AttachApart {
-            nonce: u.int_in_range(0..=3u8)?.into(),
+        0 => Operation::AttachSessionless {
+            request_id: u.int_in_range(0..=3u8)?.into(),
             name: named(u)?,
             registration: if u.ratio(1, 4)? { Some(small(u)?) } else { None },
             epoch: u.int_in_range(-1..=1)?,
-            window: u.int_in_range(0..=3)?,
+            prefetch: u.int_in_range(0..=3)?,
         },
-        1 => Operation::AcknowledgeApart {
+        1 => Operation::AckSessionless {
             client: small(u)?,
             name: if u.ratio(1, 8)? { Some(named(u)?) } else { None },
             epoch: u.int_in_range(-1..=1)?,
             up_to: u.int_in_range(-1..=3)?,
             ranges: if bool::arbitrary(u)? { vec![(u.int_in_range(-1..=3)?, u.int_in_range(-1..=2)?)] } else { vec![] },
         },
-        2 => Operation::SetHome {
+        2 => Operation::AssignServer {
             name: named(u)?,
-            home: named(u)?,
+            server: named(u)?,
             instead_of: if bool::arbitrary(u)? { Some(named(u)?) } else { None },
         },
-        _ => Operation::MoveClients {
+        _ => Operation::ReassignClients {
             from: named(u)?,
             to: (0..u.int_in_range(0..=2)?).map(|_| named(u)).collect::<Result<_>>()?,
             later: u.int_in_range(-1..=30)?,
