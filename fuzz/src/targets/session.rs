@@ -235,7 +235,7 @@ impl Run {
                 match self.session.send(now, key, &name(bytes), &message, token) {
                     SendAttempt::Sent(_) => {}
                     SendAttempt::InFlightLimit | SendAttempt::BufferFull | SendAttempt::Failed(_) => {
-                        drop(self.waiting.remove(&token))
+                        self.waiting.remove(&token);
                     }
                 }
             }
