@@ -10,8 +10,8 @@ use restante_runtime::{BoxFuture, Disk, Host};
 
 use crate::history::{Journal, Process};
 use crate::plan::Plan;
-use crate::random::SeededRng;
-use crate::record::{FrameDecoder, SizeDecoder};
+use crate::recording::{FrameDecoder, SizeDecoder};
+use crate::rng::SeededRng;
 
 /// The servers and clients to simulate, with hooks for checking them.
 pub trait Scenario {

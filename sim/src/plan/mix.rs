@@ -11,7 +11,7 @@ use restante_proto::limits;
 
 use super::parse::{millis, number, range};
 use super::{Millis, range as range_text};
-use crate::random::SeededRng;
+use crate::rng::SeededRng;
 
 /// Workload and limit settings of a plan. The keyword in plan text is the field name with `-` for `_`.
 #[derive(Debug, Clone, PartialEq, Eq)]

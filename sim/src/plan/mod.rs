@@ -21,10 +21,9 @@
 //! fault, see `fault`.
 
 mod fault;
+mod healthy_periods;
 mod mix;
 mod parse;
-mod quiet;
-pub mod strategy;
 mod swarm;
 #[cfg(test)]
 mod tests;

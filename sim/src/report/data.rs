@@ -11,9 +11,9 @@ use serde::Serialize;
 
 use crate::history::SendKey;
 use crate::plan::Plan;
-use crate::record::{Message, Recording, Traffic};
+use crate::recording::{Message, Recording, Traffic};
 use crate::run::{Outcome, Verdict};
-use crate::story::{Kind, SpanKind, Timeline};
+use crate::timeline::{Kind, SpanKind, Timeline};
 
 /// Maximum number of network messages in a report.
 const MESSAGES_MAX: usize = 300_000;
@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn packed_lines_match_trace() {
         let plan: Plan = "seed 4\nclients 2\nmessages 5\nduration 1s".parse().unwrap();
-        let (outcome, record) = crate::record::record(&plan, &crate::toy::Toy::default());
+        let (outcome, record) = crate::recording::record(&plan, &crate::toy::Toy::default());
         let packed = lines(&record, None, &mut Vec::new());
         let mut unpacked = String::new();
         for chunk in &packed.chunks {

@@ -1,8 +1,8 @@
-// Drawing. What is too much to be drawn singly is drawn as how much there is.
+// Draws the diagram. Where messages are too dense to draw individually, it shows a histogram.
 
-/** So many are drawn singly at most, and only as long as they are not one beside the other. */
-const SINGLY = 3500;
-const singly = () => Math.min(SINGLY, Math.max(view.width * 0.75, 250));
+/** Maximum number of messages drawn individually. Narrow plots use a lower limit. */
+const DETAIL_LIMIT = 3500;
+const detailLimit = () => Math.min(DETAIL_LIMIT, Math.max(view.width * 0.75, 250));
 const plot = document.getElementById("plot");
 const paint = plot.getContext("2d");
 const overview = document.getElementById("overview");
@@ -10,10 +10,10 @@ const strip = overview.getContext("2d");
 const FONT = "12px system-ui, -apple-system, 'Segoe UI', 'DejaVu Sans', sans-serif";
 let color = {};
 let hatch = null;
-// Words are written last, so that no line goes through them.
+// Labels are drawn last, so that no line crosses them.
 let labels = [];
 
-/** Reads the style's colours: again when they change. */
+/** Reads the colours from the stylesheet. Called again when the colour scheme changes. */
 function readColors() {
   const style = getComputedStyle(document.documentElement);
   for (const name of ["paper", "raised", "ink", "soft", "line", "track", "fault", "danger", "focus", "client"]) {
@@ -38,7 +38,7 @@ function readColors() {
 }
 
 function drawAll() {
-  // What is drawn is kept for finding what is under the pointer.
+  // Remember the drawn items for hit testing.
   view.drawn = { messages: [], moments: [] };
   paint.font = FONT;
   paint.textBaseline = "middle";
@@ -76,7 +76,7 @@ function drawLabels() {
   }
 }
 
-/** As much of a text as there is room for. */
+/** Truncates `text` with an ellipsis to fit `room` pixels. */
 function shortened(text, room) {
   if (paint.measureText(text).width <= room) return text;
   let length = text.length;
@@ -84,7 +84,7 @@ function shortened(text, room) {
   return `${text.slice(0, length).trimEnd()}…`;
 }
 
-/** Steps of a legible time axis. */
+/** Returns a round tick interval that keeps axis labels about 90 pixels apart. */
 function ticks(length, width) {
   const most = Math.max(2, width / 90);
   for (let unit = 1000; ; unit *= 10) {
@@ -112,7 +112,7 @@ function drawAxis() {
   if (view.focus >= 0) {
     const at = x(run.focuses[view.focus].at);
     paint.font = `600 ${FONT}`;
-    const label = run.focuses[view.focus].promise;
+    const label = run.focuses[view.focus].guarantee;
     const half = paint.measureText(label).width / 2 + 9;
     const middle = Math.min(Math.max(at, half + 2), view.width - half - 2);
     if (at > -2 && at < view.width + 2) {
@@ -163,7 +163,7 @@ function drawTracks() {
     if (right > left) paint.fillRect(left, laneY(lane) - 0.5, right - left, 1);
   }
   paint.globalAlpha = 1;
-  for (const [lane, from, to, term, leader] of run.rules) {
+  for (const [lane, from, to, term, leader] of run.leadership) {
     const [left, right] = clip(from, to);
     if (right < 0 || left > view.width || right - left < 0.2) continue;
     const y = laneY(lane);
@@ -206,9 +206,9 @@ function drawTracks() {
 function drawMessages() {
   const [from, to] = part(view.shown);
   view.visible = to - from;
-  // How many there are is known before they are looked at.
-  const all = view.visible > 3 * SINGLY ? [] : visible(view.shown);
-  view.dense = view.visible > 3 * SINGLY || all.length > singly();
+  // Skip the exact visibility test when the range is clearly too dense.
+  const all = view.visible > 3 * DETAIL_LIMIT ? [] : visible(view.shown);
+  view.dense = view.visible > 3 * DETAIL_LIMIT || all.length > detailLimit();
   if (!view.dense) view.visible = all.length;
   const lost = visible(view.lost);
   if (view.dense) {
@@ -223,12 +223,12 @@ function drawMessages() {
   }
   if (view.followed) {
     const followed = visible(view.followed);
-    for (const n of followed.slice(0, SINGLY)) drawMessage(n, 1, followed.length > singly() ? 1 : 1.8, true);
+    for (const n of followed.slice(0, DETAIL_LIMIT)) drawMessage(n, 1, followed.length > detailLimit() ? 1 : 1.8, true);
   }
   paint.globalAlpha = 1;
 }
 
-/** Of what was lost among very much: from where, and towards which side. */
+/** In dense mode, marks each lost message with a cross on the side of its destination. */
 function drawStubs(lost) {
   const last = new Map();
   for (const n of lost) {
@@ -244,23 +244,23 @@ function drawStubs(lost) {
 }
 
 function weight(n) {
-  switch (messages.sort[n]) {
-    case SORT.heartbeats:
-    case SORT.hellos:
+  switch (messages.category[n]) {
+    case CATEGORY.heartbeats:
+    case CATEGORY.hellos:
       return 0.28;
-    case SORT.appends:
-    case SORT.batches:
+    case CATEGORY.appends:
+    case CATEGORY.batches:
       return 0.55;
     default:
       return 0.75;
   }
 }
 
-/** Where a message's line begins and ends. */
+/** The start and end coordinates of a message's arrow. */
 function line(n) {
   const [x0, y0, y1] = [x(messages.sent[n]), laneY(messages.from[n]), laneY(messages.to[n])];
   if (messages.took[n] >= 0) return [x0, y0, x(messages.sent[n] + messages.took[n]), y1];
-  // One that is lost breaks off on its way.
+  // The arrow of an unread message stops short of its destination.
   const part = messages.took[n] === -2 ? 0.9 : 0.55;
   return [x0, y0, x(messages.sent[n] + 8000 * part), y0 + (y1 - y0) * part];
 }
@@ -300,7 +300,7 @@ function drawMessage(n, alpha, width, head, own = color.lanes[messages.from[n]])
   view.drawn.messages.push(n);
 }
 
-/** How much is sent and read on each lane, as a profile on both sides of its track. */
+/** Draws each lane's traffic as a histogram around its track. */
 function drawLoads() {
   const bar = 3;
   const counts = view.loads.map((times) => {
@@ -356,7 +356,7 @@ function drawOverview() {
     strip.fillRect(px(from), isLink ? 3 : 0, Math.max(px(to) - px(from), 1.5), 2);
   }
   strip.globalAlpha = 1;
-  for (const [lane, from, to, , leader] of run.rules) {
+  for (const [lane, from, to, , leader] of run.leadership) {
     if (leader !== lane) continue;
     strip.fillStyle = color.lanes[lane];
     strip.fillRect(px(from), floor + 2, Math.max(px(to) - px(from), 1), 5);
@@ -382,7 +382,7 @@ function drawOverview() {
   );
 }
 
-/** The names beside the plot follow its lanes. */
+/** Aligns the host buttons with their lanes. */
 function placeLanes() {
   for (const [lane, button] of [...document.getElementById("lanes").children].entries()) {
     button.style.top = `${laneY(lane) - view.lane / 2}px`;

@@ -1,4 +1,4 @@
-// The signs on the lanes, what is selected, and the violation.
+// Draws event markers, the selection and the current violation.
 
 function drawMoments() {
   const from = lowerBound(moments.at, view.from - view.span * 0.01),
@@ -7,7 +7,7 @@ function drawMoments() {
     room = view.dense ? 8 : many ? 3 : 0;
   let traffic = 0;
   for (let n = from; n < to; n++) if (TRAFFIC.has(moments.kind[n])) traffic++;
-  // Where they would be one beside the other, the profile of the load says it better.
+  // Omit traffic markers where they would overlap; the histogram shows the same.
   const bare = view.dense && traffic > (view.width / 14) * run.lanes.length;
   const last = new Map();
   for (let n = from; n < to; n++) {
@@ -15,9 +15,9 @@ function drawMoments() {
       kind = moments.kind[n];
     if (lane < 0) continue;
     const isTraffic = TRAFFIC.has(kind);
-    if ((many && !isTraffic && !CHAPTERS.has(kind)) || (bare && isTraffic)) continue;
+    if ((many && !isTraffic && !KEY_EVENTS.has(kind)) || (bare && isTraffic)) continue;
     const px = x(moments.at[n]);
-    // Of many at one place one is enough.
+    // Draw only one of several overlapping markers of the same kind.
     const key = lane * 100 + kind;
     if (isTraffic && px - (last.get(key) ?? -99) < room) continue;
     last.set(key, px);
@@ -29,7 +29,7 @@ function drawMoments() {
   paint.globalAlpha = 1;
 }
 
-/** One sign for each kind; on clients, what goes out is above the track and what comes in is below. */
+/** Draws the marker for `kind`. Sends are above a client's track and deliveries below. */
 function mark(px, y, kind, own) {
   const shape = (points) => {
     paint.beginPath();
@@ -47,7 +47,7 @@ function mark(px, y, kind, own) {
       ]);
       paint.stroke();
       break;
-    case "receipt":
+    case "publish-ack":
       shape([
         [-4, -3],
         [4, -3],
@@ -63,13 +63,13 @@ function mark(px, y, kind, own) {
       ]);
       paint.fill();
       break;
-    case "acknowledgement":
+    case "ack":
       paint.fillRect(px - 0.75, y + 2, 1.5, 10);
       break;
     case "confirmation":
       paint.fillRect(px - 2.5, y + 11, 5, 1.6);
       break;
-    case "refusal":
+    case "rejection":
       cross(px, y - 7, 3.5, color.fault);
       break;
     case "leader":
@@ -116,13 +116,13 @@ function mark(px, y, kind, own) {
       paint.fillStyle = color.fault;
       paint.fill();
       break;
-    case "reader":
-    case "home":
+    case "consumer":
+    case "connection":
     case "registration":
     case "client":
       paint.beginPath();
       paint.arc(px, y, 3.2, 0, 7);
-      paint.fillStyle = kind === "reader" ? own : color.paper;
+      paint.fillStyle = kind === "consumer" ? own : color.paper;
       paint.fill();
       paint.stroke();
       break;
@@ -144,7 +144,7 @@ function cross(px, y, size, own) {
   paint.stroke();
 }
 
-/** The violation: its time, its moments, and the messages that carried its sends. */
+/** Highlights the current violation: its time, its events and the messages that carried its sends. */
 function drawFocus() {
   if (view.focus < 0) return;
   const focus = run.focuses[view.focus];

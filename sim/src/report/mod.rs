@@ -3,11 +3,12 @@
 //! [`data`] builds the embedded JSON. The scripts in this directory draw it, and `page.js` handles user input.
 
 mod data;
+pub mod text;
 
 use crate::plan::Plan;
-use crate::record::Recording;
+use crate::recording::Recording;
 use crate::run::Outcome;
-use crate::story::Timeline;
+use crate::timeline::Timeline;
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");

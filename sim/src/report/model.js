@@ -1,5 +1,5 @@
 "use strict";
-// The run as it was recorded: typed columns, and indexes by lane, send and time.
+// Decodes the embedded run into typed columns, with indexes by lane, send and time.
 
 const problems = [];
 addEventListener("error", (event) => problems.push(String(event.message)));
@@ -7,8 +7,8 @@ addEventListener("unhandledrejection", (event) => problems.push(String(event.rea
 
 const run = JSON.parse(document.getElementById("run").textContent);
 
-/** Sums differences up again. */
-function sums(differences) {
+/** Decodes a delta-encoded column. */
+function undelta(differences) {
   const all = new Float64Array(differences.length);
   let sum = 0;
   for (let i = 0; i < all.length; i++) all[i] = sum += differences[i];
@@ -17,22 +17,22 @@ function sums(differences) {
 
 const messages = run.messages;
 messages.count = messages.sent.length;
-messages.sent = sums(messages.sent);
-messages.written = sums(messages.written);
+messages.sent = undelta(messages.sent);
+messages.written = undelta(messages.written);
 messages.took = Float64Array.from(messages.took);
-for (const column of ["from", "to", "sort"]) messages[column] = Uint16Array.from(messages[column]);
+for (const column of ["from", "to", "category"]) messages[column] = Uint16Array.from(messages[column]);
 for (const column of ["text", "wire"]) messages[column] = Uint32Array.from(messages[column]);
 
 const moments = run.moments;
 moments.count = moments.at.length;
-moments.at = sums(moments.at);
-moments.ordinal = sums(moments.ordinal);
+moments.at = undelta(moments.at);
+moments.ordinal = undelta(moments.ordinal);
 
 const KIND = Object.fromEntries(run.kinds.map((name, n) => [name, n]));
-const SORT = Object.fromEntries(run.sorts.map((name, n) => [name, n]));
-const TRAFFIC = new Set(["send", "receipt", "delivery", "acknowledgement", "confirmation"].map((name) => KIND[name]));
-// What the page lists as the run's chapters.
-const CHAPTERS = new Set(
+const CATEGORY = Object.fromEntries(run.categories.map((name, n) => [name, n]));
+const TRAFFIC = new Set(["send", "publish-ack", "delivery", "ack", "confirmation"].map((name) => KIND[name]));
+// The event kinds listed under "Key events".
+const KEY_EVENTS = new Set(
   [
     "phase",
     "fault begins",
@@ -48,19 +48,19 @@ const CHAPTERS = new Set(
   ].map((name) => KIND[name]),
 );
 
-/** When a message is over: read, or as long after as one that is lost is drawn. */
+/** The time at which a message was read, or at which the arrow of a lost one ends. */
 function endOf(n) {
   const took = messages.took[n];
   return messages.sent[n] + (took >= 0 ? took : 12000);
 }
 
-// Messages are in the order of their sending; the longest time under way bounds where to begin to look.
+// Messages are sorted by send time, so the longest latency bounds how far back a search must start.
 messages.longest = 0;
 for (let n = 0; n < messages.count; n++) messages.longest = Math.max(messages.longest, endOf(n) - messages.sent[n]);
-// Few take very long (they were held): those are kept apart, so that the bound is useful.
-const USUAL = 200000;
+// The few messages slower than 200 ms are listed separately, which keeps that bound tight.
+const SLOW_LATENCY_US = 200000;
 messages.slow = [];
-for (let n = 0; n < messages.count; n++) if (endOf(n) - messages.sent[n] > USUAL) messages.slow.push(n);
+for (let n = 0; n < messages.count; n++) if (endOf(n) - messages.sent[n] > SLOW_LATENCY_US) messages.slow.push(n);
 
 messages.bySend = run.sends.map(() => []);
 for (let n = 0; n < messages.count; n++) for (const send of messages.sends[n]) messages.bySend[send].push(n);
@@ -69,7 +69,7 @@ for (let n = 0; n < moments.count; n++) if (moments.send[n] >= 0) moments.bySend
 moments.byLane = run.lanes.map(() => []);
 for (let n = 0; n < moments.count; n++) if (moments.lane[n] >= 0) moments.byLane[moments.lane[n]].push(n);
 
-/** The first place in ascending `column` whose value is not below `value`. */
+/** The first index in the sorted `column` whose value is at least `value`. */
 function lowerBound(column, value, from = 0, to = column.length) {
   while (from < to) {
     const middle = (from + to) >> 1;
@@ -79,7 +79,7 @@ function lowerBound(column, value, from = 0, to = column.length) {
   return from;
 }
 
-/** How often something was sent or read on each lane, as sorted times: for drawing what is too much to draw singly. */
+/** The sorted send and read times on each lane, for the histograms. */
 function loads(isShown) {
   const times = run.lanes.map(() => []);
   for (let n = 0; n < messages.count; n++) {
@@ -94,7 +94,7 @@ function seconds(micros, digits = 3) {
   return (micros / 1e6).toFixed(digits);
 }
 
-/** A duration in words. */
+/** Formats a duration with a suitable unit. */
 function span(micros) {
   if (micros < 1000) return `${Math.round(micros)} µs`;
   return micros < 1e6 ? `${+(micros / 1000).toFixed(1)} ms` : `${+(micros / 1e6).toFixed(2)} s`;
@@ -102,7 +102,7 @@ function span(micros) {
 
 const laneName = (lane) => (lane < 0 ? "run" : run.lanes[lane][0]);
 
-// Trace lines are packed in pieces, and unpacked when somebody looks.
+// Trace lines are compressed in chunks, which are decompressed on demand and cached.
 const unpacked = new Map();
 
 async function unpack(chunk) {
@@ -111,7 +111,7 @@ async function unpack(chunk) {
   return (await new Response(stream).text()).split("\n");
 }
 
-/** The trace's lines from one ordinal to another, both included; lines that are not there are left out. */
+/** The trace lines with ordinals `from` to `to`, inclusive. Skips lines that the report omits. */
 async function traceLines(from, to) {
   const { first, per_chunk: per, chunks } = run.trace;
   const lines = [];

@@ -1,12 +1,12 @@
-// What the reader does: pointer, keys, filters, search.
+// Handles user input: pointer, keyboard, filters and search.
 
 const byId = (name) => document.getElementById(name);
 
-function told(what) {
+function onChange(what) {
   if (what === "focus") {
     byId("which").textContent = `${view.focus + 1} of ${run.focuses.length}`;
     const focus = run.focuses[view.focus];
-    byId("sentence").textContent = `${focus.promise}: ${focus.text}`;
+    byId("sentence").textContent = `${focus.guarantee}: ${focus.text}`;
     fillRun();
     showTab("run");
   }
@@ -17,21 +17,21 @@ function pick(what, goThere = false) {
   view.picked = what;
   if (what && goThere) {
     const n = what.moment;
-    if (n !== undefined) bring(moments.at[n], moments.lane[n], Math.min(view.span, 400000));
-    else bring(messages.sent[what.message], messages.from[what.message]);
+    if (n !== undefined) reveal(moments.at[n], moments.lane[n], Math.min(view.span, 400000));
+    else reveal(messages.sent[what.message], messages.from[what.message]);
   }
   fillPicked();
   if (what) showTab("picked");
   redraw();
 }
 
-/** What is nearest to a place of the plot, if it is near. */
-function under(px, py) {
+/** Hit test: the marker or message near a point of the plot, or null. */
+function hitTest(px, py) {
   let best = null,
     nearest = 11;
   for (const n of view.drawn.moments) {
     const far = Math.hypot(x(moments.at[n]) - px, laneY(moments.lane[n]) - py);
-    // A mark is the smaller thing: of two that are near it is meant.
+    // Markers are smaller targets than arrows, so they take precedence.
     if (far < nearest) [best, nearest] = [{ moment: n }, far];
   }
   if (best) return best;
@@ -77,7 +77,7 @@ function search() {
   refilter();
 }
 
-/** Shows a send's whole way, if it is short enough to be legible. */
+/** Zooms to all events and messages of a send, up to 3 seconds. */
 function goToSend(send) {
   const times = [
     ...moments.bySend[send].map((n) => moments.at[n]),
@@ -87,7 +87,7 @@ function goToSend(send) {
   const first = times.reduce((one, other) => Math.min(one, other));
   const last = times.reduce((one, other) => Math.max(one, other));
   const length = Math.min(Math.max((last - first) * 1.25, 60000), 3e6);
-  look(first - length * 0.1, length);
+  setViewport(first - length * 0.1, length);
 }
 
 function clear() {
@@ -98,7 +98,7 @@ function clear() {
   pick(null);
 }
 
-/** The next thing that was seen on the selected host. */
+/** Selects the next or previous event on the selected host. */
 function step(by) {
   const picked = view.picked;
   const lane =
@@ -164,7 +164,7 @@ function listenToPlot() {
     const at = place(event);
     const before = fingers.get(event.pointerId);
     if (!before) {
-      const what = under(...at);
+      const what = hitTest(...at);
       if (JSON.stringify(what) !== JSON.stringify(view.hover)) {
         view.hover = what;
         redraw();
@@ -184,14 +184,14 @@ function listenToPlot() {
     if (moved > 4) {
       plot.classList.add("dragged");
       tip(null);
-      look(view.from - (dx / view.width) * view.span, view.span);
+      setViewport(view.from - (dx / view.width) * view.span, view.span);
       scrollBy(-dy);
     }
   });
   const up = (event) => {
     const wasDown = fingers.delete(event.pointerId);
     plot.classList.remove("dragged");
-    if (wasDown && event.type === "pointerup" && moved <= 4) pick(under(...place(event)));
+    if (wasDown && event.type === "pointerup" && moved <= 4) pick(hitTest(...place(event)));
   };
   plot.addEventListener("pointerup", up);
   plot.addEventListener("pointercancel", up);
@@ -207,7 +207,7 @@ function listenToPlot() {
       const unit = event.deltaMode === 1 ? 16 : 1;
       if (event.shiftKey || Math.abs(event.deltaX) > Math.abs(event.deltaY)) {
         const by = (event.deltaX || event.deltaY) * unit;
-        return look(view.from + (by / view.width) * view.span, view.span);
+        return setViewport(view.from + (by / view.width) * view.span, view.span);
       }
       zoom(Math.exp(Math.min(Math.max(event.deltaY * unit, -200), 200) * 0.0022), place(event)[0]);
     },
@@ -219,11 +219,11 @@ function listenToPlot() {
 function listenToOverview() {
   const go = (event) => {
     const box = overview.getBoundingClientRect();
-    look(((event.clientX - box.left) / box.width) * run.end - view.span / 2, view.span);
+    setViewport(((event.clientX - box.left) / box.width) * run.end - view.span / 2, view.span);
   };
   overview.addEventListener("pointerdown", (event) => {
     if (event.isTrusted) overview.setPointerCapture(event.pointerId);
-    if (view.span > run.end * 0.9) look(view.from, run.end / 8);
+    if (view.span > run.end * 0.9) setViewport(view.from, run.end / 8);
     go(event);
   });
   overview.addEventListener("pointermove", (event) => event.buttons && go(event));
@@ -237,12 +237,12 @@ function listenToKeys() {
     if (isTyping) return;
     const onTab = event.target.getAttribute("role") === "tab";
     const onPlot = event.target === plot || event.target === overview;
-    const move = (by) => () => look(view.from + by * view.span, view.span);
+    const move = (by) => () => setViewport(view.from + by * view.span, view.span);
     const keys = {
       "+": () => zoom(0.6),
       "=": () => zoom(0.6),
       "-": () => zoom(1 / 0.6),
-      0: () => look(0, run.end * 1.02),
+      0: () => setViewport(0, run.end * 1.02),
       n: () => step(1),
       p: () => step(-1),
       v: () => showFocus(view.focus + 1),
@@ -252,8 +252,8 @@ function listenToKeys() {
         ArrowRight: move(0.15),
         PageUp: move(-0.9),
         PageDown: move(0.9),
-        Home: () => look(0, view.span),
-        End: () => look(run.end - view.span, view.span),
+        Home: () => setViewport(0, view.span),
+        End: () => setViewport(run.end - view.span, view.span),
         ArrowUp: () => scrollBy(-view.lane),
         ArrowDown: () => scrollBy(view.lane),
       }),
@@ -273,26 +273,26 @@ function nextTab(tab, by) {
 }
 
 function fillToolbar() {
-  const counts = run.sorts.map(() => 0);
-  for (let n = 0; n < messages.count; n++) counts[messages.sort[n]]++;
-  for (const [sort, name] of run.sorts.entries()) {
+  const counts = run.categories.map(() => 0);
+  for (let n = 0; n < messages.count; n++) counts[messages.category[n]]++;
+  for (const [sort, name] of run.categories.entries()) {
     if (!counts[sort]) continue;
     const chip = make(
       "button",
       {
         type: "button",
         class: "chip",
-        "aria-pressed": String(view.sorts[sort]),
+        "aria-pressed": String(view.categories[sort]),
         onclick: () => {
-          view.sorts[sort] = !view.sorts[sort];
-          chip.setAttribute("aria-pressed", String(view.sorts[sort]));
+          view.categories[sort] = !view.categories[sort];
+          chip.setAttribute("aria-pressed", String(view.categories[sort]));
           refilter();
         },
       },
       make("span", {}, name),
       make("span", { class: "count" }, counts[sort].toLocaleString("en")),
     );
-    byId("sorts").append(chip);
+    byId("categories").append(chip);
   }
   for (const [lane, [name, isServer]] of run.lanes.entries()) {
     const button = make(
@@ -320,7 +320,7 @@ function fillToolbar() {
   byId("search").addEventListener("input", search);
   byId("in").addEventListener("click", () => zoom(0.6));
   byId("out").addEventListener("click", () => zoom(1 / 0.6));
-  byId("all").addEventListener("click", () => look(0, run.end * 1.02));
+  byId("all").addEventListener("click", () => setViewport(0, run.end * 1.02));
   byId("previous").addEventListener("click", () => showFocus(view.focus - 1));
   byId("next").addEventListener("click", () => showFocus(view.focus + 1));
   for (const tab of document.querySelectorAll('[role="tab"]')) {
@@ -334,7 +334,7 @@ function start() {
   byId("verdict").textContent = failed ? run.verdict : "passed";
   byId("facts").textContent =
     `${seconds(run.end, 1)} s simulated · ${run.events.toLocaleString("en")} events · trace ${run.hash}`;
-  byId("sentence").textContent = failed ? run.sentence : "Every promise was kept.";
+  byId("sentence").textContent = failed ? run.sentence : "All guarantees held.";
   byId("steps").hidden = run.focuses.length < 2;
   fillToolbar();
   readColors();
@@ -355,7 +355,7 @@ function start() {
   drawAll();
 }
 
-/** With `#selfcheck` the page looks at itself and writes down what it sees: for tests. */
+/** With `#selfcheck` in the URL, inspects the rendered page and appends the results as JSON for tests. */
 async function selfcheck() {
   const seen = { verdict: byId("verdict").textContent, focuses: run.focuses.length };
   const last = view.focus < 0 ? undefined : focusMoment();
@@ -363,7 +363,7 @@ async function selfcheck() {
     const [px, py] = [x(moments.at[last]), laneY(moments.lane[last])];
     const box = plot.getBoundingClientRect();
     const dense = plot.width / view.width;
-    // The ring around the moment is drawn in the colour of danger.
+    // Sample the red ring around the violation's event.
     const pixel = paint.getImageData((px - 13) * dense, py * dense, 1, 1).data;
     seen.violation = {
       sentence: byId("sentence").textContent,
@@ -373,17 +373,17 @@ async function selfcheck() {
     };
   }
   if (view.dense && messages.count) {
-    look(messages.sent[messages.count >> 1] - 20000, 60000);
+    setViewport(messages.sent[messages.count >> 1] - 20000, 60000);
     drawAll();
   }
-  // A click on the middle of a message that is drawn, where no mark is nearer.
+  // Click the middle of a visible message that no marker covers.
   const middle = (n) => {
     const [x0, y0, x1, y1] = line(n);
     return [(x0 + x1) / 2, (y0 + y1) / 2];
   };
   const free = (n) => {
     const at = middle(n);
-    return at[0] > 0 && at[0] < view.width && at[1] > view.axis && at[1] < view.height && under(...at)?.message === n;
+    return at[0] > 0 && at[0] < view.width && at[1] > view.axis && at[1] < view.height && hitTest(...at)?.message === n;
   };
   const target = view.drawn.messages.find(free);
   if (target !== undefined) {

@@ -1,6 +1,6 @@
-// What stands in words: the run, what was selected, the plan.
+// The side panel: run summary, selection details and plan.
 
-/** An element with attributes and children; texts are never taken for markup. */
+/** Creates an element. String children become text nodes, never markup. */
 function make(name, attributes = {}, ...children) {
   const element = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
@@ -24,14 +24,14 @@ function showTab(name) {
   }
 }
 
-/** A list of moments, each of which can be gone to. */
-function listOf(places, most) {
+/** A list of events; clicking one selects it in the diagram. */
+function listOf(indexes, most) {
   const list = make("ol", { class: "list" });
-  for (const n of places.slice(0, most)) {
+  for (const n of indexes.slice(0, most)) {
     const lane = moments.lane[n];
     const name = run.kinds[moments.kind[n]];
     const text = run.texts[moments.text[n]];
-    const said = name.startsWith("fault") ? `${name}: ${text}` : text;
+    const label = name.startsWith("fault") ? `${name}: ${text}` : text;
     list.append(
       make(
         "li",
@@ -41,12 +41,12 @@ function listOf(places, most) {
           { type: "button", onclick: () => pick({ moment: n }, true) },
           make("time", {}, seconds(moments.at[n])),
           make("b", { style: own(lane) }, laneName(lane)),
-          make("span", {}, said),
+          make("span", {}, label),
         ),
       ),
     );
   }
-  if (places.length > most) list.append(make("li", { class: "quiet" }, `and ${places.length - most} more`));
+  if (indexes.length > most) list.append(make("li", { class: "quiet" }, `and ${indexes.length - most} more`));
   return list;
 }
 
@@ -61,26 +61,26 @@ function fillRun() {
   target.replaceChildren();
   const focus = run.focuses[view.focus];
   if (focus) {
-    target.append(make("div", { class: "card" }, make("h2", {}, focus.promise), make("p", {}, focus.text)));
-    target.append(make("h3", {}, "What it speaks of"), listOf(focus.moments, 60));
+    target.append(make("div", { class: "card" }, make("h2", {}, focus.guarantee), make("p", {}, focus.text)));
+    target.append(make("h3", {}, "Events involved"), listOf(focus.moments, 60));
     if (focus.sends.length) {
       target.append(make("div", { class: "row" }, ...focus.sends.slice(0, 4).map(followButton)));
     }
   }
-  const chapters = [];
-  // That everybody starts at the beginning is no news.
-  const isNews = (n) => CHAPTERS.has(moments.kind[n]) && !(moments.kind[n] === KIND.start && moments.at[n] === 0);
-  for (let n = 0; n < moments.count; n++) if (isNews(n)) chapters.push(n);
-  target.append(make("h3", {}, "What happened"), listOf(chapters, 250));
-  target.append(make("h3", {}, "Signs"), legend());
-  target.append(make("h3", {}, "The run again"), command());
+  const keyEvents = [];
+  // Omit the initial start of each host.
+  const isKeyEvent = (n) => KEY_EVENTS.has(moments.kind[n]) && !(moments.kind[n] === KIND.start && moments.at[n] === 0);
+  for (let n = 0; n < moments.count; n++) if (isKeyEvent(n)) keyEvents.push(n);
+  target.append(make("h3", {}, "Key events"), listOf(keyEvents, 250));
+  target.append(make("h3", {}, "Legend"), legend());
+  target.append(make("h3", {}, "Replay"), command());
   target.append(
     facts([
       ["Trace", run.hash],
       ["Events", run.events.toLocaleString("en")],
       ["Messages", messages.count.toLocaleString("en")],
       ["Simulated", `${seconds(run.end)} s`],
-      ["Not shown here", run.left_out.length ? run.left_out.join("; ") : "nothing was left out"],
+      ["Omitted", run.left_out.length ? run.left_out.join("; ") : "nothing"],
     ]),
   );
 }
@@ -110,7 +110,7 @@ function command() {
 function legend() {
   const sign = (inner, text) => {
     const box = make("span", {});
-    // The only markup that is made of a text: these lines.
+    // `innerHTML` is safe here: `inner` is always one of the constants below.
     box.innerHTML = `<svg viewBox="0 0 34 16" aria-hidden="true">${inner}</svg>`;
     return [box.firstChild, make("span", {}, text)];
   };
@@ -123,37 +123,37 @@ function legend() {
     ...sign(arrow, "a message, in its sender's colour"),
     ...sign(
       '<path d="M2 3 L18 9" stroke="var(--server0)"/><path d="M15 6 l7 7 m-7 0 l7 -7" stroke="var(--fault)" stroke-width="1.6"/>',
-      "one that was never read",
+      "a lost message",
     ),
-    ...sign('<rect x="0" y="4" width="34" height="8" fill="var(--server0)"/>', "a leader; thin: who follows it"),
+    ...sign('<rect x="0" y="4" width="34" height="8" fill="var(--server0)"/>', "leader; thin: follower"),
     ...sign(
       '<path d="M17 1 l7 7 l-7 7 l-7 -7z" fill="var(--server0)"/>',
-      "begins to lead; hollow: stands for election",
+      "elected; hollow: election started",
     ),
     ...sign(
       `<path d="M5 12 l4 -8 l4 8z" fill="none" stroke="var(--client)"/><path d="M20 12 l4 -8 l4 8z" ${client}/>`,
-      "a send, and its receipt",
+      "send; filled: publish ack",
     ),
     ...sign(
       `<path d="M5 4 l4 8 l4 -8z" ${client}/><path d="M24 3 v10" ${client} stroke-width="1.6"/>`,
-      "a delivery, and its acknowledgement",
+      "delivery; ack",
     ),
     ...sign(
       `<circle cx="9" cy="8" r="3.4" ${client}/><circle cx="24" cy="8" r="3.4" fill="none" stroke="var(--client)"/>`,
-      "reads an inbox; changes its server",
+      "consumer attach or detach; hollow: reconnect",
     ),
     ...sign(
       '<rect width="34" height="16" fill="var(--fault)" opacity=".16"/><path d="M.5 0 v16" stroke="var(--fault)"/>',
-      "a fault of the plan",
+      "injected fault",
     ),
     ...sign(
       '<path d="M1 8 h32" stroke="var(--soft)" stroke-dasharray="1 4"/>',
-      "no process; dashes: it stands still",
+      "down; dashes: paused",
     ),
     ...(run.focuses.length
       ? sign(
           '<circle cx="17" cy="8" r="6.5" fill="none" stroke="var(--danger)" stroke-width="2"/>',
-          "what the verdict speaks of",
+          "involved in the violation",
         )
       : []),
   );
@@ -167,7 +167,7 @@ function followButton(send) {
   );
 }
 
-/** Faults that were on while something was under way. */
+/** Describes the faults that affected `lanes` between `from` and `to`. */
 function faultsDuring(from, to, lanes) {
   const on = run.faults.filter(
     ([began, ended, , , of]) => began <= to && ended >= from && of.some((lane) => lanes.includes(lane)),
@@ -185,7 +185,7 @@ async function fillPicked() {
       make(
         "p",
         { class: "quiet" },
-        "Click a message or a mark to see what it says and its lines of the trace. Following a send shows its whole way.",
+        "Click a message or marker to see its details and trace lines. Follow a send to see its whole path.",
       ),
     );
     return;
@@ -196,19 +196,19 @@ async function fillPicked() {
     const [from, to] = [messages.from[n], messages.to[n]];
     const sent = messages.sent[n],
       took = messages.took[n];
-    const fate =
-      took >= 0 ? `${seconds(sent + took)} s, after ${span(took)}` : took === -1 ? "never" : "the run ended before";
+    const readAt =
+      took >= 0 ? `${seconds(sent + took)} s, after ${span(took)}` : took === -1 ? "never" : "in flight when the run ended";
     target.replaceChildren(
       make("h2", {}, run.texts[messages.text[n]]),
       facts([
         ["From", laneName(from)],
         ["To", laneName(to)],
         ["Sent", `${seconds(sent)} s`],
-        ["Read", fate],
-        ["Kind", run.sorts[messages.sort[n]]],
+        ["Read", readAt],
+        ["Kind", run.categories[messages.category[n]]],
         ["Length", `${messages.bytes[n]} bytes, at ${messages.offset[n]}`],
         ["Connection", run.texts[messages.wire[n]]],
-        ["Faults then", faultsDuring(sent, endOf(n), [from, to])],
+        ["Active faults", faultsDuring(sent, endOf(n), [from, to])],
       ]),
     );
     if (messages.sends[n].length) {
@@ -222,9 +222,9 @@ async function fillPicked() {
     target.replaceChildren(
       make("h2", {}, `${laneName(lane)} ${run.texts[moments.text[n]]}`),
       facts([
-        ["When", `${seconds(moments.at[n])} s`],
-        ["What", run.kinds[moments.kind[n]]],
-        ["Faults then", lane < 0 ? null : faultsDuring(moments.at[n], moments.at[n], [lane])],
+        ["Time", `${seconds(moments.at[n])} s`],
+        ["Kind", run.kinds[moments.kind[n]]],
+        ["Active faults", lane < 0 ? null : faultsDuring(moments.at[n], moments.at[n], [lane])],
       ]),
     );
     if (moments.send[n] >= 0) target.append(make("div", { class: "row" }, followButton(moments.send[n])));
@@ -233,26 +233,26 @@ async function fillPicked() {
   for (const [name, ordinal] of ordinals) {
     const lines = make("pre", { class: "wrap" });
     target.append(make("h3", {}, `${name}, in the trace`), lines);
-    // Room for them, so that nothing moves when they come.
+    // Reserve space, so that the layout does not shift when the lines load.
     lines.style.minHeight = "calc(7 * 1.55em + 18px)";
     try {
       for (const [nth, text] of await traceLines(ordinal - 2, ordinal + 2)) {
         if (turn !== shownFor) return;
-        // The columns of a file are wider than this.
+        // Collapse the trace file's column padding to fit the panel.
         const narrow = text.trim().replace(/ +/g, " ");
         lines.append(make("span", {}, nth === ordinal ? make("mark", {}, narrow) : narrow));
       }
-      if (!lines.firstChild) lines.textContent = "these lines were left out";
+      if (!lines.firstChild) lines.textContent = "these lines are not in the report";
     } catch (error) {
       problems.push(String(error));
-      lines.textContent = "this browser cannot unpack the trace";
+      lines.textContent = "this browser cannot decompress the trace";
     }
   }
 }
 
 function fillPlan() {
   pane("plan").replaceChildren(
-    make("p", { class: "quiet" }, "Everything random about this run. Saved to a file, it runs again with:"),
+    make("p", { class: "quiet" }, "The plan determines the whole run. Save it to a file and replay it with:"),
     make("div", { style: "height: 8px" }),
     command(),
     make("h3", {}, "Plan"),

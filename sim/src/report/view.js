@@ -1,6 +1,6 @@
-// What part of the run is looked at, and what of it is shown.
+// The viewport and the message filters.
 
-const SHORTEST = 4000;
+const MIN_SPAN_US = 4000;
 const view = {
   from: 0,
   span: run.end * 1.02,
@@ -10,15 +10,15 @@ const view = {
   lane: 44,
   scroll: 0,
   axis: 30,
-  sorts: run.sorts.map((name) => !["heartbeats", "hellos"].includes(name)),
+  categories: run.categories.map((name) => !["heartbeats", "hellos"].includes(name)),
   hosts: new Set(),
-  // Sends that are followed, or texts that are searched for: everything else steps back.
+  // The sends or texts that match the search. Everything else is dimmed.
   sends: null,
   texts: null,
   focus: -1,
   picked: null,
   hover: null,
-  // What passes the filters, and of that what was lost and what is followed.
+  // The messages that pass the filters, and the lost and matching ones among them.
   loads: null,
   shown: null,
   lost: null,
@@ -34,59 +34,59 @@ const servers = run.lanes.filter((lane) => lane[1]).length;
 view.gap = servers && servers < run.lanes.length ? 14 : 0;
 
 function isShown(n) {
-  if (!view.sorts[messages.sort[n]]) return false;
+  if (!view.categories[messages.category[n]]) return false;
   return view.hosts.size === 0 || view.hosts.has(messages.from[n]) || view.hosts.has(messages.to[n]);
 }
 
-/** Whether a message is one of those that are searched for; `true` if nothing is. */
+/** Whether a message matches the search; `true` if there is no search. */
 function isFollowed(n) {
   if (view.sends) return messages.sends[n].some((send) => view.sends.has(send));
   return !view.texts || view.texts.has(messages.text[n]);
 }
 
-/** Places in the columns, with their times, so that a part can be found without looking at the rest. */
+/** Selects message indexes, with their send times for binary search. */
 function select(isWanted, among) {
-  const places = [];
-  if (among) for (const n of among) isWanted(n) && places.push(n);
-  else for (let n = 0; n < messages.count; n++) if (isWanted(n)) places.push(n);
-  return { places, times: Float64Array.from(places, (n) => messages.sent[n]) };
+  const indexes = [];
+  if (among) for (const n of among) isWanted(n) && indexes.push(n);
+  else for (let n = 0; n < messages.count; n++) if (isWanted(n)) indexes.push(n);
+  return { indexes, times: Float64Array.from(indexes, (n) => messages.sent[n]) };
 }
 
-/** Which of a selection touch the part that is looked at: from where to where; some may just miss it. */
+/** The index range of a selection that may overlap the viewport. */
 function part({ times }) {
-  return [lowerBound(times, view.from - USUAL), lowerBound(times, view.from + view.span)];
+  return [lowerBound(times, view.from - SLOW_LATENCY_US), lowerBound(times, view.from + view.span)];
 }
 
 const touches = (n) => endOf(n) >= view.from && messages.sent[n] <= view.from + view.span;
 
-/** Those of a selection that touch the part that is looked at. */
+/** The messages of a selection that overlap the viewport. */
 function visible(selection) {
   const [from, to] = part(selection);
-  const usual = selection.places.slice(from, to).filter(touches);
-  const early = from < selection.places.length ? selection.places[from] : Infinity;
-  // Those that were long under way may have been sent long before.
+  const usual = selection.indexes.slice(from, to).filter(touches);
+  const early = from < selection.indexes.length ? selection.indexes[from] : Infinity;
+  // Slow messages can overlap the viewport although they were sent long before it.
   return messages.slow.filter((n) => n < early && isShown(n) && touches(n)).concat(usual);
 }
 
 function refilter() {
   view.loads = loads(isShown);
   view.shown = select(isShown);
-  view.lost = select((n) => messages.took[n] === -1, view.shown.places);
-  view.followed = view.sends || view.texts ? select(isFollowed, view.shown.places) : null;
+  view.lost = select((n) => messages.took[n] === -1, view.shown.indexes);
+  view.followed = view.sends || view.texts ? select(isFollowed, view.shown.indexes) : null;
   redraw();
 }
 
-function look(from, length) {
-  view.span = Math.min(Math.max(length, SHORTEST), run.end * 1.02);
+function setViewport(from, length) {
+  view.span = Math.min(Math.max(length, MIN_SPAN_US), run.end * 1.02);
   view.from = Math.min(Math.max(from, -run.end * 0.01 - view.span * 0.02), run.end * 1.02 - view.span * 0.98);
   redraw();
 }
 
-/** Zooms by a factor around a place of the plot. */
+/** Zooms by `factor` around the x coordinate `px`. */
 function zoom(factor, px = view.width / 2) {
   const at = timeAt(px);
-  const length = Math.min(Math.max(view.span * factor, SHORTEST), run.end * 1.02);
-  look(at - (px / view.width) * length, length);
+  const length = Math.min(Math.max(view.span * factor, MIN_SPAN_US), run.end * 1.02);
+  setViewport(at - (px / view.width) * length, length);
 }
 
 function scrollBy(px) {
@@ -94,11 +94,11 @@ function scrollBy(px) {
   redraw();
 }
 
-/** Brings a moment of time, and a lane, into sight without zooming more than needed. */
-function bring(at, lane, length = view.span) {
+/** Scrolls a time and a lane into view, changing the viewport only if needed. */
+function reveal(at, lane, length = view.span) {
   const margin = length * 0.15;
   const inSight = length === view.span && at > view.from + margin && at < view.from + view.span - margin;
-  if (!inSight) look(at - length / 2, length);
+  if (!inSight) setViewport(at - length / 2, length);
   if (lane >= 0) {
     const y = laneY(lane);
     if (y < view.axis + view.lane / 2) scrollBy(y - view.axis - view.lane);
@@ -106,13 +106,13 @@ function bring(at, lane, length = view.span) {
   }
 }
 
-/** The moment at which a violation is seen. */
+/** The event at which the current violation was detected. */
 function focusMoment() {
   const { at, moments: all } = run.focuses[view.focus];
   return all.findLast((n) => moments.at[n] <= at) ?? all.at(-1);
 }
 
-/** Shows a violation: its last moments, as many as fit into a legible length. */
+/** Zooms to a violation and up to 1.5 seconds around its last events. */
 function showFocus(which) {
   if (run.focuses.length === 0) return;
   view.focus = (which + run.focuses.length) % run.focuses.length;
@@ -120,10 +120,10 @@ function showFocus(which) {
   const first = focus.moments.length ? moments.at[focus.moments[0]] : focus.at;
   const whole = Math.max(focus.at - first, 40000) * 1.5;
   const length = Math.min(whole, 1500000, run.end);
-  look(focus.at - length * 0.72, length);
+  setViewport(focus.at - length * 0.72, length);
   const last = focusMoment();
-  if (last !== undefined) bring(moments.at[last], moments.lane[last]);
-  told("focus");
+  if (last !== undefined) reveal(moments.at[last], moments.lane[last]);
+  onChange("focus");
 }
 
 function resize() {
@@ -145,7 +145,7 @@ function resize() {
 }
 
 let drawing = false;
-/** Draws soon, and once, whatever has changed until then. */
+/** Schedules one redraw for the next animation frame. */
 function redraw() {
   if (drawing) return;
   drawing = true;

@@ -3,9 +3,9 @@
 use rand::Rng as _;
 
 use super::{Runner, Verdict};
+use crate::checkers::{Guarantee, Violation};
 use crate::history::{Backup, Observation};
-use crate::oracle::{Guarantee, Violation};
-use crate::random::seeded_rng;
+use crate::rng::seeded_rng;
 use crate::scenario::Restored;
 use crate::trace::Event;
 

@@ -9,15 +9,15 @@ use rand::RngExt as _;
 use restante_runtime::{BoxFuture, Disk, Host};
 
 use super::{Runner, Verdict};
-use crate::context::{HostIndex, RUNNER};
-use crate::disk::Drive;
+use crate::env::context::{HostIndex, RUNNER};
+use crate::env::disk::Drive;
+use crate::env::network::SimNetwork;
+use crate::env::runtime::Scoped;
 use crate::history::{Observation, Process};
-use crate::network::SimNetwork;
 use crate::plan::Fault;
-use crate::random::seeded_rng;
+use crate::rng::seeded_rng;
 use crate::scenario::{ClientContext, ExitError, OperatorContext, ServerContext, Signal};
 use crate::trace::Event;
-use crate::world::Scoped;
 
 /// All hosts, servers first, in the plan's order.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ mod backups;
 mod faults;
 mod hosts;
 mod progress;
-mod restarts;
+mod recovery;
 mod supervisor;
 
 use std::collections::BTreeMap;
@@ -24,22 +24,22 @@ use rand::Rng;
 use self::faults::Faults;
 use self::hosts::Hosts;
 use self::progress::Progress;
-use self::restarts::Restarts;
-use crate::context::{Context, Panicked};
-use crate::disk::Drive;
+use self::recovery::Restarts;
+use crate::checkers::available::IdleChecker;
+use crate::checkers::backups::BackupChecker;
+use crate::checkers::clock::ClockChecker;
+use crate::checkers::linearizable::LinearizabilityChecker;
+use crate::checkers::membership::MembershipChecker;
+use crate::checkers::raft::RaftChecker;
+use crate::checkers::state_model::ModelChecker;
+use crate::checkers::{self, Guarantee, Violation};
+use crate::env::context::{Context, Panicked};
+use crate::env::disk::Drive;
 use crate::history::{History, Journal};
-use crate::oracle::available::IdleChecker;
-use crate::oracle::backups::BackupChecker;
-use crate::oracle::clock::ClockChecker;
-use crate::oracle::fresh::LinearizabilityChecker;
-use crate::oracle::members::MembershipChecker;
-use crate::oracle::office::ModelChecker;
-use crate::oracle::raft::RaftChecker;
-use crate::oracle::{self, Guarantee, Violation};
 use crate::plan::{Millis, Plan};
-use crate::random::seeded_rng;
-use crate::reach::Coverage;
+use crate::rng::seeded_rng;
 use crate::scenario::{AdminQueue, ClusterView, Scenario, Stage, Stages};
+use crate::trace::coverage::Coverage;
 use crate::trace::{Event, Trace, TraceOutput};
 
 /// The wall clock at the start of every run: 2026-01-01T00:00:00Z.
@@ -200,7 +200,7 @@ fn final_verdict(
     if matches!(ended, Err(Verdict::Disagreement(_) | Verdict::Safety(_))) {
         return ended.err().unwrap_or(Verdict::Passed);
     }
-    let mut violations = oracle::check(history, plan);
+    let mut violations = checkers::check(history, plan);
     if !violations.is_empty() {
         // Report the liveness timeout as an additional availability violation.
         if let Err(Verdict::Liveness(pending)) = ended {
@@ -358,9 +358,9 @@ impl Runner<'_> {
                 let has_http = self.plan.mix.http > 0;
                 idle.read(&host, kind, &detail, has_http).map_err(|text| violation(Guarantee::Available, text))?;
             }
-            oracle::read(kind, &detail).map_err(|violation| Verdict::Safety(vec![violation]))?;
-            oracle::available::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Available, text))?;
-            oracle::bounded::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Bounded, text))?;
+            checkers::read(kind, &detail).map_err(|violation| Verdict::Safety(vec![violation]))?;
+            checkers::available::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Available, text))?;
+            checkers::bounded::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Bounded, text))?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use restante_runtime::{BoxFuture, Host, Network};
 use super::{Message, Pipe, Reply, Request, address_of};
 use crate::history::{Journal, Observation, Process, SendKey};
 use crate::plan::Plan;
-use crate::random::SeededRng;
+use crate::rng::SeededRng;
 use crate::scenario::{ClientContext, Stage, Stages};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);

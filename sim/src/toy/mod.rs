@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::plan::{Mix, Plan};
-use crate::record::FrameDecoder;
+use crate::recording::FrameDecoder;
 use crate::scenario::{ClientContext, ExitError, Scenario, ServerContext};
 
 const PORT: u16 = 8080;

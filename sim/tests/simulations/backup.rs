@@ -10,7 +10,7 @@ use restante_client::{Client, ClientSettings, Delivery, Error};
 use restante_proto::{ClusterId, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Disk, Host, OpenMode};
-use restante_sim::disk::Drive;
+use restante_sim::env::disk::Drive;
 use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};

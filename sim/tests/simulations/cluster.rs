@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use restante_sim::cluster::Cluster;
 use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::search::{all_cores, map_ordered};
+use restante_sim::search::parallel::{all_cores, map_ordered};
 use restante_sim::trace::TraceOutput;
+use restante_sim::workloads::Cluster;
 
 fn passes(plan: &Plan) -> Outcome {
     let outcome = run(plan, &Cluster, TraceOutput::Discard);

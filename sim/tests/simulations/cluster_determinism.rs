@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
-use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
-use restante_sim::reach::Coverage;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::search::{all_cores, map_ordered};
+use restante_sim::search::parallel::{all_cores, map_ordered};
 use restante_sim::trace::TraceOutput;
+use restante_sim::trace::coverage::Coverage;
+use restante_sim::workloads::Cluster;
 
 /// A plan with many overlapping kinds of fault.
 const EVERYTHING: &str = "

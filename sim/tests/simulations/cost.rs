@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Verdict, run};
 use restante_sim::trace::TraceOutput;
+use restante_sim::workloads::Cluster;
 
 /// Consumers draw their ack policy at random, so costs are averaged over several seeds.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;

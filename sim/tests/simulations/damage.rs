@@ -1,12 +1,12 @@
 //! Failing and corrupted disks: scenarios in which other brokers lost data, and a matrix of every kind of damage, file
 //! class and victim.
 
-use restante_sim::cluster::Cluster;
 use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::search::{all_cores, map_ordered};
+use restante_sim::search::parallel::{all_cores, map_ordered};
 use restante_sim::trace::TraceOutput;
+use restante_sim::workloads::Cluster;
 
 /// Runs a plan and checks that it passes and that every fault started.
 fn passes(text: &str) -> Outcome {

@@ -9,15 +9,15 @@ mod cluster_determinism;
 mod cost;
 mod damage;
 mod determinism;
-mod fresh;
-mod losses_of_others;
+mod disk_loss;
+mod environment;
 mod membership;
+mod random_plans;
 mod report;
 mod shrink;
-mod story;
 mod suite;
 mod teeth;
-mod world;
+mod timeline;
 
 /// Simulations make many small allocations, so the tests use the same allocator as the `restante-sim` binary.
 #[global_allocator]

@@ -1,10 +1,10 @@
 //! Membership changes combined with other faults.
 
-use restante_sim::cluster::Cluster;
 use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
 use restante_sim::trace::TraceOutput;
+use restante_sim::workloads::Cluster;
 
 fn passes(text: &str) -> Outcome {
     let plan: Plan = text.parse().expect("a plan");

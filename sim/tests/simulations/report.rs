@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
-use restante_sim::record::record;
+use restante_sim::recording::record;
 use restante_sim::report;
 use restante_sim::run::Verdict;
 use restante_sim::scenario::Scenario;
-use restante_sim::story::Timeline;
+use restante_sim::timeline::Timeline;
 use restante_sim::toy::{Flaw, Toy};
+use restante_sim::workloads::Cluster;
 use serde_json::Value;
 
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];

@@ -3,15 +3,15 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use restante_sim::check::Checks;
-use restante_sim::failure::Failure;
-use restante_sim::oracle::Guarantee;
+use restante_sim::checkers::Guarantee;
 use restante_sim::plan::Plan;
-use restante_sim::plan::strategy::Plans;
 use restante_sim::run::{Verdict, run};
 use restante_sim::scenario::Scenario;
-use restante_sim::shrink::ShrinkProgress;
-use restante_sim::symptom::FailureKind;
+use restante_sim::search::check::Checks;
+use restante_sim::search::failure::Failure;
+use restante_sim::search::failure_kind::FailureKind;
+use restante_sim::search::shrink::ShrinkProgress;
+use restante_sim::search::strategy::Plans;
 use restante_sim::toy::{Flaw, Toy};
 use restante_sim::trace::TraceOutput;
 

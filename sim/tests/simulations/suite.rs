@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use restante_sim::check::Checks;
-use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
-use restante_sim::reach::{Coverage, PROBES};
 use restante_sim::run::{Verdict, run};
-use restante_sim::search::{all_cores, map_ordered};
+use restante_sim::search::check::Checks;
+use restante_sim::search::parallel::{all_cores, map_ordered};
 use restante_sim::trace::TraceOutput;
+use restante_sim::trace::coverage::{Coverage, PROBES};
+use restante_sim::workloads::Cluster;
 
 use crate::cluster::plans_in;
 
@@ -49,7 +49,7 @@ fn rare_probes_are_hit_by_their_plans() {
     let named = |text: &str| -> Vec<String> {
         text.lines().filter_map(|line| line.strip_prefix("# Reaches: ")).map(str::to_owned).collect()
     };
-    let plans: Vec<_> = [plans_in("places"), plans_in("regressions")].concat();
+    let plans: Vec<_> = [plans_in("coverage"), plans_in("regressions")].concat();
     let mut expected: BTreeSet<String> = plans.iter().flat_map(|(_, text, _)| named(text)).collect();
     expected.extend(UNREACHABLE_PROBES.iter().map(|(probe, _)| (*probe).to_owned()));
     let rare = PROBES.iter().filter(|probe| !probe.required).map(|probe| probe.name.to_owned());

@@ -1,6 +1,6 @@
 //! The oracle sees what the toy does wrong, and names the promise that it breaks.
 
-use restante_sim::oracle::Guarantee;
+use restante_sim::checkers::Guarantee;
 use restante_sim::run::{Verdict, run};
 use restante_sim::scenario::Scenario;
 use restante_sim::toy::{Flaw, Toy};

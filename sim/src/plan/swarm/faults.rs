@@ -10,7 +10,7 @@ use super::super::{
     ClockFault, Directory, DiskFault, Fault, Files, Groups, HostFault, Interval, LEADER, MembershipFault, Millis,
     NetworkFault, Operation, Plan, Rate,
 };
-use crate::random::SeededRng;
+use crate::rng::SeededRng;
 
 /// Generates one fault and its maximum duration in milliseconds. Returns `None` if the plan cannot accommodate it.
 type FaultGenerator = fn(&mut SeededRng, &Plan) -> Option<(Fault, u64)>;

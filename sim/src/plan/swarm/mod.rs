@@ -3,7 +3,7 @@
 //! Each group of settings has its own RNG, so adding one does not change the others. The RNG labels and the order of
 //! draws determine the plan of every seed; do not change them.
 
-mod doubts;
+mod aborted_joins;
 mod faults;
 
 use rand::RngExt;
@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use restante_proto::limits::PAYLOAD_BYTES_MAX;
 
 use super::{Fault, Interval, Millis, Mix, Plan};
-use crate::random::{SeededRng, seeded_rng};
+use crate::rng::{SeededRng, seeded_rng};
 
 impl Plan {
     /// Generates the plan for `seed`.

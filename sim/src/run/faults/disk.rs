@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::super::Runner;
 use super::super::hosts::Termination;
 use super::Edge;
-use crate::disk::{DiskFaults, Drive};
+use crate::env::disk::{DiskFaults, Drive};
 use crate::plan::{Directory, DiskFault, Fault, Interval, Operation};
-use crate::random::{SeededRng, seeded_rng};
+use crate::rng::{SeededRng, seeded_rng};
 use crate::trace::Event;
 
 impl Runner<'_> {

@@ -8,7 +8,7 @@ use super::super::Runner;
 use super::super::hosts::Termination;
 use super::Edge;
 use crate::plan::{HostFault, Interval};
-use crate::random::seeded_rng;
+use crate::rng::seeded_rng;
 
 /// A scheduled power cut is forced after this time if the disk has not seen enough operations.
 const POWER_CUT_DEADLINE: Duration = Duration::from_millis(50);
@@ -88,7 +88,7 @@ impl Runner<'_> {
             return;
         }
         for at in self.hosts.servers() {
-            if self.hosts.at(at).drive.as_ref().is_some_and(crate::disk::Drive::is_powered_off) {
+            if self.hosts.at(at).drive.as_ref().is_some_and(crate::env::disk::Drive::is_powered_off) {
                 self.force_power_cut(at);
             }
         }

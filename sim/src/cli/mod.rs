@@ -1,0 +1,191 @@
+//! The command line, with one file per subcommand.
+//!
+//! To add a subcommand, create a file with its arguments and an `execute` method, then add it to [`Command`] and
+//! [`execute`].
+
+mod explain;
+mod replay;
+mod report;
+mod run;
+mod search;
+mod shrink;
+
+use std::fs;
+use std::io::{self, BufWriter};
+use std::panic;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::{Parser, Subcommand, ValueEnum};
+use restante_sim::plan::{ParsePlanError, Plan};
+use restante_sim::run::Verdict;
+use restante_sim::scenario::Scenario;
+use restante_sim::toy::Toy;
+use restante_sim::trace::TraceOutput;
+use restante_sim::workloads::Cluster;
+
+/// Runs Restante's servers and clients in a deterministic simulation, from a seed or a plan.
+///
+/// Exit codes: 0 passed, 1 safety violation, 2 liveness timeout, 3 panic or unexpected exit, 4 simulator error or
+/// invalid input.
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    /// The software to run on the simulated hosts.
+    #[arg(long, global = true, value_enum, default_value_t = ScenarioName::Cluster)]
+    scenario: ScenarioName,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ScenarioName {
+    /// Restante's servers and clients.
+    Cluster,
+    /// A minimal server and client for testing the simulator itself.
+    Toy,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Run(run::Run),
+    Replay(replay::Replay),
+    Explain(explain::Explain),
+    Report(report::Report),
+    Search(search::Search),
+    Shrink(shrink::Shrink),
+}
+
+/// Exit code after a second Ctrl-C (128 + SIGINT).
+const EXIT_INTERRUPTED: u8 = 130;
+
+/// The scenario selected on the command line.
+struct SelectedScenario {
+    scenario: Box<dyn Scenario + Send + Sync>,
+    /// The flag that selects this scenario in a replay command.
+    flag: &'static str,
+}
+
+pub(crate) fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    silence_simulated_panics();
+    let selected = match arguments.scenario {
+        ScenarioName::Cluster => SelectedScenario { scenario: Box::new(Cluster), flag: "" },
+        ScenarioName::Toy => SelectedScenario { scenario: Box::new(Toy::default()), flag: " --scenario toy" },
+    };
+    match execute(arguments.command, &selected) {
+        Ok(code) => ExitCode::from(code),
+        // The output was piped to a program that exited early, such as `head`.
+        Err(error) if error.io_kind == Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("restante-sim: {}", error.message);
+            ExitCode::from(Verdict::Harness(String::new()).exit_code())
+        }
+    }
+}
+
+fn execute(command: Command, selected: &SelectedScenario) -> Result<u8, CommandError> {
+    match command {
+        Command::Run(run) => run.execute(selected),
+        Command::Replay(replay) => replay.execute(selected),
+        Command::Explain(explain) => explain.execute(selected),
+        Command::Report(report) => report.execute(selected),
+        Command::Search(search) => search.execute(selected),
+        Command::Shrink(shrink) => shrink.execute(selected),
+    }
+}
+
+/// An error that aborts a subcommand.
+#[derive(Debug)]
+struct CommandError {
+    message: String,
+    /// Set for I/O errors.
+    io_kind: Option<io::ErrorKind>,
+}
+
+impl From<io::Error> for CommandError {
+    fn from(error: io::Error) -> Self {
+        Self { message: error.to_string(), io_kind: Some(error.kind()) }
+    }
+}
+
+impl CommandError {
+    fn for_path(path: &Path, error: &io::Error) -> Self {
+        Self { message: format!("{}: {error}", path.display()), io_kind: Some(error.kind()) }
+    }
+}
+
+/// Reads a plan file and prints a warning for each line that will have no effect.
+#[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
+fn read_plan(path: &Path) -> Result<Plan, CommandError> {
+    let text = fs::read_to_string(path).map_err(|error| CommandError::for_path(path, &error))?;
+    let invalid =
+        |error: ParsePlanError| CommandError { message: format!("{}: {error}", path.display()), io_kind: None };
+    let plan: Plan = text.parse().map_err(invalid)?;
+    for warning in plan.warnings() {
+        eprintln!("restante-sim: warning: {warning}");
+    }
+    Ok(plan)
+}
+
+#[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
+fn trace_output(trace: Option<&Path>) -> Result<TraceOutput, CommandError> {
+    let Some(path) = trace else { return Ok(TraceOutput::Discard) };
+    let file = fs::File::create(path).map_err(|error| CommandError::for_path(path, &error))?;
+    Ok(TraceOutput::Writer(Box::new(BufWriter::new(file))))
+}
+
+/// The real (not simulated) time.
+#[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
+fn now() -> Instant {
+    Instant::now()
+}
+
+/// Converts a `--minutes` limit to a deadline.
+fn deadline(minutes: Option<f64>) -> Option<Instant> {
+    let minutes = minutes.filter(|minutes| minutes.is_finite() && *minutes >= 0.0)?;
+    now().checked_add(Duration::try_from_secs_f64(minutes * 60.0).ok()?)
+}
+
+/// Records whether the user pressed Ctrl-C.
+#[derive(Debug, Clone, Default)]
+struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// Installs the handler. The first Ctrl-C requests a graceful stop; the second exits immediately.
+    fn install() -> Self {
+        let interrupt = Self::default();
+        let requested = interrupt.0.clone();
+        // If the handler cannot be installed, Ctrl-C keeps its default behaviour and kills the process.
+        let listener = thread::Builder::new().name("interrupts".to_owned()).spawn(move || {
+            let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
+            runtime.block_on(async {
+                while tokio::signal::ctrl_c().await.is_ok() {
+                    if requested.swap(true, Ordering::Relaxed) {
+                        std::process::exit(EXIT_INTERRUPTED.into());
+                    }
+                }
+            });
+        });
+        drop(listener);
+        interrupt
+    }
+
+    fn is_requested(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Suppresses the default panic output on simulation threads. The verdict reports those panics, with the host's name.
+fn silence_simulated_panics() {
+    let default_hook = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if thread::current().name() != Some(restante_sim::search::parallel::THREAD_NAME) {
+            default_hook(info);
+        }
+    }));
+}

@@ -1,0 +1,38 @@
+//! The `report` subcommand.
+
+use std::fs;
+use std::path::PathBuf;
+
+use clap::Args;
+use restante_sim::recording::record;
+use restante_sim::report;
+use restante_sim::timeline::Timeline;
+
+use super::{CommandError, SelectedScenario, read_plan};
+
+/// Render a run as a self-contained HTML page, with a lane per host, messages as arrows and violations highlighted.
+///
+/// Exits with 0 even if the run fails.
+#[derive(Debug, Args)]
+pub(super) struct Report {
+    /// Path of the plan file.
+    plan: PathBuf,
+    /// Path of the HTML file to write.
+    #[arg(short, long, default_value = "report.html")]
+    output: PathBuf,
+}
+
+impl Report {
+    #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+        let plan = read_plan(&self.plan)?;
+        let (outcome, record) = record(&plan, &*selected.scenario);
+        let timeline = Timeline::new(&plan, &outcome, &record);
+        let command = format!("restante-sim replay {}{}", self.plan.display(), selected.flag);
+        let page = report::page(&plan, &outcome, &record, &timeline, &command)
+            .map_err(|error| CommandError { message: format!("cannot render the report: {error}"), io_kind: None })?;
+        fs::write(&self.output, page).map_err(|error| CommandError::for_path(&self.output, &error))?;
+        println!("{}\n{}", outcome.verdict, self.output.display());
+        Ok(0)
+    }
+}

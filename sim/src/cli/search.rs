@@ -1,0 +1,205 @@
+//! The `search` subcommand.
+
+use std::fmt;
+use std::io::{self, Write};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Instant;
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use restante_sim::plan::Plan;
+use restante_sim::run::{Verdict, run};
+use restante_sim::search::failure::Failure;
+use restante_sim::search::parallel::{Observer, RunSummary, SearchStats, all_cores, run_ordered};
+use restante_sim::trace::TraceOutput;
+use restante_sim::trace::coverage::PROBES;
+
+use super::{CommandError, Interrupt, SelectedScenario, deadline, now};
+
+/// Run many seeds in parallel and stop at the first failure.
+///
+/// The result does not depend on the number of threads. On Ctrl-C or after --minutes, running seeds finish and a
+/// summary is printed. The exit code is that of the first failing seed.
+#[derive(Debug, Args)]
+pub(super) struct Search {
+    /// Seeds to run: FROM..TO (TO is excluded), FROM.. (until --minutes or Ctrl-C), or a single seed.
+    #[arg(long)]
+    seeds: Seeds,
+    /// Number of seeds to run in parallel [default: one per core].
+    #[arg(long, short)]
+    jobs: Option<usize>,
+    /// Stop starting new seeds after this many minutes.
+    #[arg(long)]
+    minutes: Option<f64>,
+    /// Continue after a failure, and group failures by kind.
+    #[arg(long)]
+    collect: bool,
+    /// Directory in which failing plans are saved.
+    #[arg(long, default_value = "target/simulation")]
+    save: PathBuf,
+}
+
+/// A range of seeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Seeds {
+    from: u64,
+    /// Exclusive; `None` is unbounded.
+    to: Option<u64>,
+}
+
+impl FromStr for Seeds {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let number = |text: &str| {
+            text.parse::<u64>().map_err(|_| format!("invalid seed {text:?}: expected a non-negative integer"))
+        };
+        let seeds = match text.split_once("..") {
+            None => number(text).map(|from| Self { from, to: from.checked_add(1) })?,
+            Some((from, "")) => Self { from: number(from)?, to: None },
+            Some((from, to)) => Self { from: number(from)?, to: Some(number(to)?) },
+        };
+        match seeds.to {
+            Some(to) if to <= seeds.from => {
+                Err("empty seed range: use FROM..TO with TO greater than FROM, e.g. 0..100".to_owned())
+            }
+            _ => Ok(seeds),
+        }
+    }
+}
+
+impl Seeds {
+    fn count(self) -> Option<u64> {
+        self.to.map(|to| to - self.from)
+    }
+}
+
+impl Search {
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+        let jobs = self.jobs.unwrap_or_else(all_cores);
+        let start = now();
+        let mut observer = Progress {
+            search: &self,
+            selected,
+            deadline: deadline(self.minutes),
+            interrupt: Interrupt::install(),
+            bar: bar(self.seeds.count()),
+            stats: SearchStats::default(),
+            first_exit_code: None,
+            error: None,
+        };
+        let scenario = &selected.scenario;
+        let run_seed = |seed: &u64| {
+            let plan = scenario.plan_for_seed(*seed);
+            RunSummary::measure(|| run(&plan, &**scenario, TraceOutput::Discard))
+        };
+        let seeds = self.seeds.from..self.seeds.to.unwrap_or(u64::MAX);
+        run_ordered(seeds, jobs, run_seed, &mut observer);
+        observer.bar.finish_and_clear();
+        let Progress { stats, first_exit_code, error, interrupt, .. } = observer;
+        error.map_or(Ok(()), Err)?;
+        let wall = start.elapsed().as_secs_f64().max(f64::MIN_POSITIVE);
+        let mut out = io::stdout().lock();
+        if interrupt.is_requested() {
+            writeln!(out, "interrupted")?;
+        }
+        let speed = stats.runs as f64 / wall;
+        writeln!(out, "seeds {} in {wall:.1} s on {jobs} threads: {speed:.2} per second", stats.runs)?;
+        write!(out, "{stats}")?;
+        match first_exit_code {
+            None => writeln!(out, "all passed")?,
+            Some(_) => writeln!(out, "{} failed", SeedCount(stats.failed.values().map(Vec::len).sum()))?,
+        }
+        Ok(first_exit_code.unwrap_or_default())
+    }
+}
+
+struct SeedCount(usize);
+
+impl fmt::Display for SeedCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} seed{}", self.0, if self.0 == 1 { "" } else { "s" })
+    }
+}
+
+fn bar(seeds: Option<u64>) -> ProgressBar {
+    // indicatif hides the bar when stderr is not a terminal.
+    let (bar, template) = match seeds {
+        Some(seeds) => (ProgressBar::new(seeds), "{bar:30} {pos}/{len} seeds  {per_sec}  {eta} to go\n{msg}"),
+        None => (ProgressBar::new_spinner(), "{spinner} {pos} seeds  {per_sec}  {elapsed}\n{msg}"),
+    };
+    // The templates are valid constants, so the fallback style is never used.
+    bar.with_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()))
+}
+
+struct Progress<'a> {
+    search: &'a Search,
+    selected: &'a SelectedScenario,
+    deadline: Option<Instant>,
+    interrupt: Interrupt,
+    bar: ProgressBar,
+    stats: SearchStats,
+    /// The exit code of the first failing seed.
+    first_exit_code: Option<u8>,
+    error: Option<CommandError>,
+}
+
+impl Progress<'_> {
+    fn report_failure(&mut self, plan: &Plan, verdict: &Verdict) -> io::Result<()> {
+        self.first_exit_code.get_or_insert(verdict.exit_code());
+        let Some(failure) = Failure::from_verdict(plan, verdict, self.selected.flag) else { return Ok(()) };
+        let saved = failure.save(&self.search.save)?;
+        self.bar.suspend(|| {
+            let mut out = io::stdout().lock();
+            if self.search.collect {
+                writeln!(out, "seed {} failed: {}\n  saved {}", plan.seed, failure.kind, saved.path.display())
+            } else {
+                writeln!(out, "{saved}")
+            }
+        })
+    }
+}
+
+impl Observer<u64, RunSummary> for Progress<'_> {
+    fn on_result(&mut self, seed: u64, summary: RunSummary) -> ControlFlow<()> {
+        self.stats.add(seed, &summary);
+        self.bar.inc(1);
+        let failed: usize = self.stats.failed.values().map(Vec::len).sum();
+        let failures = if failed == 0 { String::new() } else { format!(", {} failed", SeedCount(failed)) };
+        let (hours, faults) = (self.stats.simulated.as_secs_f64() / 3600.0, self.stats.faults.values().sum::<u64>());
+        let (reached, probes) = (self.stats.coverage.probes_hit(), PROBES.len());
+        self.bar.set_message(format!("{hours:.2} h simulated, {faults} faults, {reached}/{probes} probes{failures}"));
+        if summary.verdict == Verdict::Passed {
+            return ControlFlow::Continue(());
+        }
+        if let Err(error) = self.report_failure(&self.selected.scenario.plan_for_seed(seed), &summary.verdict) {
+            self.error = Some(error.into());
+            return ControlFlow::Break(());
+        }
+        if self.search.collect { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    fn on_tick(&mut self) -> ControlFlow<()> {
+        self.bar.tick();
+        let expired = self.deadline.is_some_and(|until| now() >= until);
+        if expired || self.interrupt.is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_seed_ranges() {
+        let seeds = |text: &str| text.parse::<Seeds>();
+        assert_eq!(seeds("3..9"), Ok(Seeds { from: 3, to: Some(9) }));
+        assert_eq!(seeds("3.."), Ok(Seeds { from: 3, to: None }));
+        assert_eq!(seeds("7"), Ok(Seeds { from: 7, to: Some(8) }));
+        for bad in ["", "..", "..7", "9..3", "3..3", "a..b", "-1..4", "1..2..3"] {
+            assert!(seeds(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The `shrink` subcommand.
+
+use std::io::{self, IsTerminal, Write};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use clap::Args;
+use restante_sim::run::run;
+use restante_sim::search::failure::Failure;
+use restante_sim::search::parallel::all_cores;
+use restante_sim::search::shrink::{ShrinkProgress, size};
+use restante_sim::trace::TraceOutput;
+
+use super::{CommandError, Interrupt, SelectedScenario, deadline, now, read_plan};
+
+/// Minimize a failing plan while it keeps failing in the same way.
+///
+/// On Ctrl-C or after --minutes, the smallest plan so far is saved. The exit code is that of the plan's run.
+#[derive(Debug, Args)]
+pub(super) struct Shrink {
+    /// Path of the plan file.
+    plan: PathBuf,
+    /// Path for the shrunk plan [default: NAME-shrunk.plan next to the input].
+    #[arg(long, short)]
+    output: Option<PathBuf>,
+    /// Number of candidates to run in parallel [default: one per core].
+    #[arg(long, short)]
+    jobs: Option<usize>,
+    /// Stop after this many minutes.
+    #[arg(long)]
+    minutes: Option<f64>,
+}
+
+impl Shrink {
+    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+        let original = read_plan(&self.plan)?;
+        let interrupt = Interrupt::install();
+        let verdict = run(&original, &*selected.scenario, TraceOutput::Discard).verdict;
+        let Some(failure) = Failure::from_verdict(&original, &verdict, selected.flag) else {
+            let text = format!("{}: the plan passes, so there is nothing to shrink", self.plan.display());
+            return Err(CommandError { message: text, io_kind: None });
+        };
+        eprintln!("{}\n{}", failure.kind, size(&original));
+        let (start, until, terminal) = (now(), deadline(self.minutes), io::stderr().is_terminal());
+        let mut smallest = original;
+        let on_progress = |progress: &ShrinkProgress| {
+            if progress.plan != smallest {
+                smallest = progress.plan.clone();
+                eprintln!("{} after {} plans", size(&smallest), progress.tried);
+            } else if terminal {
+                eprint!("{} plans tried\r", progress.tried);
+            }
+            let expired = until.is_some_and(|until| now() >= until);
+            if expired || interrupt.is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        let jobs = self.jobs.unwrap_or_else(all_cores);
+        let Some(minimized) = failure.shrink(&*selected.scenario, jobs, on_progress) else {
+            let text = "the simulation is not deterministic: the shrunk plan failed, then passed on a rerun".to_owned();
+            return Err(CommandError { message: text, io_kind: None });
+        };
+        eprintln!("{} {:.1} s", minimized.shrink_summary.as_deref().unwrap_or_default(), start.elapsed().as_secs_f64());
+        let output = self.output.unwrap_or_else(|| {
+            let name = self.plan.file_stem().unwrap_or_default().to_string_lossy();
+            self.plan.with_file_name(format!("{name}-shrunk.plan"))
+        });
+        let saved = minimized.save_as(output)?;
+        write!(io::stdout().lock(), "{saved}")?;
+        Ok(minimized.verdict.exit_code())
+    }
+}

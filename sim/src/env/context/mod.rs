@@ -1,0 +1,551 @@
+//! Thread-local state of the current simulation run.
+//!
+//! Runtime functions such as `restante_runtime::spawn` take no handle, so the simulator finds its state through a
+//! thread-local. The runner installs it for the duration of a run, which keeps sequential and parallel runs
+//! independent.
+
+mod clock;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use rand::RngExt;
+
+use self::clock::Clock;
+use crate::env::network::{Endpoint, SocketBuffers};
+use crate::rng::{SeededRng, seeded_rng};
+use crate::scenario::Signal;
+use crate::trace::{Event, Trace};
+
+/// A host's index in [`Context`]. [`RUNNER`] is the runner itself.
+pub(crate) type HostIndex = usize;
+
+/// The pseudo-host that acts between steps: it injects faults, starts hosts and runs checkers.
+pub(crate) const RUNNER: HostIndex = 0;
+
+/// A panic in a simulated task. tokio reports a panic only to a caller that joins the task, and most tasks are never
+/// joined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Panicked {
+    /// The host that ran the task.
+    pub host: String,
+    /// The panic message.
+    pub message: String,
+}
+
+#[derive(Debug)]
+struct HostState {
+    name: Rc<str>,
+    /// The RNG that the host's own code uses.
+    rng: SeededRng,
+    /// Draws the scheduling delay of blocking work.
+    delay_rng: SeededRng,
+    gate: Gate,
+    clock: Clock,
+    /// Set while incoming snapshots are corrupted; picks the bit to flip.
+    snapshot_flip_rng: Option<SeededRng>,
+    /// Raised and replaced whenever the disk's sync delay decreases.
+    disk_speedup: Signal,
+    /// Until this time the host may legitimately report a slow disk.
+    disk_slow_until: Duration,
+    /// Added to the host's original port.
+    port_offset: u16,
+}
+
+/// A disk wait of at least this duration counts as slow.
+const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(100);
+/// How long after a slow disk wait a server may still report it.
+const SLOW_DISK_GRACE: Duration = Duration::from_secs(3);
+
+/// Simulated time spent on the disk operations of one blocking call.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DiskCost {
+    pub(crate) total: Duration,
+    /// The part of `total` caused by a `slow-sync` fault.
+    pub(crate) slowed: Duration,
+    /// Whether a `stuck-sync` fault held a sync until a fixed time.
+    pub(crate) stalled: bool,
+}
+
+/// Suspends a host's tasks, since turmoil cannot pause a host.
+#[derive(Debug, Default)]
+struct Gate {
+    /// The process is paused and will resume.
+    paused: bool,
+    /// The machine lost power during this step. The runner takes the host down afterwards.
+    dead: bool,
+    /// Incremented each time the gate closes, so that a task registers its waker only once per closing.
+    close_count: u64,
+    wakers: Vec<Waker>,
+}
+
+impl Gate {
+    fn is_closed(&self) -> bool {
+        self.paused || self.dead
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    seed: u64,
+    epoch_ms: u64,
+    /// Range of the delay before blocking work starts.
+    blocking_delay_ms: RangeInclusive<u64>,
+    trace: RefCell<Option<Trace>>,
+    hosts: RefCell<Vec<HostState>>,
+    current: Cell<HostIndex>,
+    /// The simulated time while the runner acts between steps. Destructors run by a crash are outside any runtime,
+    /// where tokio's clock would return real time.
+    between_steps: Cell<Option<Duration>>,
+    last_time: Cell<Duration>,
+    in_blocking: Cell<bool>,
+    cost: Cell<DiskCost>,
+    outside_blocking: Cell<u64>,
+    panics: RefCell<Vec<Panicked>>,
+    /// Open connection endpoints, oldest first.
+    endpoints: RefCell<Vec<Weak<Endpoint>>>,
+    /// Socket buffer size per direction.
+    socket_bytes: usize,
+    /// Bytes per second on server-to-server and on client connections, in that order.
+    bandwidths: [u64; 2],
+    /// Maximum extra duration of a checkpoint sync.
+    checkpoint_sync_ms: u64,
+    /// The socket buffers of each connection, by label.
+    buffers: RefCell<BTreeMap<String, Weak<SocketBuffers>>>,
+    /// The latest observed event per host and kind.
+    observed: RefCell<BTreeMap<(HostIndex, &'static str), Rc<str>>>,
+    /// Index of the last log entry whose effects a server was asked to report.
+    last_reported_entry: Cell<u64>,
+    /// Observed events that the runner has not checked yet.
+    unread_events: RefCell<Vec<ObservedEvent>>,
+}
+
+/// An observed event: host, kind and detail.
+pub(crate) type ObservedEvent = (Rc<str>, &'static str, Rc<str>);
+
+thread_local! {
+    static CONTEXT: RefCell<Option<Rc<Context>>> = const { RefCell::new(None) };
+}
+
+/// Removes the context from the thread when dropped, including after a panic.
+#[derive(Debug)]
+pub(crate) struct ContextGuard(
+    pub(crate) Rc<Context>,
+    #[expect(dead_code, reason = "held until the run ends")] restante_runtime::RuntimeGuard,
+);
+
+impl Drop for ContextGuard {
+    fn drop(&mut self) {
+        CONTEXT.with(|slot| slot.borrow_mut().take());
+    }
+}
+
+/// Calls `f` with this thread's context. Returns `None` outside a run.
+pub(crate) fn with<R>(f: impl FnOnce(&Context) -> R) -> Option<R> {
+    // `f` may re-enter. Nested shared borrows are safe because the slot changes only before and after a run.
+    CONTEXT.try_with(|slot| slot.borrow().as_deref().map(f)).ok().flatten()
+}
+
+/// Like [`with`], but panics outside a run.
+pub(crate) fn expect<R>(f: impl FnOnce(&Context) -> R) -> R {
+    match with(f) {
+        Some(value) => value,
+        None => panic!("the simulated runtime was used outside a run; start one with restante_sim::run"),
+    }
+}
+
+/// Calls `f` with the context removed, so that its disk operations take no simulated time and leave no trace events.
+pub(crate) fn outside<R>(f: impl FnOnce() -> R) -> R {
+    struct Restore(Option<Rc<Context>>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            CONTEXT.with(|slot| *slot.borrow_mut() = self.0.take());
+        }
+    }
+    let _restore = Restore(CONTEXT.with(|slot| slot.borrow_mut().take()));
+    f()
+}
+
+impl Context {
+    pub(crate) fn install(
+        seed: u64,
+        epoch_ms: u64,
+        blocking_delay_ms: RangeInclusive<u64>,
+        socket_bytes: usize,
+        bandwidths: [u64; 2],
+        checkpoint_sync_ms: u64,
+        trace: Trace,
+    ) -> ContextGuard {
+        let context = Rc::new(Self {
+            seed,
+            epoch_ms,
+            blocking_delay_ms,
+            trace: RefCell::new(Some(trace)),
+            hosts: RefCell::default(),
+            current: Cell::new(RUNNER),
+            between_steps: Cell::new(Some(Duration::ZERO)),
+            last_time: Cell::default(),
+            in_blocking: Cell::default(),
+            cost: Cell::default(),
+            outside_blocking: Cell::default(),
+            panics: RefCell::default(),
+            endpoints: RefCell::default(),
+            socket_bytes,
+            bandwidths,
+            checkpoint_sync_ms,
+            buffers: RefCell::default(),
+            observed: RefCell::default(),
+            last_reported_entry: Cell::new(0),
+            unread_events: RefCell::default(),
+        });
+        let runner = context.add_host("-");
+        assert_eq!(runner, RUNNER);
+        CONTEXT.with(|slot| {
+            let before = slot.borrow_mut().replace(context.clone());
+            assert!(before.is_none(), "simulation runs cannot be nested");
+        });
+        ContextGuard(context, restante_runtime::install(&crate::env::runtime::SimRuntime))
+    }
+
+    pub(crate) fn add_host(&self, name: &str) -> HostIndex {
+        let mut hosts = self.hosts.borrow_mut();
+        hosts.push(HostState {
+            name: name.into(),
+            rng: seeded_rng(self.seed, &format!("draws of {name}")),
+            delay_rng: seeded_rng(self.seed, &format!("delays of {name}")),
+            gate: Gate::default(),
+            clock: Clock::ACCURATE,
+            snapshot_flip_rng: None,
+            disk_speedup: Signal::default(),
+            disk_slow_until: Duration::ZERO,
+            port_offset: 0,
+        });
+        hosts.len() - 1
+    }
+
+    /// Makes `host` listen on its original port plus `offset`.
+    pub(crate) fn set_port_offset(&self, host: HostIndex, offset: u16) {
+        self.hosts.borrow_mut()[host].port_offset = offset;
+    }
+
+    /// The offset of a host's port from its original one.
+    pub(crate) fn port_offset(&self, name: &str) -> u16 {
+        self.hosts.borrow().iter().find(|host| &*host.name == name).map_or(0, |host| host.port_offset)
+    }
+
+    /// Makes `host` the current one until the guard is dropped.
+    pub(crate) fn enter(&self, host: HostIndex) -> HostGuard<'_> {
+        HostGuard { context: self, previous: self.current.replace(host) }
+    }
+
+    pub(crate) fn current(&self) -> HostIndex {
+        self.current.get()
+    }
+
+    pub(crate) fn current_name(&self) -> Rc<str> {
+        self.hosts.borrow()[self.current.get()].name.clone()
+    }
+
+    /// Sets the time to `Some` while the runner acts, and to `None` while turmoil steps.
+    pub(crate) fn set_between_steps(&self, at: Option<Duration>) {
+        self.between_steps.set(at);
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        let now = self.between_steps.get().or_else(turmoil::sim_elapsed).unwrap_or(self.last_time.get());
+        self.last_time.set(now);
+        now
+    }
+
+    /// Turns corruption of the snapshots that `host` receives on or off.
+    pub(crate) fn flip_snapshots(&self, host: HostIndex, enabled: bool) {
+        let host = &mut self.hosts.borrow_mut()[host];
+        if enabled != host.snapshot_flip_rng.is_some() {
+            host.snapshot_flip_rng = enabled.then(|| seeded_rng(self.seed, &format!("flips of {}", host.name)));
+        }
+    }
+
+    /// Calls `f` with the current host's snapshot corruption RNG, if corruption is on.
+    pub(crate) fn draw_flip<R>(&self, f: impl FnOnce(&mut SeededRng) -> R) -> Option<R> {
+        self.hosts.borrow_mut()[self.current.get()].snapshot_flip_rng.as_mut().map(f)
+    }
+
+    /// Tracks a connection endpoint so that a fault can reset it.
+    pub(crate) fn register_endpoint(&self, endpoint: &Arc<Endpoint>) {
+        let mut endpoints = self.endpoints.borrow_mut();
+        if endpoints.len() >= 64 && endpoints.len().is_power_of_two() {
+            endpoints.retain(|endpoint| endpoint.strong_count() > 0);
+        }
+        endpoints.push(Arc::downgrade(endpoint));
+    }
+
+    /// Returns the socket buffers shared by both ends of `connection`, creating them if needed.
+    pub(crate) fn buffers(&self, connection: &str, is_client: bool) -> Arc<SocketBuffers> {
+        let mut buffers = self.buffers.borrow_mut();
+        if let Some(known) = buffers.get(connection).and_then(Weak::upgrade) {
+            return known;
+        }
+        if buffers.len() >= 64 && buffers.len().is_power_of_two() {
+            buffers.retain(|_, known| known.strong_count() > 0);
+        }
+        let new = SocketBuffers::new(self.socket_bytes, self.bandwidths[usize::from(is_client)]);
+        buffers.insert(connection.to_owned(), Arc::downgrade(&new));
+        new
+    }
+
+    /// Counts the open connections that the current host accepted.
+    pub(crate) fn accepted_connections(&self) -> usize {
+        let host = &self.hosts.borrow()[self.current.get()].name;
+        self.endpoints
+            .borrow()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|endpoint| *endpoint.host == **host && endpoint.accepted)
+            .count()
+    }
+
+    /// Resets `host`'s end of every connection with `peer`.
+    pub(crate) fn reset_connections(&self, host: &str, peer: &str) {
+        let endpoints: Vec<_> = self.endpoints.borrow().iter().filter_map(Weak::upgrade).collect();
+        for endpoint in endpoints.into_iter().filter(|endpoint| *endpoint.host == *host && endpoint.peer == *peer) {
+            endpoint.reset();
+        }
+    }
+
+    /// Adds an event to the trace, attributed to the current host.
+    pub(crate) fn trace(&self, event: &Event<'_>) {
+        self.trace_as(&self.current_name(), event);
+    }
+
+    pub(crate) fn trace_as(&self, host: &str, event: &Event<'_>) {
+        let at = self.elapsed();
+        if let Some(trace) = self.trace.borrow_mut().as_mut() {
+            trace.add(at, host, event);
+        }
+    }
+
+    /// Passes bytes written to a connection to the recorder, if the run is being recorded.
+    pub(crate) fn record_write(&self, host: &str, connection: &str, bytes: &[u8]) {
+        if let Some(recorder) = self.trace.borrow().as_ref().and_then(Trace::recorder) {
+            recorder.write(self.elapsed(), host, connection, bytes);
+        }
+    }
+
+    /// Records a log line of the current host, if the run is being recorded.
+    pub(crate) fn log(&self, level: &'static str, line: String) {
+        if let Some(recorder) = self.trace.borrow().as_ref().and_then(Trace::recorder) {
+            recorder.log(self.elapsed(), &self.current_name(), level, line);
+        }
+    }
+
+    /// Ends the trace. Later events, such as those from destructors, are dropped.
+    pub(crate) fn take_trace(&self) -> Option<Trace> {
+        self.trace.borrow_mut().take()
+    }
+
+    /// Calls `f` with the current host's RNG.
+    pub(crate) fn draw<R>(&self, f: impl FnOnce(&mut SeededRng) -> R) -> R {
+        f(&mut self.hosts.borrow_mut()[self.current.get()].rng)
+    }
+
+    /// Draws how long the current host's blocking work waits for a thread.
+    pub(crate) fn draw_blocking_delay(&self) -> Duration {
+        let delays = &mut self.hosts.borrow_mut()[self.current.get()].delay_rng;
+        Duration::from_millis(delays.random_range(self.blocking_delay_ms.clone()))
+    }
+
+    /// Runs blocking work inline, and returns its result and the simulated time its disk operations took.
+    pub(crate) fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> (T, DiskCost) {
+        let outer = (self.in_blocking.replace(true), self.cost.take());
+        let value = work();
+        self.in_blocking.set(outer.0);
+        (value, self.cost.replace(outer.1))
+    }
+
+    /// The plan's `checkpoint-sync-ms` setting.
+    pub(crate) fn checkpoint_sync_ms(&self) -> u64 {
+        self.checkpoint_sync_ms
+    }
+
+    /// Charges a disk operation's duration to the current blocking call.
+    pub(crate) fn add_cost(&self, cost: DiskCost) {
+        let DiskCost { total, slowed, stalled } = self.cost.get();
+        let stalled = stalled || cost.stalled;
+        self.cost.set(DiskCost { total: total + cost.total, slowed: slowed + cost.slowed, stalled });
+    }
+
+    /// Records that the current host starts waiting `duration` for its disk.
+    pub(crate) fn note_disk_wait(&self, duration: Duration) {
+        if duration >= SLOW_DISK_THRESHOLD {
+            let until = self.elapsed() + duration + SLOW_DISK_GRACE;
+            let known = &mut self.hosts.borrow_mut()[self.current.get()].disk_slow_until;
+            *known = (*known).max(until);
+        }
+    }
+
+    /// Whether the current host has reason to report a stalled disk.
+    pub(crate) fn is_disk_slow(&self) -> bool {
+        self.elapsed() < self.hosts.borrow()[self.current.get()].disk_slow_until
+    }
+
+    /// A signal that is raised when the current host's sync delay next decreases.
+    pub(crate) fn disk_speedup(&self) -> Signal {
+        self.hosts.borrow()[self.current.get()].disk_speedup.clone()
+    }
+
+    /// Wakes the tasks of `host` that are waiting for a slow sync.
+    pub(crate) fn notify_disk_speedup(&self, host: HostIndex) {
+        let signal = std::mem::take(&mut self.hosts.borrow_mut()[host].disk_speedup);
+        let _entered = self.enter(host);
+        signal.raise();
+    }
+
+    /// The start time of the current disk operation. It includes the cost of earlier operations in the same blocking
+    /// call, which the call waits out only when it returns.
+    pub(crate) fn disk_time(&self) -> Duration {
+        self.elapsed() + self.cost.get().total
+    }
+
+    /// Counts a disk operation made outside `restante_runtime::blocking`. In production it would block an async worker
+    /// thread.
+    pub(crate) fn count_disk_operation(&self) {
+        if !self.in_blocking.get() {
+            self.outside_blocking.set(self.outside_blocking.get() + 1);
+        }
+    }
+
+    pub(crate) fn operations_outside_blocking(&self) -> u64 {
+        self.outside_blocking.get()
+    }
+
+    /// Returns whether `host`'s gate is closed. If so, stores `waker`, once per closing; `registered_at` tracks the
+    /// last closing.
+    pub(crate) fn must_wait(&self, host: HostIndex, registered_at: &mut u64, waker: &Waker) -> bool {
+        let gate = &mut self.hosts.borrow_mut()[host].gate;
+        if !gate.is_closed() {
+            return false;
+        }
+        if *registered_at != gate.close_count {
+            *registered_at = gate.close_count;
+            gate.wakers.push(waker.clone());
+        }
+        true
+    }
+
+    pub(crate) fn pause(&self, host: HostIndex) {
+        let gate = &mut self.hosts.borrow_mut()[host].gate;
+        if !gate.is_closed() {
+            gate.close_count += 1;
+        }
+        gate.paused = true;
+    }
+
+    /// Wakes a paused host's tasks in the order in which they were suspended.
+    pub(crate) fn resume(&self, host: HostIndex) {
+        let wakers = {
+            let gate = &mut self.hosts.borrow_mut()[host].gate;
+            gate.paused = false;
+            if gate.is_closed() { Vec::new() } else { std::mem::take(&mut gate.wakers) }
+        };
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Stops all tasks of `host` immediately, in the middle of a step.
+    pub(crate) fn kill(&self, host: &str) {
+        let mut hosts = self.hosts.borrow_mut();
+        if let Some(host) = hosts.iter_mut().find(|h| *h.name == *host) {
+            if !host.gate.is_closed() {
+                host.gate.close_count += 1;
+            }
+            host.gate.dead = true;
+        }
+    }
+
+    pub(crate) fn is_dead(&self, host: HostIndex) -> bool {
+        self.hosts.borrow()[host].gate.dead
+    }
+
+    /// Reopens the gate after a power loss and drops the stored wakers. A pause that is still active also applies to
+    /// the new tasks.
+    pub(crate) fn revive(&self, host: HostIndex) {
+        // Dropping a waker can drop its task, whose destructor borrows the context again. Release the borrow first.
+        let _wakers = {
+            let gate = &mut self.hosts.borrow_mut()[host].gate;
+            gate.dead = false;
+            gate.close_count += 1;
+            std::mem::take(&mut gate.wakers)
+        };
+    }
+
+    pub(crate) fn record_panic(&self, host: HostIndex, message: String) {
+        let host = self.hosts.borrow()[host].name.to_string();
+        self.trace_as(&host, &Event { kind: "panic", subject: "", fields: &[], text: &message });
+        self.panics.borrow_mut().push(Panicked { host, message });
+    }
+
+    /// Passes an event of the current host to the runner and stores it as the latest of its kind.
+    pub(crate) fn store_observed(&self, kind: &'static str, detail: String) {
+        let detail: Rc<str> = detail.into();
+        self.notify_runner(kind, detail.clone());
+        self.observed.borrow_mut().insert((self.current.get(), kind), detail);
+    }
+
+    /// Returns true for the first server that asks about log entry `index`, so each entry is reported once.
+    pub(crate) fn wants_entry(&self, index: u64) -> bool {
+        let wanted = index > self.last_reported_entry.get();
+        if wanted {
+            self.last_reported_entry.set(index);
+        }
+        wanted
+    }
+
+    /// Queues an event of the current host for the checkers.
+    pub(crate) fn notify_runner(&self, kind: &'static str, detail: Rc<str>) {
+        self.unread_events.borrow_mut().push((self.current_name(), kind, detail));
+    }
+
+    /// Clears a host's per-process events (member status and role) on restart. Events about durable state are kept.
+    pub(crate) fn forget_observed(&self, host: HostIndex) {
+        let is_per_process = |kind: &str| matches!(kind, "standing" | "role");
+        self.observed.borrow_mut().retain(|(of, kind), _| *of != host || !is_per_process(kind));
+    }
+
+    /// The detail of the latest event of `kind` from `host`.
+    pub(crate) fn last_observed(&self, host: HostIndex, kind: &'static str) -> Option<Rc<str>> {
+        self.observed.borrow().get(&(host, kind)).cloned()
+    }
+
+    /// Returns the events observed since the last call.
+    pub(crate) fn take_unread_events(&self) -> Vec<ObservedEvent> {
+        self.unread_events.take()
+    }
+
+    pub(crate) fn observed(&self) -> BTreeMap<(String, &'static str), String> {
+        let (hosts, observed) = (self.hosts.borrow(), self.observed.borrow());
+        let named = |((host, kind), detail): (&(HostIndex, &'static str), &Rc<str>)| {
+            ((hosts[*host].name.to_string(), *kind), detail.to_string())
+        };
+        observed.iter().map(named).collect()
+    }
+
+    pub(crate) fn panics(&self) -> Vec<Panicked> {
+        self.panics.borrow().clone()
+    }
+}
+
+/// Restores the previous current host when dropped.
+pub(crate) struct HostGuard<'a> {
+    context: &'a Context,
+    previous: HostIndex,
+}
+
+impl Drop for HostGuard<'_> {
+    fn drop(&mut self) {
+        self.context.current.set(self.previous);
+    }
+}

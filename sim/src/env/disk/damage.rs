@@ -1,0 +1,112 @@
+//! Media damage: bit flips, truncation and lost files. Unlike the effects of a power cut, it destroys synced data.
+
+use std::sync::Arc;
+
+use rand::RngExt;
+
+use super::Drive;
+use super::directory::{self, DirectoryNode, FileNode, Node, parent_of};
+use crate::rng::SeededRng;
+
+impl Drive {
+    /// Flips one bit in a random non-empty file whose path passes `filter`. Returns a description, or `None` if nothing
+    /// was flipped.
+    ///
+    /// Unsynced sectors are never hit, because they are still in the page cache.
+    pub fn flip(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, file) = self.choose_file(filter, rng)?;
+        let (offset, bit) = file.content.lock().flip(rng)?;
+        self.mark_damaged();
+        Some(format!("bit {bit} of byte {offset} of {path}"))
+    }
+
+    /// Truncates a random non-empty file whose path passes `filter`. Returns a description, or `None` if no file
+    /// matches.
+    pub fn truncate(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, file) = self.choose_file(filter, rng)?;
+        let before = file.content.lock().len();
+        let after = match rng.random_range(0..3) {
+            0 => 0,
+            1 => before.saturating_sub(rng.random_range(1..=8192)),
+            _ => rng.random_range(0..before),
+        };
+        file.change(|content| {
+            content.set_len(after);
+            content.sync();
+        });
+        self.mark_damaged();
+        Some(format!("{path} truncated from {before} to {after} bytes"))
+    }
+
+    /// Removes a random non-empty file whose path passes `filter`, and returns its path.
+    pub fn remove_file(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, _) = self.choose_file(filter, rng)?;
+        self.remove_tree(&path).then_some(path)
+    }
+
+    /// Removes `path` recursively. Returns whether it existed.
+    pub fn remove_tree(&self, path: &str) -> bool {
+        let mut state = self.0.state.lock();
+        let Ok((parent, name)) = parent_of(&state.root, path) else { return false };
+        if parent.lock().get(name).is_none() {
+            return false;
+        }
+        state.damaged_in = Some(state.process);
+        parent.lock().set(name, None);
+        directory::sync(&parent);
+        true
+    }
+
+    /// Saves a crash-consistent image of the disk, like a file system snapshot.
+    pub fn save_image(&self, rng: &mut SeededRng) {
+        let mut state = self.0.state.lock();
+        let image = directory::copy(&state.root, Arc::default());
+        directory::crash(&image, None, rng);
+        state.saved_image = Some(image);
+    }
+
+    /// Replaces the disk's contents with the saved image. Returns false if there is none.
+    pub fn restore_image(&self) -> bool {
+        let mut state = self.0.state.lock();
+        let Some(image) = state.saved_image.take() else { return false };
+        state.end_process();
+        state.damaged_in = Some(state.process);
+        state.root = directory::copy(&image, state.used.clone());
+        state.stalled_syncs.clear();
+        true
+    }
+
+    fn mark_damaged(&self) {
+        let mut state = self.0.state.lock();
+        state.damaged_in = Some(state.process);
+    }
+
+    /// The paths of all files.
+    pub fn files(&self) -> Vec<String> {
+        self.all_files().into_iter().map(|(path, _)| path).collect()
+    }
+
+    fn all_files(&self) -> Vec<(String, Arc<FileNode>)> {
+        let mut files = Vec::new();
+        collect("", &self.0.state.lock().root, &mut files);
+        files
+    }
+
+    fn choose_file(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<(String, Arc<FileNode>)> {
+        let mut files = self.all_files();
+        files.retain(|(path, file)| filter(path) && file.content.lock().len() > 0);
+        (!files.is_empty()).then(|| files.swap_remove(rng.random_range(0..files.len())))
+    }
+}
+
+fn collect(prefix: &str, directory: &DirectoryNode, files: &mut Vec<(String, Arc<FileNode>)>) {
+    let directory = directory.lock();
+    for name in directory.names() {
+        let path = if prefix.is_empty() { name.clone() } else { format!("{prefix}/{name}") };
+        match directory.get(&name) {
+            Some(Node::File(file)) => files.push((path, file)),
+            Some(Node::Directory(below)) => collect(&path, &below, files),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The simulated environment of a host: its runtime, clock, network and disk.
+
+pub(crate) mod context;
+pub mod disk;
+pub mod network;
+#[cfg(all(feature = "cluster", not(test)))]
+pub(crate) mod offline;
+pub mod runtime;

@@ -1,0 +1,282 @@
+//! Tests crash recovery on copies of the servers' disks, without affecting the run.
+//!
+//! Injected crashes cover only a few points in time. To cover more, the runner periodically copies a disk in the middle
+//! of an operation, simulates a kill or power cut on the copy, and runs the server's recovery code on it. Recovery must
+//! find everything that the server reported as durable, and no damage.
+//!
+//! Some recoveries are interrupted by further power cuts, at random points or just after a coverage probe. A last power
+//! cut follows a successful recovery, because recovered data must be durable too. In other checks one bit is flipped
+//! first; recovery must then detect it or produce the same state.
+//!
+//! A server that is still starting, bootstrapping or joining has reported nothing yet. Its copy only has to recover
+//! without finding damage.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::{Rng as _, RngExt};
+
+use super::{Runner, Verdict};
+use crate::checkers::raft::ExpectedDisk;
+use crate::env::disk::Drive;
+use crate::plan::Plan;
+use crate::rng::{SeededRng, seeded_rng};
+use crate::scenario::Recovery;
+use crate::trace::Event;
+
+/// The mean time between two copies.
+const MEAN_COPY_INTERVAL: Duration = Duration::from_millis(1500);
+/// Probability of a copy after a log open, a snapshot install or a checkpoint.
+const COPY_CHANCE_AFTER_RARE_EVENT: f64 = 0.1;
+/// Probability of a copy after a log purge, which deletes files one by one.
+const COPY_CHANCE_AFTER_PURGE: f64 = 0.3;
+/// Probability of a copy after a log truncation.
+const COPY_CHANCE_AFTER_TRUNCATION: f64 = 0.5;
+/// This many purges after a truncation always trigger a copy, since truncated entries may remain in old segments.
+const PURGES_COPIED_AFTER_TRUNCATION: u32 = 2;
+/// Probability of a copy while a server starts.
+const COPY_CHANCE_AT_STARTUP: f64 = 0.3;
+/// Maximum number of consecutive power cuts during recovery.
+const INTERRUPTIONS_MAX: u32 = 3;
+/// A probe-triggered power cut happens within this many mutating operations.
+const AMBUSH_OPERATIONS_MAX: u32 = 4;
+
+/// Schedules disk copies.
+#[derive(Debug)]
+pub(super) struct Restarts {
+    rng: SeededRng,
+    due: Duration,
+    requested: Option<CopyRequest>,
+    /// The server whose disk to copy next, because of a recent event.
+    triggered: Option<usize>,
+    /// For each server that truncated its log, the number of purges that still force a copy.
+    purges_to_copy: BTreeMap<usize, u32>,
+    /// The (host index, generation) of each process whose startup was already considered.
+    started: BTreeSet<(usize, u32)>,
+}
+
+/// A requested copy of a server's disk, valid for one process generation.
+#[derive(Debug, Clone, Copy)]
+struct CopyRequest {
+    at: usize,
+    generation: u32,
+    /// Whether the server was still starting.
+    at_startup: bool,
+}
+
+impl Restarts {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            rng: seeded_rng(plan.seed, "restarts"),
+            due: Duration::ZERO,
+            requested: None,
+            triggered: None,
+            purges_to_copy: BTreeMap::new(),
+            started: BTreeSet::new(),
+        }
+    }
+
+    /// Possibly triggers a copy in response to a server event.
+    pub(super) fn on_event(&mut self, at: usize, kind: &str, detail: &str) {
+        let chance = match kind {
+            "log.truncating" => {
+                self.purges_to_copy.insert(at, PURGES_COPIED_AFTER_TRUNCATION);
+                COPY_CHANCE_AFTER_TRUNCATION
+            }
+            "log.purged" => match self.purges_to_copy.get_mut(&at).filter(|left| **left > 0) {
+                Some(left) => {
+                    *left -= 1;
+                    1.0
+                }
+                None => COPY_CHANCE_AFTER_PURGE,
+            },
+            "log.opened" | "install" => COPY_CHANCE_AFTER_RARE_EVENT,
+            "place" if detail == "a checkpoint taken" => COPY_CHANCE_AFTER_RARE_EVENT,
+            _ => return,
+        };
+        if self.rng.random_bool(chance) {
+            self.triggered = Some(at);
+        }
+    }
+}
+
+/// A copied disk and what its server had reported as durable.
+pub(super) struct DiskCopy {
+    name: String,
+    drive: Drive,
+    /// `None` if the server was still starting.
+    known: Option<ExpectedDisk>,
+}
+
+impl Runner<'_> {
+    /// Requests a disk copy if one is due.
+    pub(super) fn request_copy(&mut self) {
+        if self.restarts.requested.is_none() && self.request_startup_copy() {
+            return;
+        }
+        let now = self.sim.elapsed();
+        if self.restarts.requested.is_some() || (self.restarts.triggered.is_none() && now < self.restarts.due) {
+            return;
+        }
+        let servers = self.hosts.servers();
+        let rng = &mut self.restarts.rng;
+        let (at, changes) = match self.restarts.triggered.take() {
+            Some(at) => (at, rng.random_range(0..8)),
+            None => (servers[rng.random_range(0..servers.len())], rng.random_range(0..40)),
+        };
+        let seed = rng.next_u64();
+        self.restarts.due = now + MEAN_COPY_INTERVAL.mul_f64(rng.random_range(0.0..2.0));
+        if !self.is_operational(at) {
+            return;
+        }
+        let host = self.hosts.at(at);
+        if let Some(drive) = &host.drive {
+            drive.copy_before(changes, seed);
+            self.restarts.requested = Some(CopyRequest { at, generation: host.generation(), at_startup: false });
+        }
+    }
+
+    /// Possibly requests a copy from a server that has just started. Returns whether it did.
+    fn request_startup_copy(&mut self) -> bool {
+        for at in self.hosts.servers() {
+            let generation = (at, self.hosts.at(at).generation());
+            if !self.is_up(at)
+                || !self.restarts.started.insert(generation)
+                || !self.restarts.rng.random_bool(COPY_CHANCE_AT_STARTUP)
+            {
+                continue;
+            }
+            let (changes, seed) = (self.restarts.rng.random_range(0..40), self.restarts.rng.next_u64());
+            // Skip disks with earlier damage, which startup would quarantine.
+            if let Some(drive) = self.hosts.at(at).drive.as_ref().filter(|drive| drive.is_undamaged()) {
+                drive.copy_before(changes, seed);
+                self.restarts.requested = Some(CopyRequest { at, generation: generation.1, at_startup: true });
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether a server has finished starting on an intact disk, and has neither quarantined its data nor exited.
+    fn is_operational(&mut self, at: usize) -> bool {
+        let status = self.context.last_observed(self.hosts.at(at).index, "standing");
+        self.is_up(at) && status.is_some_and(|detail| !detail.starts_with("incarnation=none"))
+    }
+
+    /// Whether a server is running on an intact disk.
+    fn is_up(&mut self, at: usize) -> bool {
+        let host = self.hosts.at(at);
+        let is_intact = host.drive.as_ref().is_some_and(Drive::is_intact);
+        host.down == 0 && host.ended.borrow().is_none() && !host.has_retired() && is_intact
+    }
+
+    /// Takes the copy made in the last step. Must run before that step's server events are read, since some may be
+    /// later than the copy.
+    pub(super) fn take_copy(&mut self) -> Option<DiskCopy> {
+        let CopyRequest { at, generation, at_startup } = self.restarts.requested?;
+        let is_intact = if at_startup { self.is_up(at) } else { self.is_operational(at) };
+        let host = self.hosts.at(at);
+        let copied = host.drive.as_ref().and_then(Drive::take_copy);
+        if host.generation() != generation || !is_intact {
+            self.restarts.requested = None;
+            return None;
+        }
+        let drive = copied?;
+        self.restarts.requested = None;
+        let known = if at_startup { None } else { Some(self.raft.known(&host.name)?) };
+        Some(DiskCopy { name: host.name.clone(), drive, known })
+    }
+
+    /// Runs the recovery checks on `copy` and traces the result.
+    pub(super) fn check_restart(&mut self, copy: DiskCopy) -> Result<(), Verdict> {
+        let name = copy.name.clone();
+        let mut rng = seeded_rng(self.restarts.rng.next_u64(), "a restart");
+        let result = self.restart(copy, &mut rng);
+        let text = result.as_ref().map_or_else(String::as_str, |detail| *detail);
+        self.context.trace_as(&name, &Event { kind: "restart", subject: "", fields: &[], text });
+        result.map(drop).map_err(Verdict::Disagreement)
+    }
+
+    /// Recovers from the copy several times. Returns a short result for the trace, or a description of the violation.
+    fn restart(&self, copy: DiskCopy, rng: &mut SeededRng) -> Result<&'static str, String> {
+        let DiskCopy { name, drive, mut known } = copy;
+        let mut steps = format!("if {name} had ");
+        if rng.random_bool(0.5) {
+            lose_power(&drive, rng);
+            steps.push_str("lost power");
+        } else {
+            steps.push_str("been killed");
+        }
+        let start = || {
+            let is_committed = |index, term| self.raft.is_committed(index, term);
+            let disk = Arc::new(drive.attach());
+            catch_unwind(AssertUnwindSafe(|| self.scenario.restart(disk, &name, &self.plan, &is_committed)))
+                .unwrap_or_else(|_| Some(Err("recovery panicked".to_owned())))
+                .transpose()
+        };
+        let check = |known: &mut Option<ExpectedDisk>, recovered: &Recovery| {
+            match (known, recovered) {
+                (Some(known), recovered) => known.check_restart(&self.raft, recovered)?,
+                (None, Recovery::Quarantined(reason)) => {
+                    return Err(format!("{name} quarantines undamaged data: {reason}"));
+                }
+                (None, _) => {}
+            }
+            match recovered {
+                Recovery::Member { contents, .. } => self.model.check_contents(contents),
+                Recovery::Unjoined | Recovery::Quarantined(_) => Ok(()),
+            }
+        };
+        // Pick the directory first, or the single checkpoint file would rarely be hit among the many WAL segments.
+        let prefix = ["log/", "checkpoint/", ""][rng.random_range(0..3)];
+        if known.is_some()
+            && rng.random_bool(0.5)
+            && let Some(bit) = drive.flip(|path| path.starts_with(prefix) && !path.starts_with("quarantine/"), rng)
+        {
+            let describe = |reason: String| format!("{steps}, and {bit} had flipped: {reason}");
+            return match start().map_err(describe)? {
+                None => Ok("the scenario has no recovery check"),
+                Some(Recovery::Quarantined(_)) => Ok("a flipped bit noticed"),
+                Some(recovered) => {
+                    check(&mut known, &recovered).map_err(describe).map(|()| "a flipped bit had no effect")
+                }
+            };
+        }
+        let mut interruptions = 0;
+        while interruptions < INTERRUPTIONS_MAX {
+            if rng.random_bool(0.3) {
+                drive.schedule_power_cut(rng.random_range(0..30));
+            }
+            let recovered = drive.with_power_cut_at_probe(rng.random_range(0..AMBUSH_OPERATIONS_MAX), start);
+            // Recovery may have finished before the power cut fired.
+            if !drive.is_powered_off() {
+                let describe = |reason: String| format!("{steps}: {reason}");
+                match recovered.map_err(describe)? {
+                    None => return Ok("the scenario has no recovery check"),
+                    Some(recovered) => check(&mut known, &recovered).map_err(describe)?,
+                }
+                steps.push_str(", recovered and lost power");
+                break;
+            }
+            interruptions += 1;
+            steps.push_str(", and lost power during recovery");
+            lose_power(&drive, rng);
+        }
+        drive.power_cut();
+        let describe = |reason: String| format!("{steps}: {reason}");
+        if let Some(recovered) = start().map_err(describe)? {
+            check(&mut known, &recovered).map_err(describe)?;
+        }
+        Ok(if interruptions > 0 { "all there after an interrupted start" } else { "all there after two ends" })
+    }
+}
+
+/// Cuts the power. Half of the time only the first few unsynced sectors survive, in order.
+fn lose_power(drive: &Drive, rng: &mut SeededRng) {
+    match rng.random_bool(0.5) {
+        true => drive.power_cut(),
+        false => drive.power_cut_after(1 << rng.random_range(0..5)),
+    }
+}

@@ -1,0 +1,307 @@
+//! Protocol fuzzer: sends well-formed client commands in random order, about half of them invalid for the current
+//! state.
+//!
+//! It uses its own names and keeps no journal. Servers are checked against each other, against their state after a
+//! restart, and against the reference model (see [`crate::checkers`]). This covers cases that a well-behaved client
+//! reaches in one run out of a thousand.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use rand::seq::IndexedRandom;
+use rand::{Rng, RngExt};
+use restante_proto::client::Reply;
+use restante_proto::command::{Command, encode_content};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::{Epoch, ErrorCode, Id, Offset, Sequence};
+use restante_runtime as runtime;
+use serde_json::{Value, json};
+
+use super::client::{IdleTracker, SERVICE_STAGES, fork_context, sleep_in_faults};
+use super::http::HttpClient;
+use super::raw_connection::RawConnection;
+use crate::rng::SeededRng;
+use crate::scenario::{ClientContext, Stage};
+
+/// Only a few names, so that commands interact.
+pub(super) const NAMES: [&str; 4] = ["wild1", "wild2", "wild3", "wild4"];
+const TOPICS: [&str; 3] = ["wild", "wild.a", "wild.b.c"];
+const FILTERS: [&str; 4] = ["wild.*", "wild.>", "*.a", "wild"];
+/// Number of actions during the fault stage.
+const STEP_COUNT: u32 = 120;
+/// How long to read replies after each action.
+const LISTEN_DURATION: Duration = Duration::from_millis(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+
+pub(super) async fn run(mut ctx: ClientContext, idle: Arc<IdleTracker>) -> Result<(), String> {
+    let stages = ctx.stages.clone();
+    let http = HttpClient::new(fork_context(&mut ctx));
+    let mut fuzzer = Fuzzer { ctx, http, connection: None, observed: Observed::default() };
+    for _ in 0..STEP_COUNT {
+        let pause = Duration::from_millis(fuzzer.ctx.rng.random_range(0..100));
+        sleep_in_faults(&stages, pause).await;
+        if stages.have_reached(Stage::Core) {
+            break;
+        }
+        match fuzzer.ctx.rng.random_range(0..5) {
+            0 => fuzzer.send_http_request().await?,
+            _ => fuzzer.send_commands().await,
+        }
+    }
+    // Close the connection so that it causes no further log entries.
+    fuzzer.connection = None;
+    for (healing, service) in SERVICE_STAGES {
+        idle.wait_for_service(&stages, healing, service).await;
+        idle.mark_idle(service);
+    }
+    Ok(())
+}
+
+struct Fuzzer {
+    ctx: ClientContext,
+    http: HttpClient,
+    connection: Option<(String, RawConnection)>,
+    observed: Observed,
+}
+
+/// Recently seen ids that later commands can refer to, newest last.
+#[derive(Debug, Default)]
+struct Observed {
+    clients: Vec<KnownClient>,
+    /// Producer ids, each with the last sequence that was sent or reported.
+    producers: Vec<(Id, u64)>,
+    /// Frames already sent. They are sometimes resent unchanged, like a retry after a lost response.
+    sent_frames: Vec<Bytes>,
+    /// Request ids, each with the client name it was used for.
+    requests: Vec<(u128, &'static str)>,
+    /// The client update counter that the cluster reported last.
+    changes: u64,
+}
+
+/// A registration with its consumer epoch and the highest offset seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct KnownClient {
+    name: &'static str,
+    registration: Id,
+    epoch: u64,
+    offset: u64,
+}
+
+impl Fuzzer {
+    /// Sends up to four commands to a server and briefly reads the replies.
+    async fn send_commands(&mut self) {
+        let (server, mut connection) = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let Some(server) = self.ctx.plan.servers.choose(&mut self.ctx.rng).cloned() else { return };
+                match runtime::timeout(REQUEST_TIMEOUT, RawConnection::connect(&self.ctx, &server)).await {
+                    Ok(Ok(connection)) => (server, connection),
+                    Ok(Err(_)) | Err(_) => return,
+                }
+            }
+        };
+        let mut frames = BytesMut::new();
+        for _ in 0..self.ctx.rng.random_range(1..=4) {
+            let random = &mut self.ctx.rng;
+            if let Some(again) = self.observed.sent_frames.choose(random).filter(|_| random.random_bool(0.15)) {
+                frames.extend_from_slice(again);
+                continue;
+            }
+            let before = frames.len();
+            put_random_command(random, &mut self.observed, &server, &mut frames);
+            push_recent(&mut self.observed.sent_frames, Bytes::copy_from_slice(&frames[before..]));
+        }
+        if !matches!(runtime::timeout(REQUEST_TIMEOUT, connection.writer.send(&mut frames)).await, Ok(Ok(()))) {
+            return;
+        }
+        let until = runtime::now() + LISTEN_DURATION;
+        while let Ok(reply) = runtime::timeout(until.saturating_duration_since(runtime::now()), connection.next()).await
+        {
+            match reply {
+                Ok(Reply::Redirect { .. } | Reply::Rejected { request_id: None, .. }) | Err(_) => return,
+                Ok(reply) => self.observed.take(&reply),
+            }
+        }
+        if self.ctx.rng.random_bool(0.9) {
+            self.connection = Some((server, connection));
+        }
+    }
+
+    /// Sends a random sessionless consumer request over HTTP.
+    ///
+    /// # Errors
+    /// Fails if an attach returns the wrong epoch.
+    async fn send_http_request(&mut self) -> Result<(), String> {
+        let random = &mut self.ctx.rng;
+        let KnownClient { name, registration, epoch, offset } = self.observed.pick_client(random);
+        let epoch = if random.random_bool(0.8) { epoch } else { random.random_range(0..=epoch + 1) };
+        let mut up_to = || random.random_range(0..=offset + 1);
+        let (inbox, consumer) = (format!("/v1/clients/{name}/inbox"), format!("{}:{epoch}", registration.0));
+        let (method, target, body) = match up_to() % 5 {
+            0 => ("POST", format!("{inbox}/consumer"), json!({ "epoch": epoch, "prefetch": 1 + up_to() })),
+            1 => ("DELETE", format!("{inbox}/consumer?consumer={consumer}&delivered={}", up_to()), Value::Null),
+            2 => ("GET", inbox, Value::Null),
+            _ => {
+                let from = up_to();
+                let body = json!({ "registration": registration.0, "epoch": epoch, "up_to": up_to(),
+                    "ranges": [{ "from": from, "to": from + up_to() }] });
+                ("POST", format!("{inbox}/acks"), body)
+            }
+        };
+        let asked = Some(&body).filter(|body| !body.is_null());
+        let Some((200, answer)) = self.http.request(method, &target, asked, REQUEST_TIMEOUT).await else {
+            return Ok(());
+        };
+        let sequence = |field: &str| answer[field].as_u64();
+        if let (Some(registration), Some(reported)) = (sequence("registration"), sequence("epoch")) {
+            if !body.is_null() && reported != epoch + 1 {
+                return Err(format!("{target} attached at epoch {reported}, expected the epoch after {epoch}"));
+            }
+            let offset = sequence("acked").unwrap_or(0);
+            self.observed.client(KnownClient { name, registration: Id(registration), epoch: reported, offset });
+        }
+        Ok(())
+    }
+}
+
+impl Observed {
+    fn take(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Registered { request_id, registration } => {
+                if let Some((_, name)) = self.requests.iter().find(|(asked, _)| asked == request_id) {
+                    self.client(KnownClient { name, registration: *registration, epoch: 0, offset: 0 });
+                }
+            }
+            Reply::ProducerOpened { producer, .. } => {
+                self.producers.retain(|(id, _)| id != producer);
+                push_recent(&mut self.producers, (*producer, 0));
+            }
+            Reply::PublishAcks { producer, first, outcomes } => {
+                if let Some((_, last)) = self.producers.iter_mut().find(|(id, _)| id == producer) {
+                    *last = first.0 + outcomes.len() as u64 - 1;
+                }
+            }
+            Reply::Attached { registration, epoch, acked, .. } => self.advance(*registration, epoch.0, acked.0),
+            Reply::Deliver { registration, epoch, deliveries } => {
+                let last = deliveries.last().map_or(0, |delivery| delivery.offset.0);
+                self.advance(*registration, epoch.0, last);
+            }
+            Reply::Rejected { error_code: ErrorCode::RevisionMismatch { current }, .. } => self.changes = *current,
+            _ => {}
+        }
+    }
+
+    fn client(&mut self, known: KnownClient) {
+        self.clients.retain(|other| other.name != known.name || other.registration != known.registration);
+        push_recent(&mut self.clients, known);
+    }
+
+    fn advance(&mut self, registration: Id, epoch: u64, offset: u64) {
+        if let Some(known) = self.clients.iter().find(|known| known.registration == registration) {
+            self.client(KnownClient { epoch, offset: known.offset.max(offset), ..*known });
+        }
+    }
+
+    fn sent(&mut self, producer: Id, sequence: u64) {
+        self.producers.iter_mut().filter(|(id, _)| *id == producer).for_each(|(_, last)| *last = sequence);
+    }
+
+    /// Picks a known client, usually the latest, or sometimes one that may not exist.
+    fn pick_client(&self, random: &mut SeededRng) -> KnownClient {
+        let known = self.clients.last().filter(|_| random.random_bool(0.5)).or_else(|| self.clients.choose(random));
+        let unknown = KnownClient { name: pick(random, &NAMES), registration: Id(7), epoch: 0, offset: 0 };
+        known.copied().filter(|_| random.random_bool(0.85)).unwrap_or(unknown)
+    }
+}
+
+/// Appends an item and keeps only the last eight.
+fn push_recent<T>(all: &mut Vec<T>, one: T) {
+    all.push(one);
+    if all.len() > 8 {
+        all.remove(0);
+    }
+}
+
+fn pick(random: &mut SeededRng, of: &[&'static str]) -> &'static str {
+    of.choose(random).copied().unwrap_or_default()
+}
+
+/// Appends one random command to `frames`.
+fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &str, frames: &mut BytesMut) {
+    let KnownClient { name, registration, epoch, offset: reported } = observed.pick_client(random);
+    // Sometimes reuse an earlier request id.
+    let again = observed.requests.choose(random).copied().filter(|_| random.random_bool(0.15));
+    let (request_id, name) =
+        again.unwrap_or_else(|| (u128::from(random.next_u64()) << 64 | u128::from(random.next_u64()), name));
+    push_recent(&mut observed.requests, (request_id, name));
+    let epoch = Epoch(epoch.saturating_sub(u64::from(random.random_bool(0.15))));
+    let offset = |random: &mut SeededRng| Offset(random.random_range(0..=reported + 1));
+    let at =
+        observed.producers.len().saturating_sub(if random.random_bool(0.7) { 1 } else { random.random_range(1..=8) });
+    let (producer, last) = observed.producers.get(at).copied().unwrap_or((Id(7), 0));
+    let sequence = if random.random_bool(0.9) { last + 1 } else { random.random_range(0..=last + 3) };
+    let confirmed = Sequence(random.random_range(0..=last));
+    let content = encode_content(&Vec::new(), &vec![b'w'; random.random_range(0..300)]);
+    let mut sent = &[][..];
+    let command = match random.random_range(0..20) {
+        0 | 1 => Command::Register { request_id, name, server: server },
+        2 if random.random_bool(0.4) => Command::Deregister {
+            request_id,
+            name,
+            registration: Some(registration).filter(|_| random.random_bool(0.5)),
+        },
+        2 | 3 => Command::OpenProducer { request_id, name },
+        4 if random.random_bool(0.3) => Command::CloseProducer { request_id, producer },
+        4..=6 => {
+            sent = &content;
+            observed.sent(producer, sequence);
+            Command::Send { producer, sequence: Sequence(sequence), confirmed, to: pick(random, &NAMES) }
+        }
+        7..=10 => {
+            sent = &content;
+            observed.sent(producer, sequence);
+            let to = match random.random_range(0..3) {
+                0 => Target::Client(pick(random, &NAMES)),
+                1 => Target::Clients((0..random.random_range(1..4)).map(|_| pick(random, &NAMES)).collect()),
+                _ => Target::Topic(pick(random, &TOPICS)),
+            };
+            let mut some = |chance: f64| if random.random_bool(chance) { random.random_range(1..3000) } else { 0 };
+            let options = SendOptions { ttl_ms: some(0.3), delay_ms: some(0.3), receipt: some(0.5) > 0 };
+            Command::SendWithOptions { producer, sequence: Sequence(sequence), confirmed, to, options }
+        }
+        11 | 12 => {
+            let resumes = Some(registration).filter(|_| random.random_bool(0.4));
+            let prefetch = random.random_range(1..20);
+            Command::Attach { request_id, name, server: server, expected: epoch, resumes, prefetch }
+        }
+        13 => {
+            let delivered = Some(offset(random)).filter(|_| random.random_bool(0.5));
+            Command::Detach { request_id, registration, epoch, delivered }
+        }
+        14 | 15 => {
+            let (up_to, from) = (offset(random), offset(random));
+            let from = Offset(from.0.max(up_to.0) + 2);
+            let ranges = if random.random_bool(0.5) { vec![(from, Offset(from.0 + 1))] } else { Vec::new() };
+            Command::Ack { registration, epoch, up_to, ranges }
+        }
+        16 => Command::CollectReceipts { producer, up_to: random.random_range(0..4) },
+        17 if random.random_bool(0.3) => Command::DeleteTopic { request_id, topic: pick(random, &TOPICS) },
+        17 => Command::CreateTopic { request_id, topic: pick(random, &TOPICS) },
+        _ => {
+            let change = match random.random_range(0..6) {
+                0 | 1 => ClientUpdate::Subscribe(pick(random, &TOPICS)),
+                2 => ClientUpdate::Unsubscribe(pick(random, &TOPICS)),
+                3 => ClientUpdate::SubscribeFilter(pick(random, &FILTERS)),
+                4 => ClientUpdate::UnsubscribeFilter(pick(random, &FILTERS)),
+                _ => ClientUpdate::SetInbox(InboxSettings {
+                    overflow: if random.random_bool(0.5) { Overflow::Reject } else { Overflow::DropOldest },
+                    retain_messages: random.random_range(0..5),
+                    retain_ms: random.random_range(0..3) * 700,
+                }),
+            };
+            Command::UpdateClient { request_id, name, expected: observed.changes, change }
+        }
+    };
+    command.put(frames, sent);
+}

@@ -1,0 +1,273 @@
+//! Operations of the HTTP workloads that exist only under `/v1`: idempotency keys, batches, request/reply and range
+//! acks.
+
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use rand::RngExt;
+use serde_json::{Value, json};
+
+use super::address;
+use super::http::{HttpSender, REQUEST_TIMEOUT, RETRY_INTERVAL, SINGLE_ATTEMPT_TIMEOUT, next_request_id};
+use super::http_consumer::{HttpConsumer, payload_of};
+use super::sse::EventSource;
+use crate::history::{Exchange, Observation, RejectReason, SendKey};
+use crate::scenario::Stage;
+use restante_runtime as runtime;
+
+impl HttpSender {
+    /// Sends under an idempotency key, retrying until there is a response, then repeats the request up to twice. Every
+    /// response must equal the first.
+    pub(super) async fn send_with_key(&mut self) -> Result<(), String> {
+        let (sender, key) = (self.profile.name.to_string(), next_request_id(&self.http.ctx));
+        let send = self.next_unsequenced();
+        let (to, text, digest) = self.message(&send);
+        self.http.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
+        let body = json!({ "from": sender, "to": to, "payload": text });
+        let (mut answers, wanted) = (0, 1 + self.http.ctx.rng.random_range(0..=2));
+        while answers < wanted {
+            if answers > 0 {
+                self.http.write(Observation::Resent { send: send.clone() });
+            }
+            self.http.idempotency_key = Some(key.clone());
+            let (status, answer) = self.http.request_with_retry("POST", "/v1/messages", &body).await;
+            self.http.idempotency_key = None;
+            let rejected = |why| Observation::Rejected { send: send.clone(), reason: why };
+            let what = match (status, answer["code"].as_str()) {
+                (201, _) => {
+                    Observation::Accepted { send: send.clone(), offset: answer["offset"].as_u64().unwrap_or(0) }
+                }
+                (_, Some("no_such_client")) => rejected(RejectReason::NoSuchClient),
+                (_, Some("inbox_full")) => rejected(RejectReason::InboxFull),
+                // The server did nothing, so retry with the same key.
+                (429, _) => {
+                    runtime::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                _ => rejected(RejectReason::Other(format!("{status} {answer}"))),
+            };
+            self.http.write(what);
+            answers += 1;
+        }
+        Ok(())
+    }
+
+    /// Sends once, without a key or sequence. The client cannot retry, so the outcome that the server reports must be
+    /// accurate.
+    pub(super) async fn send_once(&mut self) -> Result<(), String> {
+        if !self.http.ensure_connected().await {
+            return Ok(());
+        }
+        let send = self.next_unsequenced();
+        let (to, text, digest) = self.message(&send);
+        self.http.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
+        let body = json!({ "from": self.profile.name.as_str(), "to": to, "payload": text });
+        let part = match self.http.request("POST", "/v1/messages", Some(&body), SINGLE_ATTEMPT_TIMEOUT).await {
+            Some((201, receipt)) => receipt,
+            Some((_, problem)) => json!({ "problem": problem }),
+            None => json!({ "problem": { "outcome": "unknown" } }),
+        };
+        let what = self.batch_item_outcome(&send, &part);
+        self.http.write(what);
+        Ok(())
+    }
+
+    /// Sends a batch. With an idempotency key it is retried until every message has an outcome, and may then be
+    /// repeated. Without a key it is sent once.
+    pub(super) async fn send_batch(&mut self) -> Result<(), String> {
+        if !self.http.ensure_connected().await {
+            return Ok(());
+        }
+        let (sender, producer) = (self.profile.name.to_string(), self.http.ctx.journal.next_producer());
+        let mut sends = Vec::new();
+        let mut messages = Vec::new();
+        let max_batch_size = self.http.ctx.plan.mix.max_in_flight.min(8);
+        for sequence in 1..=self.http.ctx.rng.random_range(1..=max_batch_size) {
+            let send = SendKey { sender: sender.clone(), producer, sequence };
+            let (to, text, digest) = self.message(&send);
+            self.http.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
+            messages.push(json!({ "to": to, "payload": text }));
+            sends.push(send);
+        }
+        let body = json!({ "from": sender, "messages": messages });
+        // An idempotency key is scoped to one registration, so clients that re-register use none.
+        let key =
+            (!self.profile.reregisters && self.http.ctx.rng.random_bool(0.6)).then(|| next_request_id(&self.http.ctx));
+        let (mut answers, wanted) = (0, 1 + self.http.ctx.rng.random_range(0..=1));
+        loop {
+            self.http.idempotency_key = key.clone();
+            let answer = self.http.request("POST", "/v1/messages/batch", Some(&body), SINGLE_ATTEMPT_TIMEOUT).await;
+            self.http.idempotency_key = None;
+            let parts: Vec<Value> = match &answer {
+                Some((200, answer)) => answer["outcomes"].as_array().cloned().unwrap_or_default(),
+                Some((_, problem)) => vec![json!({ "problem": problem }); sends.len()],
+                None => vec![json!({ "problem": { "outcome": "unknown" } }); sends.len()],
+            };
+            if parts.len() != sends.len() {
+                return Err(format!("a batch of {} messages returned {} outcomes", sends.len(), parts.len()));
+            }
+            let mut open = false;
+            for (send, part) in sends.iter().zip(&parts) {
+                let what = self.batch_item_outcome(send, part);
+                let is_open = matches!(
+                    what,
+                    Observation::Unknown { .. } | Observation::Rejected { reason: RejectReason::NotSent, .. }
+                );
+                open |= is_open;
+                if key.is_none() || !is_open {
+                    self.http.write(what);
+                }
+            }
+            answers += u32::from(!open);
+            if key.is_none() || answers >= wanted {
+                return Ok(());
+            }
+            if open {
+                runtime::sleep(RETRY_INTERVAL).await;
+            }
+            sends.iter().for_each(|send| self.http.write(Observation::Resent { send: send.clone() }));
+        }
+    }
+
+    /// Converts one item of a batch response into a journal record.
+    fn batch_item_outcome(&self, send: &SendKey, part: &Value) -> Observation {
+        let (send, problem) = (send.clone(), &part["problem"]);
+        let rejected = |why| Observation::Rejected { send: send.clone(), reason: why };
+        match (problem["code"].as_str(), problem["outcome"].as_str()) {
+            (None, None) => Observation::Accepted { offset: part["offset"].as_u64().unwrap_or(0), send },
+            (_, Some("unknown")) => Observation::Unknown { send },
+            (Some("no_such_client"), _) => rejected(RejectReason::NoSuchClient),
+            (Some("inbox_full"), _) => rejected(RejectReason::InboxFull),
+            // The server's pooled producer was closed when the registration ended.
+            (Some("not_registered" | "registration_ended" | "producer_closed"), _) if self.profile.reregisters => {
+                rejected(RejectReason::NotSent)
+            }
+            (_, Some("nothing_done")) if matches!(problem["status"].as_u64(), Some(429 | 503)) => {
+                rejected(RejectReason::NotSent)
+            }
+            _ => rejected(RejectReason::Other(part.to_string())),
+        }
+    }
+
+    /// Sends a request and waits for the reply. It is not retried, because a retry would be a second request. The wait
+    /// is cancelled when the faults end so that the cluster can become idle.
+    pub(super) async fn send_request(&mut self) -> Result<(), String> {
+        if !self.http.ensure_connected().await {
+            return Ok(());
+        }
+        let sender = self.profile.name.to_string();
+        let send = self.next_unsequenced();
+        let (to, text, digest) = self.message(&send);
+        let asked = Exchange::Requested { send: send.clone(), to: to.clone(), digest, http: true };
+        self.http.write(Observation::Exchange(asked));
+        let seconds = self.http.ctx.rng.random_range(0..=8);
+        let (target, body) =
+            (format!("/v1/requests?wait={seconds}"), json!({ "from": sender, "to": to, "payload": text }));
+        let stages = self.http.ctx.stages.clone();
+        let response =
+            self.http.request("POST", &target, Some(&body), SINGLE_ATTEMPT_TIMEOUT + Duration::from_secs(seconds));
+        let answer = match select(Box::pin(response), Box::pin(stages.reached(Stage::Core))).await {
+            Either::Left((answer, _)) => answer,
+            Either::Right(_) => None,
+        };
+        let rejected = |why| Observation::Rejected { send: send.clone(), reason: why };
+        let Some((status, answer)) = answer else {
+            self.http.write(Observation::Unknown { send });
+            return Ok(());
+        };
+        let seen = match (status, answer["code"].as_str()) {
+            (200, _) => {
+                let (reply, digest) = SendKey::from_payload(&payload_of(&answer)?);
+                let from = answer["from"].as_str().unwrap_or_default().to_owned();
+                Observation::Exchange(Exchange::Replied { send, from, reply, digest })
+            }
+            (504, Some("no_reply")) => Observation::Exchange(Exchange::TimedOut { send }),
+            (504, _) => Observation::Unknown { send },
+            (429 | 503, _) => rejected(RejectReason::NotSent),
+            (404, Some("no_such_client")) => rejected(RejectReason::NoSuchClient),
+            (404, Some("not_registered")) if self.profile.reregisters => rejected(RejectReason::NotSent),
+            (409, Some("inbox_full")) => rejected(RejectReason::InboxFull),
+            _ => rejected(RejectReason::Other(format!("{status} {answer}"))),
+        };
+        self.http.write(seen);
+        Ok(())
+    }
+}
+
+impl HttpConsumer {
+    /// Skips a few messages, reads the following ones and posts the ack that the response suggests. The skipped
+    /// messages must remain for the next consumer.
+    pub(super) async fn read_ahead(&mut self) -> Result<(), String> {
+        let after = self.last_offset + self.http.ctx.rng.random_range(1..=3);
+        let inbox = format!("/v1/clients/{}/inbox", self.name());
+        let target = format!("{inbox}?consumer={}:{}&after={after}", self.registration, self.epoch);
+        let Some((200, answer)) = self.http.request("GET", &target, None, REQUEST_TIMEOUT).await else { return Ok(()) };
+        self.http.write(Observation::Skipped { session: self.session, inbox: self.name(), to: after });
+        let shown = self.seen.len();
+        self.take(&answer)?;
+        let (Some(&from), false) = (self.seen.get(shown), answer["ack"].is_null()) else { return Ok(()) };
+        let to = self.last_offset;
+        self.http.write(Observation::Acked { session: self.session, inbox: self.name(), from, to });
+        // The response is ignored: the next consumer's deliveries show whether the ack was applied.
+        self.http.request("POST", &format!("{inbox}/acks"), Some(&answer["ack"]), REQUEST_TIMEOUT).await;
+        Ok(())
+    }
+
+    /// Waits for the next server-sent event and returns it in the shape of a poll response. Returns `None` if there was
+    /// none, in which case the caller falls back to polling.
+    pub(super) async fn next_event(&mut self, wait: Duration) -> Option<(u64, Value)> {
+        let mut feed = match self.events.take() {
+            Some(feed) => feed,
+            None => {
+                let (server, connection, _) = self.http.connect().await?;
+                let (inbox, registration, epoch, after) =
+                    (self.name(), self.registration, self.epoch, self.last_offset);
+                let target = format!("/v1/clients/{inbox}/inbox/events?consumer={registration}:{epoch}&after={after}");
+                let host = address(&server);
+                runtime::timeout(REQUEST_TIMEOUT, EventSource::open(connection, &host, &target, None))
+                    .await
+                    .ok()?
+                    .ok()?
+                    .ok()?
+            }
+        };
+        let (event, data) = runtime::timeout(wait, feed.next()).await.ok()?.ok()?;
+        if event == "end" {
+            return Some((data["status"].as_u64()?, data)).filter(|(status, _)| !matches!(status, 429 | 503 | 504));
+        }
+        self.events = Some(feed);
+        let messages = if event == "message" { vec![data] } else { Vec::new() };
+        Some((200, json!({ "messages": messages })))
+    }
+
+    /// Detaches cleanly. The result is ignored because it only affects the next consumer's redelivery flags.
+    pub(super) async fn detach(&mut self) {
+        let (inbox, registration, epoch, taken) = (self.name(), self.registration, self.epoch, self.last_offset);
+        let mut target = format!("/v1/clients/{inbox}/inbox/consumer?consumer={registration}:{epoch}");
+        if self.http.ctx.rng.random_bool(0.5) {
+            target += &format!("&delivered={taken}");
+        }
+        self.http.request("DELETE", &target, None, REQUEST_TIMEOUT).await;
+    }
+
+    /// Acks the messages seen since the last ack. Unless `all` is set, it sometimes leaves a gap of one message.
+    pub(super) async fn ack_ranges(&mut self, all: bool) -> (u64, Value) {
+        let seen = std::mem::take(&mut self.seen);
+        let random = &mut self.http.ctx.rng;
+        let skipped =
+            (!all && seen.len() > 2 && random.random_bool(0.4)).then(|| random.random_range(1..seen.len() - 1));
+        let (up_to, ranges) = match skipped {
+            None => (self.last_offset, Vec::new()),
+            Some(at) => (self.up_to, vec![(seen[0], seen[at - 1]), (seen[at + 1], self.last_offset)]),
+        };
+        self.up_to = up_to;
+        let whole = skipped.is_none().then_some((1, up_to));
+        for (from, to) in whole.iter().chain(&ranges).copied() {
+            self.http.write(Observation::Acked { session: self.session, inbox: self.name(), from, to });
+        }
+        let ranges: Vec<Value> = ranges.iter().map(|(from, to)| json!({ "from": from, "to": to })).collect();
+        let body = json!({ "registration": self.registration, "epoch": self.epoch, "up_to": up_to, "ranges": ranges });
+        let target = format!("/v1/clients/{}/inbox/acks", self.name());
+        self.http.request_with_retry("POST", &target, &body).await
+    }
+}

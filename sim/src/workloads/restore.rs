@@ -1,0 +1,174 @@
+//! Checks that a cluster restored from a backup has all of the old cluster's data and none of its servers or consumers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand::RngExt as _;
+use restante_broker::backup::{check, restore};
+use restante_broker::{self as broker, Settings};
+use restante_proto::backup::{Header, Parser, Part};
+use restante_proto::client::ClientInfo;
+use restante_proto::peer::{BootstrapMember, BootstrapRecord};
+use restante_proto::{ClusterId, Epoch, Offset, ServerAddress};
+use restante_runtime as runtime;
+use restante_runtime::{Disk as _, File, OpenMode};
+use restante_state::{ConsumerKind, PendingMessage, StateMachine};
+use restante_storage::{DataDirectory, Wal, WalSettings};
+
+use super::recovery::{contents, quarantine};
+use crate::env::disk::Drive;
+use crate::scenario::Restored;
+
+/// Restore must advance epochs and log indexes by at least this much, more than the old cluster can have used after the
+/// backup.
+const ID_GAP: u64 = 1 << 30;
+
+/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with the backup. Also
+/// checks that a corrupted copy of the backup is rejected.
+///
+/// # Errors
+/// Returns a description of the first failed check.
+pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
+    let (header, before) = read(backup)?;
+    check_corruption_is_detected(backup)?;
+    let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
+    restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
+    drive.power_cut();
+    let disk = Arc::new(drive.attach());
+    let mut directory = DataDirectory::open(disk.clone()).map_err(to_message)?;
+    // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
+    let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
+    Wal::open(disk.clone(), log).await.map_err(to_message)?;
+    let bootstrap = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
+    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), Some(bootstrap)).await;
+    let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
+    compare(&before, &stored.state_machine)?;
+    let contents = contents(&stored.state_machine, &stored.checkpoint).map_err(to_message)?;
+    // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
+    drop(stored);
+    quarantine(directory, disk, "simulated corruption")?;
+    Ok(Restored { cluster: header.cluster.to_string(), applied: header.applied, digest: before.digest(), contents })
+}
+
+fn to_message(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
+    let disk = Drive::new("backup storage", 0, 0..=0).attach();
+    let file = disk.open("backup", OpenMode::CreateNew).map_err(to_message)?;
+    file.write_at(0, bytes).map_err(to_message)?;
+    Ok(file)
+}
+
+/// Loads the old cluster's state directly from the backup.
+fn read(backup: &[u8]) -> Result<(Header, StateMachine), String> {
+    let (mut parser, mut header, mut records) = (Parser::default(), None, Vec::<(Bytes, Bytes)>::new());
+    parser.feed(backup);
+    while let Some(part) = parser.next_part().map_err(to_message)? {
+        match part {
+            Part::Header(found) => header = Some(found),
+            Part::Records(more) => records.extend(more),
+            Part::End(_) => {}
+        }
+    }
+    parser.finish().map_err(to_message)?;
+    let records = records.into_iter().map(|(key, value)| (key.to_vec(), value));
+    Ok((header.ok_or("the backup has no header")?, StateMachine::load(records).map_err(to_message)?))
+}
+
+/// Flips a bit in the backup or truncates it, and expects verification to fail.
+fn check_corruption_is_detected(backup: &[u8]) -> Result<(), String> {
+    let (mut random, mut corrupted) = (runtime::rng(), backup.to_vec());
+    let at = random.random_range(0..backup.len());
+    let how = if random.random_bool(0.8) {
+        corrupted[at] ^= 1 << random.random_range(0..8);
+        "with a bit flipped in"
+    } else {
+        corrupted.truncate(at);
+        "truncated at"
+    };
+    match check(&*file(&corrupted)?) {
+        Ok(_) => Err(format!("a backup {how} byte {at} of {} passed verification", backup.len())),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Writes the identity of a new single-server cluster.
+fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<BootstrapRecord> {
+    let name = settings.name.clone();
+    let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
+    let members = vec![BootstrapMember { server, replica_id: 1, disk: directory.disk_id() }];
+    let bootstrap = BootstrapRecord { members, quotas: settings.quotas };
+    let (cluster, bootstrap) = (ClusterId(runtime::rng().random()), Some(bootstrap));
+    let identity = restante_storage::Identity { cluster, name, replica_id: 1, bootstrap };
+    directory.set_identity(identity.clone())?;
+    Ok(identity.bootstrap.unwrap_or_else(|| unreachable!("the bootstrap record was set above")))
+}
+
+/// Checks that all clients and pending messages survived, that no consumer is attached, and that pending messages are
+/// flagged as redelivered.
+fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    expect_equal("cluster time", &before.time(), &after.time())?;
+    expect_equal("next timer", &before.next_due(), &after.next_due())?;
+    expect_equal("quotas", before.quotas(), after.quotas())?;
+    let totals = |state: &StateMachine| restante_state::Totals { content_bytes_in_memory: 0, ..state.totals() };
+    expect_equal("state totals", &totals(before), &totals(after))?;
+    expect_equal("topics", &before.list_topics(None, usize::MAX), &after.list_topics(None, usize::MAX))?;
+    if after.applied() < before.applied() + ID_GAP {
+        return Err(format!(
+            "ids may be reused: the restored cluster continues at entry {}, too close to {}",
+            after.applied(),
+            before.applied()
+        ));
+    }
+    let listed = after.servers().count();
+    if listed != 1 {
+        return Err(format!("a restored single-server cluster lists {listed} servers"));
+    }
+    let rows = |state: &StateMachine| -> Vec<ClientInfo> {
+        state.list_clients(None, usize::MAX).0.into_iter().map(|row| ClientInfo { online: false, ..row }).collect()
+    };
+    expect_equal("clients", &rows(before), &rows(after))?;
+    rows(before).iter().try_for_each(|client| compare_inboxes(client, before, after))
+}
+
+fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    let (name, id) = (&client.name, client.registration);
+    let (Some(old), Some(new)) = (before.consumer(id), after.consumer(id)) else {
+        return Err(format!("{name} has no inbox"));
+    };
+    if new.attached || new.kind != ConsumerKind::None || new.epoch < Epoch(old.epoch.0 + ID_GAP) {
+        return Err(format!("an old consumer of {name} may not be fenced: {old:?} before the restore, {new:?} after"));
+    }
+    expect_equal(&format!("ack floor and end offset of {name}"), &(old.acked, old.end), &(new.acked, new.end))?;
+    if new.redelivered_below <= new.end {
+        return Err(format!(
+            "pending messages of {name} may have been delivered, but are not flagged as redelivered \
+                 from offset {}",
+            new.redelivered_below
+        ));
+    }
+    expect_equal(&format!("subscriptions of {name}"), &before.subscriptions(name), &after.subscriptions(name))?;
+    expect_equal(
+        &format!("inbox settings of {name}"),
+        &before.inbox_settings_of(name),
+        &after.inbox_settings_of(name),
+    )?;
+    let waiting = |state: &StateMachine| -> Vec<PendingMessage> {
+        let mut all = state.backlog(id, Offset(1), usize::MAX, usize::MAX);
+        all.iter_mut().for_each(|waiting| waiting.delivery.redelivered = false);
+        all
+    };
+    expect_equal(&format!("backlog of {name}"), &waiting(before), &waiting(after))?;
+    let retained = |state: &StateMachine| state.retained(name, Offset(1), usize::MAX, usize::MAX);
+    expect_equal(&format!("retained messages of {name}"), &retained(before), &retained(after))
+}
+
+fn expect_equal<T: PartialEq + std::fmt::Debug>(what: &str, before: &T, after: &T) -> Result<(), String> {
+    if before == after {
+        Ok(())
+    } else {
+        Err(format!("{what}: {before:?} in the old cluster, {after:?} in the new one"))
+    }
+}

@@ -1,0 +1,110 @@
+//! Tests the recording and text explanation of runs of the real cluster.
+
+use std::time::Duration;
+
+use restante_sim::plan::Plan;
+use restante_sim::recording::{Recording, record};
+use restante_sim::report::text::{self, Options};
+use restante_sim::run::{Outcome, Verdict, run};
+use restante_sim::timeline::{Kind, SpanKind, Timeline};
+use restante_sim::trace::TraceOutput;
+use restante_sim::workloads::Cluster;
+
+const PLAN: &str = "seed 7\nclients 3\nmessages 15\nduration 5s\nat 1.5s for 1s crash a\nat 3s for 500ms pause b\n\
+                    at 4s for 300ms partition c | a b";
+
+#[test]
+fn recording_preserves_the_run_and_shows_leaders() {
+    let plan: Plan = PLAN.parse().unwrap();
+    let (outcome, record) = record(&plan, &Cluster);
+    let plain = run(&plan, &Cluster, TraceOutput::Discard);
+    assert_eq!((outcome.hash, outcome.events, &outcome.verdict), (plain.hash, plain.events, &Verdict::Passed));
+    assert_eq!(record.events.len() as u64, outcome.events);
+    let story = Timeline::new(&plan, &outcome, &record);
+    assert_eq!(story.lanes.iter().filter(|lane| lane.is_server).count(), 3);
+    assert_eq!(story.faults.len(), 3);
+    assert!(story.faults.iter().any(|fault| fault.is_link && fault.lanes.len() == 3));
+    assert!(story.focuses.is_empty());
+    // Each term has one leader, and all followers agree on it.
+    let leaders: Vec<_> = story.leadership.iter().filter(|rule| rule.leader == Some(rule.lane)).collect();
+    assert!(!leaders.is_empty());
+    for rule in story.leadership.iter().filter(|rule| rule.leader.is_some()) {
+        assert!(leaders.iter().any(|leader| (leader.term, leader.leader) == (rule.term, rule.leader)), "{rule:?}");
+    }
+    let kinds = |kind: SpanKind| story.spans.iter().filter(move |span| span.kind == kind).count();
+    assert_eq!((kinds(SpanKind::Down), kinds(SpanKind::Paused)), (1, 1));
+    assert!(record.logs.iter().any(|logged| logged.text.contains("founding a cluster")), "{:?}", record.logs);
+    assert!(story.moments.is_sorted_by_key(|moment| moment.ordinal));
+}
+
+#[test]
+fn one_send_is_followed_from_its_sender_to_its_consumer() {
+    let plan: Plan = "seed 3\nclients 2\nmessages 5\nduration 3s".parse().unwrap();
+    let (outcome, record) = record(&plan, &Cluster);
+    assert_eq!(outcome.verdict, Verdict::Passed);
+    let story = Timeline::new(&plan, &outcome, &record);
+    let receipts = story.moments.iter().filter(|moment| moment.kind == Kind::PublishAck);
+    let sends: Vec<_> = receipts.filter_map(|moment| moment.send.as_ref()).collect();
+    assert!(!sends.is_empty());
+    for send in sends {
+        let about = record.messages.iter().filter(|message| message.summary.sends.contains(send));
+        let texts: Vec<&str> = about.map(|message| message.summary.text.as_str()).collect();
+        for part in ["Send #", "Append term", "Publish", "Deliver to"] {
+            assert!(texts.iter().any(|text| text.starts_with(part)), "{send}: no {part} in {texts:?}");
+        }
+    }
+    let malformed = record.messages.iter().find(|message| message.summary.text.contains("malformed"));
+    assert_eq!(malformed, None);
+    // Without faults, only messages in flight to a closing connection go unread.
+    let lost = record.messages.iter().filter(|message| message.read.is_none()).count();
+    assert!(lost * 20 < record.messages.len(), "{lost} of {}", record.messages.len());
+}
+
+fn explanation(plan: &Plan, outcome: &Outcome, record: &Recording, options: &Options) -> String {
+    let story = Timeline::new(plan, outcome, record);
+    let mut out = Vec::new();
+    text::write(&mut out, plan, outcome, record, &story, options).unwrap();
+    String::from_utf8(out).unwrap()
+}
+
+#[test]
+fn explanation_shows_faults_leaders_and_traffic() {
+    let plan: Plan = "seed 7\nclients 2\nmessages 20\nduration 3s\nat 1.5s for 500ms crash a".parse().unwrap();
+    let (outcome, record) = record(&plan, &Cluster);
+    let text = explanation(&plan, &outcome, &record, &Options::default());
+    for part in [
+        "Every promise was kept",
+        "leads term",
+        "fault begins: crash a, for 500ms",
+        "a         loses its power",
+        "starts again (life 2)",
+        "says: every listed server is empty",
+        "client1 sent",
+        "the run ends",
+    ] {
+        assert!(text.contains(part), "no {part:?} in\n{text}");
+    }
+    assert!(!text.contains("Heartbeat"), "messages are shown only on request");
+    assert!(
+        text.lines()
+            .filter(|line| line.contains("… until"))
+            .all(|line| line.chars().count() <= text::COLUMNS || !line.contains("; ")),
+        "{text}"
+    );
+    assert!(text.lines().count() < 250, "{} lines", text.lines().count());
+
+    let all = explanation(&plan, &outcome, &record, &Options { all: true, ..Options::default() });
+    assert!(all.contains("Heartbeat") && all.contains("sends client1.") && all.contains("Append term"), "{all}");
+
+    let one = Options { host: Some("client2".to_owned()), ..Options::default() };
+    let one = explanation(&plan, &outcome, &record, &one);
+    assert!(one.contains("client2   receives") && !one.contains("client1   "), "{one}");
+    assert!(one.contains("fault begins"), "faults are shown for every host");
+
+    let (from, to) = (Some(Duration::from_millis(1000)), Some(Duration::from_millis(2000)));
+    let part = explanation(&plan, &outcome, &record, &Options { from, to, ..Options::default() });
+    let times = part.lines().filter_map(|line| line.get(1..9)?.trim().parse::<f64>().ok());
+    let last = outcome.simulated.as_secs_f64();
+    let (within, others): (Vec<f64>, Vec<f64>) = times.partition(|at| (1.0..=2.0).contains(at));
+    assert!(!within.is_empty() && others.iter().all(|at| *at > last - 0.001), "{part}");
+}
