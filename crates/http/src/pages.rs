@@ -1,12 +1,16 @@
 //! The embedded console, the API reference page, metrics and health checks.
 
-use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, REFERRER_POLICY};
-use hyper::{Method, StatusCode};
-
-use super::v1::problem::Problem;
-use super::v1::reply::Reply;
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::routing::{any, get};
+use axum::{Extension, Router};
 use restante_broker::Broker;
 use restante_broker::metrics::page;
+
+use crate::v1::problem::Problem;
+use crate::v1::reply::Reply;
+
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 /// The console's content security policy. It may connect to any address because it fails over between servers. The
 /// console never renders user data as HTML; the policy is defence in depth.
@@ -14,10 +18,11 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The console's files: path, content type and contents.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 13] = [
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
     // A service worker's scope is limited to its own directory, so it is served from the root.
     ("/worker.js", "text/javascript; charset=utf-8", include_str!("console/worker.js")),
+    ("/v1/docs", "text/html; charset=utf-8", include_str!("console/docs.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("console/style.css")),
     ("/console/main.js", "text/javascript; charset=utf-8", include_str!("console/main.js")),
     ("/console/store.js", "text/javascript; charset=utf-8", include_str!("console/store.js")),
@@ -30,49 +35,33 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/console/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
 ];
 
-/// Returns whether this module serves `path`.
-pub(super) fn is_page(path: &str) -> bool {
-    path.starts_with("/health/") || path == "/metrics" || FILES.iter().any(|(known, ..)| *known == path)
-}
-
-/// Returns whether `path` is served even when the server has too many connections.
-///
-/// A supervisor must not restart a server that is merely busy, and overload is when metrics matter most. Metrics cost
-/// more than a rejection, so only a few such requests are allowed.
-pub(super) fn is_exempt_from_connection_limit(desk: &Broker, path: &str) -> bool {
-    path.starts_with("/health/") || (path == "/metrics" && desk.accepts_monitoring())
-}
-
-/// Serves a path for which [`is_page`] is true.
-pub(super) async fn respond(desk: &Broker, method: &Method, path: &str) -> Reply {
-    if !matches!(*method, Method::GET | Method::HEAD) {
-        return Reply::method_not_allowed("GET, HEAD");
-    }
-    if let Some((_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) {
-        return file(kind, text);
-    }
-    match path {
-        "/metrics" => Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, desk.render_metrics().await),
+pub(crate) fn routes() -> Router {
+    let files = FILES.into_iter().fold(Router::new(), |router, (path, content_type, contents)| {
+        router.route(path, get(move || async move { file(content_type, contents) }))
+    });
+    files
+        .route("/metrics", get(metrics))
         // Responding at all proves liveness.
-        "/health/live" => Reply::bytes(StatusCode::OK, "text/plain; charset=utf-8", "alive\n"),
-        "/health/ready" => match desk.readiness() {
-            Ok(()) => Reply::bytes(StatusCode::OK, "text/plain; charset=utf-8", "ready\n"),
-            Err(reason) => {
-                let text = format!("not ready: {reason}\n");
-                Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", text)
-            }
-        },
-        _ => Problem::no_such_path().into(),
+        .route("/health/live", get(async || Reply::bytes(StatusCode::OK, PLAIN_TEXT, "alive\n")))
+        .route("/health/ready", get(readiness))
+        .route("/health/{*unknown}", any(async || Problem::no_such_path()))
+}
+
+async fn metrics(Extension(broker): Extension<Broker>) -> Reply {
+    Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, broker.render_metrics().await)
+}
+
+async fn readiness(Extension(broker): Extension<Broker>) -> Reply {
+    match broker.readiness() {
+        Ok(()) => Reply::bytes(StatusCode::OK, PLAIN_TEXT, "ready\n"),
+        Err(reason) => Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("not ready: {reason}\n")),
     }
 }
 
-/// The API reference page.
-pub(super) fn docs() -> Reply {
-    file("text/html; charset=utf-8", include_str!("console/docs.html"))
-}
-
-fn file(kind: &str, text: &'static str) -> Reply {
-    let reply = Reply::bytes(StatusCode::OK, kind, text).with(CONTENT_SECURITY_POLICY, POLICY);
-    let reply = reply.with(REFERRER_POLICY, "no-referrer").with(CACHE_CONTROL, "no-cache");
-    reply.with(HeaderName::from_static("x-content-type-options"), "nosniff")
+fn file(content_type: &str, contents: &'static str) -> Reply {
+    Reply::bytes(StatusCode::OK, content_type, contents)
+        .with_header(CONTENT_SECURITY_POLICY, POLICY)
+        .with_header(REFERRER_POLICY, "no-referrer")
+        .with_header(CACHE_CONTROL, "no-cache")
+        .with_header(X_CONTENT_TYPE_OPTIONS, "nosniff")
 }

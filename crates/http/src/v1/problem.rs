@@ -1,19 +1,17 @@
 //! Error responses in the `application/problem+json` format (RFC 9457).
 
-use std::fmt::Debug;
-
-use hyper::StatusCode;
-use serde::Serialize;
-use utoipa::ToSchema;
-
-use super::query::QueryError;
-use crate::answer::truncate_detail;
-use crate::guard::HeaderError;
-use crate::intake::BodyError;
+use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::sharing::Recipients;
 use restante_proto::{ErrorCode, Name, SendRejection};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::query::QueryError;
+use crate::error_text::{code_of, truncate_detail};
+use crate::transport::budget::BodyError;
+use crate::transport::guard::HeaderError;
 
 /// An error, and whether the request took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -122,20 +120,6 @@ impl Problem {
     pub fn is_transient(&self) -> bool {
         matches!(self.status, 429 | 503)
     }
-}
-
-/// Returns the name of an enum variant in `snake_case`.
-fn code_of(error: &impl Debug) -> String {
-    let text = format!("{error:?}");
-    let name = text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
-    let mut code = String::new();
-    for letter in name.chars() {
-        if letter.is_ascii_uppercase() && !code.is_empty() {
-            code.push('_');
-        }
-        code.push(letter.to_ascii_lowercase());
-    }
-    code
 }
 
 impl From<ErrorCode> for Problem {

@@ -1,8 +1,11 @@
 //! Typed query parameters.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use crate::route::percent_decoded;
+use axum::extract::FromRequestParts;
+use axum::http::Uri;
+use axum::http::request::Parts;
 use restante_proto::limits;
 use restante_proto::{BadName, Epoch, Id, Name, Offset, RegistrationId};
 
@@ -29,15 +32,18 @@ pub(super) enum QueryError {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Query(Vec<(String, String)>);
 
+impl<S: Send + Sync> FromRequestParts<S> for Query {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Self::from_uri(&parts.uri))
+    }
+}
+
 impl Query {
-    pub fn parse(query: Option<&str>) -> Self {
-        let parts = query.unwrap_or_default().split('&').filter(|part| !part.is_empty());
-        let decoded = |text: &str| percent_decoded(&text.replace('+', " "));
-        let pair = |part: &str| {
-            let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            (decoded(name), decoded(value))
-        };
-        Self(parts.map(pair).collect())
+    fn from_uri(uri: &Uri) -> Self {
+        // Decoding into pairs of strings cannot fail: invalid escapes are kept, and invalid UTF-8 is replaced.
+        Self(axum::extract::Query::try_from_uri(uri).map(|pairs| pairs.0).unwrap_or_default())
     }
 
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {
@@ -130,7 +136,7 @@ mod tests {
 
     #[test]
     fn parameters_have_types_and_bounds() {
-        let query = |text: &str| Query::parse(Some(text));
+        let query = |text: &str| Query::from_uri(&format!("/?{text}").parse().unwrap());
         assert_eq!(query("from=a%2Eb&x=1").required_name("from").unwrap().as_str(), "a.b");
         assert_eq!(query("").required_name("from"), Err(QueryError::Missing("from")));
         assert!(matches!(query("from=a+b").name("from"), Err(QueryError::Name { .. })));

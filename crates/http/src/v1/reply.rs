@@ -1,27 +1,35 @@
 //! Builds the responses of `/v1` and of the pages.
 
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
-use hyper::{Response, StatusCode};
 use serde::Serialize;
 
 use super::problem::Problem;
-use crate::Body;
-use crate::intake::BufferPermit;
+use crate::transport::body::ResponseBody;
+use crate::transport::budget::BufferPermit;
 
-pub(crate) struct Reply(Response<Body>);
+/// A response whose body is written in small chunks and can hold a share of the buffer budget.
+pub(crate) struct Reply {
+    status: StatusCode,
+    headers: HeaderMap,
+    body: ResponseBody,
+}
 
 impl Reply {
-    pub fn bytes(status: StatusCode, content_type: &str, bytes: impl Into<Bytes>) -> Self {
-        let mut response = Response::new(Body::whole(bytes.into()));
-        *response.status_mut() = status;
-        let mut reply = Self(response).with(CACHE_CONTROL, "no-store");
-        let header = HeaderValue::from_str(content_type);
-        // The content type may come from a message, and need not be a valid header value.
-        let header = header.unwrap_or_else(|_| HeaderValue::from_static("application/octet-stream"));
-        reply.0.headers_mut().insert(CONTENT_TYPE, header);
+    fn new(status: StatusCode, content_type: &str, body: ResponseBody) -> Self {
+        let reply = Self { status, headers: HeaderMap::new(), body };
+        // `content_type` may come from a message. The default stays if it is not a valid header value.
         reply
+            .with_header(CACHE_CONTROL, "no-store")
+            .with_header(CONTENT_TYPE, "application/octet-stream")
+            .with_header(CONTENT_TYPE, content_type)
+    }
+
+    pub fn bytes(status: StatusCode, content_type: &str, bytes: impl Into<Bytes>) -> Self {
+        Self::new(status, content_type, ResponseBody::complete(bytes.into()))
     }
 
     pub fn json(status: StatusCode, value: &impl Serialize) -> Self {
@@ -30,58 +38,54 @@ impl Reply {
                 text.push(b'\n');
                 Self::bytes(status, "application/json", text)
             }
-            Err(error) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error).into(),
+            Err(error) => Self::problem(&Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error)),
         }
     }
 
     pub fn no_content() -> Self {
-        let mut response = Response::new(Body::whole(Bytes::new()));
-        *response.status_mut() = StatusCode::NO_CONTENT;
-        Self(response)
+        Self { status: StatusCode::NO_CONTENT, headers: HeaderMap::new(), body: ResponseBody::complete(Bytes::new()) }
     }
 
     /// A stream of server-sent events.
     pub fn events(events: impl futures::Stream<Item = Bytes> + Send + 'static) -> Self {
-        let reply = Self(Response::new(Body::feed(events))).with(CONTENT_TYPE, "text/event-stream");
         // `x-accel-buffering` stops nginx from buffering the stream.
-        reply.with(CACHE_CONTROL, "no-store").with(HeaderName::from_static("x-accel-buffering"), "no")
+        Self::new(StatusCode::OK, "text/event-stream", ResponseBody::stream(events))
+            .with_header(HeaderName::from_static("x-accel-buffering"), "no")
     }
 
-    pub fn made(response: Response<Full<Bytes>>) -> Self {
-        Self(response.map(|body| Body::whole(body.into_inner().unwrap_or_default())))
+    fn problem(problem: &Problem) -> Self {
+        let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut text = serde_json::to_vec(problem).unwrap_or_default();
+        text.push(b'\n');
+        let reply = Self::bytes(status, "application/problem+json", text);
+        if problem.is_transient() { reply.with_header(RETRY_AFTER, "1") } else { reply }
     }
 
-    pub fn ready(response: Response<Body>) -> Self {
-        Self(response)
-    }
-
-    pub fn with(mut self, name: HeaderName, value: &'static str) -> Self {
-        self.0.headers_mut().insert(name, HeaderValue::from_static(value));
+    /// Sets a header, unless `value` is not a valid header value.
+    pub fn with_header(mut self, name: HeaderName, value: &str) -> Self {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            self.headers.insert(name, value);
+        }
         self
     }
 
     /// Holds `permit` until the body has been written.
-    pub fn with_permit(mut self, permit: BufferPermit) -> Self {
-        self.0.body_mut().hold(permit);
-        self
-    }
-
-    pub fn method_not_allowed(allow: &'static str) -> Self {
-        let detail = format!("method not allowed; this path accepts {allow}");
-        Self::from(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)).with(ALLOW, allow)
-    }
-
-    pub fn into_response(self) -> Response<Body> {
-        self.0
+    pub fn with_permit(self, permit: BufferPermit) -> Self {
+        Self { body: self.body.with_permit(permit), ..self }
     }
 }
 
-impl From<Problem> for Reply {
-    fn from(problem: Problem) -> Self {
-        let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut text = serde_json::to_vec(&problem).unwrap_or_default();
-        text.push(b'\n');
-        let reply = Self::bytes(status, "application/problem+json", text);
-        if problem.is_transient() { reply.with(RETRY_AFTER, "1") } else { reply }
+impl IntoResponse for Reply {
+    fn into_response(self) -> Response {
+        (self.status, self.headers, Body::new(self.body)).into_response()
+    }
+}
+
+impl IntoResponse for Problem {
+    /// Also stores the problem as a response extension, for middleware that reports it differently.
+    fn into_response(self) -> Response {
+        let mut response = Reply::problem(&self).into_response();
+        response.extensions_mut().insert(self);
+        response
     }
 }

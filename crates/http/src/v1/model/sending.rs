@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use super::super::problem::Problem;
-use super::super::query::INTEGER_MAX;
-use super::{CONTENT_TYPE, Destination, name, optional_integer};
 use restante_broker::{OutgoingMessage, Placement};
 use restante_proto::Name;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
 use restante_proto::sharing::SendOptions;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{CONTENT_TYPE, Destination, name, optional_integer};
+use crate::v1::problem::Problem;
+use crate::v1::query::INTEGER_MAX;
 
 /// A message to send, with either `payload` or `payload_base64`.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -142,7 +142,7 @@ pub struct Base64Part {
 /// A message as parsed. Each route checks the fields that it requires.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(in super::super) struct SendRequest {
+pub(crate) struct SendRequest {
     pub from: Option<String>,
     pub to: Destination,
     pub payload: Option<String>,
@@ -204,11 +204,7 @@ impl SendRequest {
 }
 
 /// Encodes headers and payload, enforcing their size limits.
-pub(in super::super) fn content(
-    content_type: Option<&str>,
-    mut headers: Headers,
-    payload: &[u8],
-) -> Result<Bytes, Problem> {
+pub(crate) fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> Result<Bytes, Problem> {
     if content_type.is_some_and(|text| text.chars().count() > 255) {
         return Err(Problem::invalid("the content type is longer than 255 characters"));
     }
@@ -216,7 +212,7 @@ pub(in super::super) fn content(
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CONTENT_TYPE));
         headers.insert(0, (CONTENT_TYPE.to_owned(), content_type.to_owned()));
     }
-    let too_large = |what: String| Problem::new(hyper::StatusCode::PAYLOAD_TOO_LARGE, "too_large", what);
+    let too_large = |what: String| Problem::new(axum::http::StatusCode::PAYLOAD_TOO_LARGE, "too_large", what);
     if payload.len() > limits::PAYLOAD_BYTES_MAX {
         return Err(too_large(format!(
             "the payload has {} bytes; the limit is {}",
@@ -254,9 +250,9 @@ pub struct PublishAck {
 }
 
 impl From<Placement> for PublishAck {
-    fn from(placed: Placement) -> Self {
+    fn from(placement: Placement) -> Self {
         let empty = Self { offset: None, inboxes: 0, full: None, deliver_at_ms: None, producer: None, sequence: None };
-        match placed {
+        match placement {
             Placement::At(offset) => Self { offset: Some(offset.0), inboxes: 1, ..empty },
             Placement::In { inboxes, full } => Self { inboxes, full: Some(full), ..empty },
             Placement::Delayed(time) => Self { deliver_at_ms: Some(time.0), ..empty },
@@ -273,7 +269,7 @@ pub struct Batch {
     pub from: String,
     /// The messages.
     #[schema(value_type = Vec<PartSchema>, min_items = 1, max_items = 1000)]
-    pub(in super::super) messages: Vec<SendRequest>,
+    pub(crate) messages: Vec<SendRequest>,
 }
 
 /// The result of a batch.
@@ -355,7 +351,7 @@ mod tests {
     use super::*;
     use restante_proto::command::decode_content;
 
-    fn sending(json: &str) -> Result<OutgoingMessage, Problem> {
+    fn message(json: &str) -> Result<OutgoingMessage, Problem> {
         let read: SendRequest = serde_json::from_str(json).map_err(Problem::invalid)?;
         read.outgoing()
     }
@@ -363,13 +359,13 @@ mod tests {
     #[test]
     fn payload_is_text_or_base64_and_keeps_its_content_type() {
         let outgoing =
-            sending(r#"{"to": "bob", "payload_base64": "/wA=", "content_type": "x/y", "headers": {"a": "b"}}"#)
+            message(r#"{"to": "bob", "payload_base64": "/wA=", "content_type": "x/y", "headers": {"a": "b"}}"#)
                 .unwrap();
         let (headers, payload) = decode_content(&outgoing.content).unwrap();
         assert_eq!((outgoing.describe().as_str(), &payload[..]), ("bob", &[255, 0][..]));
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(headers, [pair("content-type", "x/y"), pair("a", "b")]);
-        let outgoing = sending(r#"{"to": "bob", "payload": "grüße"}"#).unwrap();
+        let outgoing = message(r#"{"to": "bob", "payload": "grüße"}"#).unwrap();
         assert_eq!(decode_content(&outgoing.content).unwrap(), (Vec::new(), Bytes::from("grüße")));
         for error in [
             r#"{"to": "bob"}"#,
@@ -379,13 +375,13 @@ mod tests {
             r#"{"to": "bob", "payload": 1}"#,
             r#"{"to": "bob", "payload": "x", "more": 1}"#,
         ] {
-            assert_eq!(sending(error).unwrap_err().status, 400, "{error}");
+            assert_eq!(message(error).unwrap_err().status, 400, "{error}");
         }
         let large = format!(
             r#"{{"to": "bob", "payload": "x", "headers": {{"a": "{}"}}}}"#,
             "b".repeat(limits::HEADERS_BYTES_MAX)
         );
-        assert_eq!(sending(&large).unwrap_err().code.as_ref(), "too_large");
+        assert_eq!(message(&large).unwrap_err().code.as_ref(), "too_large");
     }
 
     #[test]
@@ -396,13 +392,13 @@ mod tests {
             (r#"{"topic": "orders.new"}"#, "topic orders.new"),
             (r#"{"all": "clients"}"#, "broadcast"),
         ] {
-            let outgoing = sending(&format!(r#"{{"to": {to}, "payload": "x"}}"#)).unwrap();
+            let outgoing = message(&format!(r#"{{"to": {to}, "payload": "x"}}"#)).unwrap();
             assert_eq!(outgoing.describe(), described);
         }
         for error in [r#"[]"#, r#"["no name"]"#, r#"{"topic": "a..b"}"#, r#"{"all": "servers"}"#, r#"{}"#, "7"] {
-            assert_eq!(sending(&format!(r#"{{"to": {error}, "payload": "x"}}"#)).unwrap_err().status, 400, "{error}");
+            assert_eq!(message(&format!(r#"{{"to": {error}, "payload": "x"}}"#)).unwrap_err().status, 400, "{error}");
         }
         let many = vec![r#""a""#; limits::RECIPIENTS_MAX + 1].join(",");
-        assert!(sending(&format!(r#"{{"to": [{many}], "payload": "x"}}"#)).is_err());
+        assert!(message(&format!(r#"{{"to": [{many}], "payload": "x"}}"#)).is_err());
     }
 }

@@ -1,21 +1,26 @@
 //! Sending: single messages, batches and producers.
 
-use hyper::StatusCode;
-use hyper::http::request::Parts;
-
-use super::model::{
-    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, MessageSchema, OpenProducerRequest, PartOutcome,
-    PartSchema, Producer, ProducerAck, PublishAck, SendRequest, content, name,
-};
-use super::problem::{Outcome, Problem};
-use super::query::Query;
-use super::reply::Reply;
-use crate::streams;
+use axum::Extension;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use restante_broker::Broker;
 use restante_broker::{OutgoingMessage, Placement, RequestError, Session};
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
 use restante_proto::sharing::Recipients;
-use restante_proto::{Name, ProducerId, RequestId, Sequence};
+use restante_proto::{Name, RequestId, Sequence};
+use restante_runtime as runtime;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::transport::guard::{self, HeaderError};
+use crate::v1::extract::{Json, ProducerPath, RawBody, SequencePath, parse_json};
+use crate::v1::model::{
+    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, MessageSchema, OpenProducerRequest, PartOutcome,
+    PartSchema, Producer, ProducerAck, PublishAck, SendRequest, content, name,
+};
+use crate::v1::problem::{Outcome, Problem};
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Sends a message, and responds once it is durable on a majority of servers.
 ///
@@ -52,47 +57,53 @@ use restante_proto::{Name, ProducerId, RequestId, Sequence};
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn send(visit: &Session, head: &Parts, query: &Query, body: &[u8]) -> Result<Reply, Problem> {
-    let key = idempotency_key(head)?;
+pub(super) async fn send(
+    Extension(broker): Extension<Broker>,
+    head: Parts,
+    query: Query,
+    RawBody(body, _permit): RawBody,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let key = idempotency_key(&head)?;
     let receipt = query.choice("receipt", ["accepted", "delivered"])? == Some("delivered");
-    let (from, mut outgoing) = match raw_content_type(head)? {
+    let (from, mut outgoing) = match raw_content_type(&head)? {
         None => {
-            // `from` and `to` are ignored with a JSON body, but must still be valid.
+            // `from` and `to` are ignored with a JSON &body, but must still be valid.
             query.name("from")?;
             query.name("to")?;
-            let sending: SendRequest = super::parse_json(body)?;
-            (sending.from()?, sending.outgoing()?)
+            let message: SendRequest = parse_json(&body)?;
+            (message.from()?, message.outgoing()?)
         }
         Some(content_type) => {
-            let content = content(Some(&content_type), Vec::new(), body)?;
+            let content = content(Some(&content_type), Vec::new(), &body)?;
             (query.required_name("from")?, OutgoingMessage::plain(&query.required_name("to")?, &content))
         }
     };
     if !receipt {
-        return Ok(Reply::json(StatusCode::CREATED, &send_pooled(visit, &from, key.as_deref(), &outgoing).await?));
+        return Ok(Reply::json(StatusCode::CREATED, &send_pooled(&session, &from, key.as_deref(), &outgoing).await?));
     }
     if key.is_some() {
         let detail = "`receipt=delivered` cannot be combined with an `Idempotency-Key`; use a producer instead";
         return Err(Problem::new(StatusCode::CONFLICT, "receipt_with_key", detail));
     }
     outgoing.options.receipt = true;
-    let sent = visit.send_with_receipt(&from, &outgoing).await;
-    let (producer, placed) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
-    let receipt = PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(placed) };
-    Ok(Reply::json(StatusCode::CREATED, &receipt))
+    let sent = session.send_with_receipt(&from, &outgoing).await;
+    let (producer, placement) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
+    let ack = PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(placement) };
+    Ok(Reply::json(StatusCode::CREATED, &ack))
 }
 
 /// Sends through a producer that the server manages for the caller.
 pub(super) async fn send_pooled(
-    visit: &Session,
+    session: &Session,
     from: &Name,
     key: Option<&str>,
     outgoing: &OutgoingMessage,
 ) -> Result<PublishAck, Problem> {
     let sent = match key {
-        None => visit.send_pooled(from, outgoing).await,
+        None => session.send_pooled(from, outgoing).await,
         Some(key) => {
-            let outcomes = visit.send_batch(from, Some(key), std::slice::from_ref(outgoing)).await?;
+            let outcomes = session.send_batch(from, Some(key), std::slice::from_ref(outgoing)).await?;
             outcomes.into_iter().next().unwrap_or(Err(RequestError::Unknown))
         }
     };
@@ -128,20 +139,25 @@ fn send_problem(failure: RequestError, to: &Recipients) -> Problem {
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn send_batch(visit: &Session, head: &Parts, batch: &Batch) -> Result<Reply, Problem> {
-    let key = idempotency_key(head)?;
+pub(super) async fn send_batch(
+    Extension(broker): Extension<Broker>,
+    head: Parts,
+    Json(batch, _permit): Json<Batch>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let key = idempotency_key(&head)?;
     let from = name("from", &batch.from)?;
-    let max = visit.batch_max();
+    let max = session.batch_max();
     if batch.messages.is_empty() || batch.messages.len() > max {
         let detail = format!("a batch must have 1 to {max} messages, but has {}", batch.messages.len());
         return Err(Problem::invalid(detail));
     }
-    let sending = |sending: &SendRequest| {
-        sending.without_sender()?;
-        sending.outgoing()
+    let encode = |message: &SendRequest| {
+        message.without_sender()?;
+        message.outgoing()
     };
-    let sends: Vec<OutgoingMessage> = batch.messages.iter().map(sending).collect::<Result<_, _>>()?;
-    let outcomes = visit.send_batch(&from, key.as_deref(), &sends).await?;
+    let sends: Vec<OutgoingMessage> = batch.messages.iter().map(encode).collect::<Result<_, _>>()?;
+    let outcomes = session.send_batch(&from, key.as_deref(), &sends).await?;
     let accepted = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     let outcome = |(outcome, outgoing): (Result<Placement, RequestError>, &OutgoingMessage)| match outcome
         .map(PublishAck::from)
@@ -176,10 +192,14 @@ pub(super) async fn send_batch(visit: &Session, head: &Parts, batch: &Batch) -> 
         (status = 504, description = "Outcome unknown. Retrying is safe with `request_id`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn open_producer(visit: &Session, body: &OpenProducerRequest) -> Result<Reply, Problem> {
+pub(super) async fn open_producer(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<OpenProducerRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let client = name("client", &body.client)?;
-    let request_id = parse_request_id("producer", &client, body.request_id.as_deref())?;
-    let (producer, registration, next) = visit.open_producer(&client, request_id).await?;
+    let request_id = request_id("producer", &client, body.request_id.as_deref())?;
+    let (producer, registration, next) = session.open_producer(&client, request_id).await?;
     let producer =
         Producer { producer: producer.0, client: client.to_string(), registration: registration.0, next: next.0 };
     Ok(Reply::json(StatusCode::CREATED, &producer))
@@ -187,7 +207,7 @@ pub(super) async fn open_producer(visit: &Session, body: &OpenProducerRequest) -
 
 /// Returns an open producer.
 #[utoipa::path(
-    get, path = "/v1/streams/{stream}", tag = "producers", operation_id = "getProducer",
+    get, path = "/v1/streams/{producer}", tag = "producers", operation_id = "getProducer",
     params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
         (status = 200, description = "The producer.", body = Producer),
@@ -196,8 +216,12 @@ pub(super) async fn open_producer(visit: &Session, body: &OpenProducerRequest) -
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get_producer(visit: &Session, producer: ProducerId) -> Result<Reply, Problem> {
-    let view = visit.producer(producer).await?;
+pub(super) async fn get_producer(
+    Extension(broker): Extension<Broker>,
+    ProducerPath(producer): ProducerPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let view = session.producer(producer).await?;
     let producer = Producer {
         producer: producer.0,
         client: view.name.to_string(),
@@ -210,14 +234,14 @@ pub(super) async fn get_producer(visit: &Session, producer: ProducerId) -> Resul
 /// Sends the message with this sequence. A retry, at any server and any time, returns the first outcome and stores
 /// nothing.
 #[utoipa::path(
-    put, path = "/v1/streams/{stream}/{number}", tag = "producers", operation_id = "putMessage",
+    put, path = "/v1/streams/{producer}/{number}", tag = "producers", operation_id = "putMessage",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
         ("sequence" = u64, Path, description = "The message's sequence: the next one, or an earlier one to retry it.", minimum = 1),
         ("confirmed" = Option<u64>, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. By default \
              it keeps at most 4096.", minimum = 0),
         ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{stream}/receipts`.", pattern = "^(accepted|delivered)$"),
+        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{producer}/receipts`.", pattern = "^(accepted|delivered)$"),
     ),
     request_body(content = PartSchema, content_type = "application/json"),
     responses(
@@ -238,36 +262,38 @@ pub(super) async fn get_producer(visit: &Session, producer: ProducerId) -> Resul
     ),
 )]
 pub(super) async fn put(
-    visit: &Session,
-    (producer, sequence): (ProducerId, Sequence),
-    head: &Parts,
-    query: &Query,
-    body: &[u8],
+    Extension(broker): Extension<Broker>,
+    ProducerPath(producer): ProducerPath,
+    SequencePath(sequence): SequencePath,
+    head: Parts,
+    query: Query,
+    RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let confirmed = Sequence(query.integer("confirmed")?.unwrap_or(0));
     if confirmed >= sequence {
         let detail = "`confirmed` must be lower than the sequence being sent";
         return Err(Problem::new(StatusCode::CONFLICT, "confirmed_too_far", detail));
     }
     let receipt = query.choice("receipt", ["accepted", "delivered"])? == Some("delivered");
-    let mut outgoing = match raw_content_type(head)? {
+    let mut outgoing = match raw_content_type(&head)? {
         None => {
-            // `to` is ignored with a JSON body, but must still be valid.
+            // `to` is ignored with a JSON &body, but must still be valid.
             query.name("to")?;
-            let sending: SendRequest = super::parse_json(body)?;
-            sending.without_sender()?;
-            sending.outgoing()?
+            let message: SendRequest = parse_json(&body)?;
+            message.without_sender()?;
+            message.outgoing()?
         }
         Some(content_type) => {
-            OutgoingMessage::plain(&query.required_name("to")?, &content(Some(&content_type), Vec::new(), body)?)
+            OutgoingMessage::plain(&query.required_name("to")?, &content(Some(&content_type), Vec::new(), &body)?)
         }
     };
     outgoing.options.receipt = receipt;
-    let sent = visit.send((producer, sequence, confirmed), &outgoing).await;
+    let sent = session.send((producer, sequence, confirmed), &outgoing).await;
     let sent = sent.map(PublishAck::from).map_err(|failure| send_problem(failure, &outgoing.to));
     let PublishAck { offset, inboxes, full, deliver_at_ms, .. } = sent?;
-    let receipt = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, full, deliver_at_ms };
-    Ok(Reply::json(StatusCode::OK, &receipt))
+    let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, full, deliver_at_ms };
+    Ok(Reply::json(StatusCode::OK, &ack))
 }
 
 /// Returns a producer's delivery receipts.
@@ -275,7 +301,7 @@ pub(super) async fn put(
 /// A send with `?receipt=delivered` gets a receipt once no inbox holds the message any more. Receipts are returned
 /// until they are collected: pass the last `index` as `collected` in the next request. With `wait` this is a long poll.
 #[utoipa::path(
-    get, path = "/v1/streams/{stream}/receipts", tag = "producers", operation_id = "collectReceipts",
+    get, path = "/v1/streams/{producer}/receipts", tag = "producers", operation_id = "collectReceipts",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
         ("collected" = Option<u64>, Query, description = "Discards the receipts up to this index.", minimum = 0),
@@ -289,11 +315,21 @@ pub(super) async fn put(
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn receipts(visit: &Session, producer: ProducerId, query: &Query) -> Result<Reply, Problem> {
-    let collected = query.integer("collected")?.unwrap_or(0);
-    let receipts = visit.collect_receipts(producer, collected, query.wait()?).await?;
-    let receipt = |(sequence, number, outcome): (u64, Sequence, restante_proto::sharing::DeliveryOutcome)| {
-        CollectedReceipt { index: sequence, sequence: number.0, outcome: outcome.into() }
+pub(super) async fn receipts(
+    Extension(broker): Extension<Broker>,
+    ProducerPath(producer): ProducerPath,
+    query: Query,
+    head: Parts,
+) -> Result<Reply, Problem> {
+    let collected = query.integer("collected")?;
+    // Collecting receipts deletes them, so this `GET` has a side effect that a foreign page must not trigger.
+    if collected.is_some() && guard::is_cross_site(&head) {
+        return Err(HeaderError::Origin("another site".to_owned()).into());
+    }
+    let (session, collected) = (broker.connect()?, collected.unwrap_or(0));
+    let receipts = session.collect_receipts(producer, collected, query.wait()?).await?;
+    let receipt = |(index, sequence, outcome): (u64, Sequence, restante_proto::sharing::DeliveryOutcome)| {
+        CollectedReceipt { index, sequence: sequence.0, outcome: outcome.into() }
     };
     let receipts = receipts.into_iter().map(receipt).collect();
     Ok(Reply::json(StatusCode::OK, &CollectedReceipts { receipts }))
@@ -301,7 +337,7 @@ pub(super) async fn receipts(visit: &Session, producer: ProducerId, query: &Quer
 
 /// Closes a producer permanently. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/streams/{stream}", tag = "producers", operation_id = "closeProducer",
+    delete, path = "/v1/streams/{producer}", tag = "producers", operation_id = "closeProducer",
     params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
         (status = 204, description = "The producer is closed."),
@@ -310,23 +346,26 @@ pub(super) async fn receipts(visit: &Session, producer: ProducerId, query: &Quer
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn close_producer(visit: &Session, producer: ProducerId) -> Result<Reply, Problem> {
-    match visit.close_producer(producer).await {
+pub(super) async fn close_producer(
+    Extension(broker): Extension<Broker>,
+    ProducerPath(producer): ProducerPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    match session.close_producer(producer).await {
         // Closing a closed producer succeeds.
         Ok(()) | Err(RequestError::Producer(SendFailure::ProducerClosed)) => Ok(Reply::no_content()),
         Err(failure) => Err(failure.into()),
     }
 }
 
-/// Parses the optional `request_id` field and derives the request id from it.
-pub(super) fn parse_request_id(what: &str, client: &Name, given: Option<&str>) -> Result<RequestId, Problem> {
-    let read = |text: &str| {
-        let hex = !text.is_empty() && text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let sequence = RequestId::from_str_radix(text, 16).ok().filter(|_| hex);
-        sequence.ok_or_else(|| Problem::invalid("`request_id` must have 1 to 32 hexadecimal digits"))
-    };
-    let given = given.map(read).transpose()?;
-    Ok(streams::request_id(what, client, given))
+/// Returns the request id for an operation: derived from the `request_id` field, so that a retry is recognised, or else
+/// random. The operation and the client's name are hashed in, so that two clients who choose the same id do not collide.
+pub(super) fn request_id(operation: &str, client: &Name, given: Option<&str>) -> Result<RequestId, Problem> {
+    let Some(text) = given else { return Ok(rand::RngExt::random(&mut runtime::rng())) };
+    let is_hex = text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let given = RequestId::from_str_radix(text, 16).ok().filter(|_| is_hex);
+    let given = given.ok_or_else(|| Problem::invalid("`request_id` must have 1 to 32 hexadecimal digits"))?;
+    Ok(xxh3_128(format!("{operation} {client} {given:032x}").as_bytes()))
 }
 
 /// Returns the validated `Idempotency-Key` header.
@@ -347,11 +386,11 @@ fn idempotency_key(head: &Parts) -> Result<Option<String>, Problem> {
 /// Returns the content type if the request body is a raw payload, or `None` if it is a JSON message.
 fn raw_content_type(head: &Parts) -> Result<Option<String>, Problem> {
     // The encoding is not stored, so the recipient would mistake compressed bytes for the payload.
-    if head.headers.get(hyper::header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
+    if head.headers.get(axum::http::header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
         let detail = "`Content-Encoding` is not supported; send the body uncompressed";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", detail));
     }
-    let Some(given) = head.headers.get(hyper::header::CONTENT_TYPE) else { return Ok(None) };
+    let Some(given) = head.headers.get(axum::http::header::CONTENT_TYPE) else { return Ok(None) };
     let text = String::from_utf8_lossy(given.as_bytes()).into_owned();
     let kind = text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     match kind.as_str() {

@@ -3,22 +3,24 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use axum::Extension;
+use axum::http::request::Parts;
 use bytes::Bytes;
-use hyper::http::request::Parts;
-use serde::Serialize;
-
-use super::model::{Inbox, Message};
-use super::problem::Problem;
-use super::query::Query;
-use super::reply::Reply;
-use super::report::{Status, TrafficSample};
-use crate::intake::BufferPermit;
 use restante_broker::metrics::flow::SampleReader;
 use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::WatchReceiver;
 use restante_state::ConsumerKind;
+use serde::Serialize;
+
+use crate::transport::budget::BufferPermit;
+use crate::v1::extract::ClientPath;
+use crate::v1::model::status::{Status, TrafficSample};
+use crate::v1::model::{Inbox, Message};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Interval between `status` events.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,13 +45,13 @@ pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
         (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn watch(desk: &Broker, head: &Parts, query: &Query) -> Result<Reply, Problem> {
-    let after = last_event_id(head).or(query.integer("after")?).unwrap_or(0);
-    let permit = push_permit(desk)?;
+pub(super) async fn watch(Extension(broker): Extension<Broker>, head: Parts, query: Query) -> Result<Reply, Problem> {
+    let after = last_event_id(&head).or(query.integer("after")?).unwrap_or(0);
+    let permit = push_permit(&broker)?;
     let watcher = ClusterWatcher {
-        shutdown: desk.stopping(),
-        sampler: SampleReader::new(desk.metrics().clone()),
-        desk: desk.clone(),
+        shutdown: broker.stopping(),
+        sampler: SampleReader::new(broker.metrics().clone()),
+        broker: broker.clone(),
         last_event: after,
         ticks: 0,
         ended: false,
@@ -59,7 +61,7 @@ pub(super) async fn watch(desk: &Broker, head: &Parts, query: &Query) -> Result<
 }
 
 struct ClusterWatcher {
-    desk: Broker,
+    broker: Broker,
     shutdown: WatchReceiver<bool>,
     sampler: SampleReader,
     last_event: u64,
@@ -77,7 +79,7 @@ impl ClusterWatcher {
         if self.ticks == 0 {
             text.push_str(RETRY_FIELD);
         } else {
-            let grew = self.desk.metrics().events.changed().clone();
+            let changed = self.broker.metrics().events.changed().clone();
             tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => {
@@ -85,11 +87,11 @@ impl ClusterWatcher {
                     write_event(&mut text, "end", None, &Problem::from(ErrorCode::Stopping));
                     return Some((text.into(), self));
                 }
-                () = grew.notified() => {}
+                () = changed.notified() => {}
                 () = runtime::sleep(STATUS_INTERVAL) => {}
             }
         }
-        for event in self.desk.metrics().events.after(self.last_event) {
+        for event in self.broker.metrics().events.after(self.last_event) {
             self.last_event = event.id;
             write_event(&mut text, "event", Some(&event.id), &event);
         }
@@ -97,21 +99,21 @@ impl ClusterWatcher {
             .sampler
             .read_new()
             .iter()
-            .filter_map(|passed| {
-                let (from, server) = self.desk.trace(passed)?;
+            .filter_map(|sample| {
+                let (from, server) = self.broker.trace(sample)?;
                 Some(TrafficSample {
                     from: from.to_string(),
-                    to: passed.to.clone(),
+                    to: sample.to.clone(),
                     server: server.to_string(),
-                    bytes: passed.bytes,
+                    bytes: sample.bytes,
                 })
             })
             .collect();
         if !samples.is_empty() {
             write_event(&mut text, "traffic", None, &samples);
         }
-        let status = self.desk.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await;
-        let status = Status::new(status, &self.desk.usage(), self.desk.metrics());
+        let status = self.broker.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await;
+        let status = Status::new(status, &self.broker.usage(), self.broker.metrics());
         write_event(&mut text, "status", None, &status);
         self.ticks += 1;
         Some((text.into(), self))
@@ -139,30 +141,35 @@ impl ClusterWatcher {
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn inbox(desk: &Broker, name: &Name, head: &Parts, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn inbox(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    head: Parts,
+    query: Query,
+) -> Result<Reply, Problem> {
     let (after, registration) = (query.after()?, query.registration()?);
-    let mut look = PeekOptions { after, registration, consumer: query.consumer()?, ..PeekOptions::default() };
-    let last = last_message_id(head);
+    let mut options = PeekOptions { after, registration, consumer: query.consumer()?, ..PeekOptions::default() };
+    let last = last_message_id(&head);
     if let Some((registration, offset)) = last {
-        (look.registration, look.after) = (Some(registration), offset);
+        (options.registration, options.after) = (Some(registration), offset);
     }
-    let permit = push_permit(desk)?;
-    let visit = desk.connect()?;
+    let permit = push_permit(&broker)?;
+    let session = broker.connect()?;
     // Peek once before the stream starts, so that errors get a proper HTTP status.
-    let seen = match visit.peek(name, look).await {
-        Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if last.is_some() && look.consumer.is_none() => {
-            (look.registration, look.after) = (None, Offset(0));
-            visit.peek(name, look).await?
+    let page = match session.peek(&name, options).await {
+        Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if last.is_some() && options.consumer.is_none() => {
+            (options.registration, options.after) = (None, Offset(0));
+            session.peek(&name, options).await?
         }
-        seen => seen?,
+        page => page?,
     };
     runtime::probe("an inbox read as events");
     let watcher = InboxWatcher {
-        shutdown: desk.stopping(),
-        desk: desk.clone(),
+        shutdown: broker.stopping(),
+        broker: broker.clone(),
         name: name.clone(),
-        look: PeekOptions { wait: KEEPALIVE_INTERVAL, registration: Some(seen.registration), ..look },
-        seen: Some(seen),
+        options: PeekOptions { wait: KEEPALIVE_INTERVAL, registration: Some(page.registration), ..options },
+        page: Some(page),
         last_state: None,
         _buffer_permit: None,
         ended: false,
@@ -172,11 +179,11 @@ pub(super) async fn inbox(desk: &Broker, name: &Name, head: &Parts, query: &Quer
 }
 
 struct InboxWatcher {
-    desk: Broker,
+    broker: Broker,
     shutdown: WatchReceiver<bool>,
     name: Name,
-    look: PeekOptions,
-    seen: Option<InboxPage>,
+    options: PeekOptions,
+    page: Option<InboxPage>,
     /// The state last reported in an `inbox` event.
     last_state: Option<(Offset, Epoch, ConsumerKind)>,
     /// Covers the previous chunk, which has been written by the time the next one is requested.
@@ -192,21 +199,21 @@ impl InboxWatcher {
             return None;
         }
         let mut text = String::new();
-        let seen = match self.seen.take() {
-            Some(seen) => {
+        let page = match self.page.take() {
+            Some(page) => {
                 text.push_str(RETRY_FIELD);
-                Ok(seen)
+                Ok(page)
             }
             None => tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-                seen = peek_again(&self.desk, &self.name, self.look) => seen,
+                page = peek_again(&self.broker, &self.name, self.options) => page,
             },
         };
-        match seen {
-            Ok(seen) => {
-                self.write_events(&seen, &mut text);
-                self._buffer_permit = seen.permit;
+        match page {
+            Ok(page) => {
+                self.write_events(&page, &mut text);
+                self._buffer_permit = page.permit;
             }
             Err(problem) => {
                 self.ended = true;
@@ -216,16 +223,16 @@ impl InboxWatcher {
         Some((text.into(), self))
     }
 
-    fn write_events(&mut self, seen: &InboxPage, text: &mut String) {
+    fn write_events(&mut self, page: &InboxPage, text: &mut String) {
         // Detaching does not change the epoch, so compare the kind of consumer too.
-        let state = (seen.acked, seen.epoch, seen.reading);
-        if self.last_state != Some(state) || !seen.messages.is_empty() {
+        let state = (page.acked, page.epoch, page.reading);
+        if self.last_state != Some(state) || !page.messages.is_empty() {
             self.last_state = Some(state);
-            write_event(text, "inbox", None, &Inbox::summary(&self.name, seen));
+            write_event(text, "inbox", None, &Inbox::summary(&self.name, page));
         }
-        for (delivery, content) in &seen.messages {
-            self.look.after = self.look.after.max(delivery.offset);
-            let id = format_args!("{}:{}", seen.registration.0, delivery.offset.0);
+        for (delivery, content) in &page.messages {
+            self.options.after = self.options.after.max(delivery.offset);
+            let id = format_args!("{}:{}", page.registration.0, delivery.offset.0);
             write_event(text, "message", Some(&id), &Message::new(delivery, content));
         }
         if text.is_empty() {
@@ -235,22 +242,22 @@ impl InboxWatcher {
 }
 
 /// Peeks into an inbox as a new request.
-pub(super) async fn peek_again(desk: &Broker, name: &Name, look: PeekOptions) -> Result<InboxPage, Problem> {
-    Ok(desk.connect()?.peek(name, look).await?)
+pub(super) async fn peek_again(broker: &Broker, name: &Name, options: PeekOptions) -> Result<InboxPage, Problem> {
+    Ok(broker.connect()?.peek(name, options).await?)
 }
 
 /// Reserves a slot for an event stream or WebSocket.
-pub(super) fn push_permit(desk: &Broker) -> Result<PushPermit, Problem> {
-    desk.try_open_push_connection().ok_or_else(|| {
+pub(super) fn push_permit(broker: &Broker) -> Result<PushPermit, Problem> {
+    broker.try_open_push_connection().ok_or_else(|| {
         let max = restante_proto::limits::HTTP_PUSH_CONNECTIONS_MAX;
         let detail =
             format!("this server has reached its limit of {max} event streams and WebSockets; use another server");
-        Problem::new(hyper::StatusCode::SERVICE_UNAVAILABLE, "too_many_push_connections", detail)
+        Problem::new(axum::http::StatusCode::SERVICE_UNAVAILABLE, "too_many_push_connections", detail)
     })
 }
 
 /// An event stream that ends at once with `problem`.
-pub(super) fn end(problem: &Problem) -> Reply {
+pub(crate) fn end(problem: &Problem) -> Reply {
     let mut text = RETRY_FIELD.to_owned();
     write_event(&mut text, "end", None, problem);
     Reply::events(futures::stream::iter([Bytes::from(text)]))

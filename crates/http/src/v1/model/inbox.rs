@@ -1,28 +1,16 @@
-//! The JSON types of `/v1`. Their doc comments become the descriptions in the OpenAPI document.
-
-mod keeping;
-mod sending;
-mod sharing;
+//! Clients and inboxes.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::ToSchema;
-
-pub use self::keeping::*;
-pub use self::sending::*;
-pub use self::sharing::*;
-use super::problem::Problem;
-use crate::fields::F64_EXACT_MAX;
 use restante_broker::InboxPage;
 use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::command::decode_content;
 use restante_proto::{Name, Offset};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-/// The message header that holds the payload's content type.
-pub(super) const CONTENT_TYPE: &str = "content-type";
+use super::{DeliveryReceipt, integer, optional_integer};
 
 /// A request to register a client.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -63,11 +51,6 @@ pub struct Clients {
     pub clients: Vec<Client>,
     /// Whether another page follows.
     pub more: bool,
-}
-
-/// Parses the name in the JSON field `field`.
-pub(super) fn name(field: &str, text: &str) -> Result<Name, Problem> {
-    Name::new(text).map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")))
 }
 
 /// An inbox's state and a page of its backlog.
@@ -160,37 +143,37 @@ impl Message {
 
 impl Inbox {
     /// The inbox's state without messages, for streams that send messages separately.
-    pub fn summary(client: &Name, seen: &InboxPage) -> Self {
-        let consumer = match seen.reading {
+    pub fn summary(client: &Name, page: &InboxPage) -> Self {
+        let consumer = match page.reading {
             restante_state::ConsumerKind::None => ConsumerKind::None,
             restante_state::ConsumerKind::Session => ConsumerKind::Session,
             restante_state::ConsumerKind::Sessionless => ConsumerKind::Http,
         };
         Self {
             client: client.to_string(),
-            registration: seen.registration.0,
-            epoch: seen.epoch.0,
+            registration: page.registration.0,
+            epoch: page.epoch.0,
             consumer,
-            acked: seen.acked.0,
-            backlog: seen.backlog,
+            acked: page.acked.0,
+            backlog: page.backlog,
             messages: Vec::new(),
             ack: None,
         }
     }
 
     /// The inbox's state with the messages found after the offset `after`.
-    pub fn new(client: &Name, seen: &InboxPage, after: Offset, is_consumer: bool) -> Self {
-        let summary = Self::summary(client, seen);
+    pub fn new(client: &Name, page: &InboxPage, after: Offset, is_consumer: bool) -> Self {
+        let summary = Self::summary(client, page);
         let can_ack = summary.consumer == ConsumerKind::None || (is_consumer && summary.consumer == ConsumerKind::Http);
-        let last = seen.messages.last().map(|(delivery, _)| delivery.offset).filter(|_| can_ack);
+        let last = page.messages.last().map(|(delivery, _)| delivery.offset).filter(|_| can_ack);
         let ack = last.map(|last| AckRequest {
-            registration: seen.registration.0,
-            epoch: seen.epoch.0,
+            registration: page.registration.0,
+            epoch: page.epoch.0,
             // Do not ack the earlier messages that `after` skipped.
-            up_to: if seen.skipped { seen.acked.0 } else { last.0 },
-            ranges: if seen.skipped { vec![Range { from: after.0 + 1, to: last.0 }] } else { Vec::new() },
+            up_to: if page.skipped { page.acked.0 } else { last.0 },
+            ranges: if page.skipped { vec![Range { from: after.0 + 1, to: last.0 }] } else { Vec::new() },
         });
-        let messages = seen.messages.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
+        let messages = page.messages.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
         Self { messages, ack, ..summary }
     }
 }
@@ -224,23 +207,6 @@ pub struct Range {
     /// The last offset.
     #[serde(deserialize_with = "integer")]
     pub to: u64,
-}
-
-/// Deserializes an integer. Accepts `7.0`, because JSON has only one number type.
-fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    as_integer(&serde_json::Number::deserialize(deserializer)?)
-}
-
-/// Like [`integer`], for an optional field.
-fn optional_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
-    let number = Option::<serde_json::Number>::deserialize(deserializer)?;
-    number.as_ref().map(as_integer).transpose()
-}
-
-fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
-    let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..F64_EXACT_MAX).contains(n));
-    let integer = number.as_u64().or_else(|| written_with_fraction().map(|n| n as u64));
-    integer.ok_or_else(|| E::custom(format!("{number} is not a non-negative integer")))
 }
 
 /// The result of an ack.

@@ -4,27 +4,23 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use axum::body::{Body, HttpBody as _};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use hyper::body::{Body as _, Incoming};
-use hyper::http::request::Parts;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
-
-use super::answer::LegacyResponse;
-use super::fields::Fields;
 use restante_broker::Broker;
 use restante_broker::metrics::limits::Limit;
 use restante_proto::limits;
 use restante_runtime as runtime;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// How much of an oversized body is read and discarded, so that its sender gets far enough to read the error.
 const DRAIN_BYTES_MAX: usize = 2 * limits::HTTP_BODY_BYTES_MAX;
 
 /// Why a request body could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BodyError {
+pub(crate) enum BodyError {
     /// The body exceeds the size limit.
     #[error("the request body exceeds the limit of {} bytes", limits::HTTP_BODY_BYTES_MAX)]
     TooLarge,
@@ -43,36 +39,19 @@ pub(super) enum BodyError {
 }
 
 /// A share of the server's buffer budget. A request holds it until it is answered, a response until it is written.
-pub(super) type BufferPermit = Option<OwnedSemaphorePermit>;
-
-/// Reads and parses the body of an unversioned route.
-pub(super) async fn read(
-    desk: &Broker,
-    head: &Parts,
-    body: Incoming,
-) -> Result<(Fields, BufferPermit), LegacyResponse> {
-    let (bytes, permit) = read_raw(desk, body).await?;
-    let fields = match head.uri.path() {
-        // All fields of an attach request are optional, so the body is too.
-        path if path.ends_with("/attach") => Fields::parse_optional(&bytes),
-        _ => Fields::parse(&bytes),
-    };
-    Ok((fields?, permit))
-}
+pub(crate) type BufferPermit = Option<OwnedSemaphorePermit>;
 
 /// Reads a whole request body, charging it to the buffer budget.
-pub(super) async fn read_raw(desk: &Broker, body: Incoming) -> Result<(Vec<u8>, BufferPermit), BodyError> {
-    let reading = read_bytes(desk, body);
+pub(crate) async fn read_body(broker: &Broker, body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
+    let reading = read_bytes(broker, body);
     let Ok(read) = runtime::timeout(limits::HTTP_BODY_TIMEOUT, reading).await else { return Err(BodyError::Slow) };
-    match &read {
-        Err(BodyError::NoCapacity) => desk.metrics().hit(Limit::HttpBodies),
-        Err(BodyError::TooLarge) => desk.metrics().hit(Limit::HttpBody),
-        _ => {}
+    if matches!(read, Err(BodyError::NoCapacity)) {
+        broker.metrics().hit(Limit::HttpBodies);
     }
     read
 }
 
-async fn read_bytes(desk: &Broker, mut body: Incoming) -> Result<(Vec<u8>, BufferPermit), BodyError> {
+async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
     let max = limits::HTTP_BODY_BYTES_MAX;
     if body.size_hint().lower() > (max + DRAIN_BYTES_MAX) as u64 {
         return Err(BodyError::TooLarge);
@@ -96,7 +75,7 @@ async fn read_bytes(desk: &Broker, mut body: Incoming) -> Result<(Vec<u8>, Buffe
         let taken = total.saturating_sub(limits::HTTP_SMALL_BYTES).min(data.len());
         let permits = runtime::timeout(
             limits::HTTP_PERMIT_TIMEOUT,
-            desk.request_body_budget().clone().acquire_many_owned(taken as u32),
+            broker.request_body_budget().clone().acquire_many_owned(taken as u32),
         )
         .await;
         let Ok(permits) = permits else {
@@ -121,8 +100,8 @@ async fn read_bytes(desk: &Broker, mut body: Incoming) -> Result<(Vec<u8>, Buffe
 /// The transport of a WebSocket, which charges incoming bytes to the buffer budget until their message is answered.
 ///
 /// tungstenite does not report partial messages, so the bytes have to be counted below it.
-pub(super) struct MeteredStream<S> {
-    desk: Broker,
+pub(crate) struct MeteredStream<S> {
+    broker: Broker,
     stream: S,
     /// Bytes received and not yet answered.
     bytes: usize,
@@ -134,8 +113,8 @@ pub(super) struct MeteredStream<S> {
 }
 
 impl<S> MeteredStream<S> {
-    pub fn new(desk: Broker, stream: S) -> Self {
-        Self { desk, stream, bytes: 0, permit: None, pending_permit: None, deadline: None }
+    pub fn new(broker: Broker, stream: S) -> Self {
+        Self { broker, stream, bytes: 0, permit: None, pending_permit: None, deadline: None }
     }
 
     /// Marks `bytes` received bytes as handled.
@@ -149,10 +128,10 @@ impl<S> MeteredStream<S> {
     /// Requests budget for `bytes` newly received bytes.
     fn charge(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let has = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = self.bytes.saturating_sub(limits::HTTP_SMALL_BYTES + has);
+        let held = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let more = self.bytes.saturating_sub(limits::HTTP_SMALL_BYTES + held);
         if more > 0 {
-            let acquired = self.desk.request_body_budget().clone().acquire_many_owned(more as u32);
+            let acquired = self.broker.request_body_budget().clone().acquire_many_owned(more as u32);
             let within = runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired);
             self.pending_permit = Some(async move { within.await.ok()?.ok() }.boxed());
         }
@@ -160,11 +139,11 @@ impl<S> MeteredStream<S> {
 
     /// Waits for the requested budget.
     fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(awaited) = &mut self.pending_permit else { return Poll::Ready(Ok(())) };
-        let found = ready!(awaited.as_mut().poll(cx));
+        let Some(pending) = &mut self.pending_permit else { return Poll::Ready(Ok(())) };
+        let found = ready!(pending.as_mut().poll(cx));
         self.pending_permit = None;
         let Some(permits) = found else {
-            self.desk.metrics().hit(Limit::HttpBodies);
+            self.broker.metrics().hit(Limit::HttpBodies);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, BodyError::NoCapacity)));
         };
         match &mut self.permit {
@@ -188,7 +167,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
                 this.charge(buffer.filled().len() - before);
                 Poll::Ready(Ok(()))
             }
-            Poll::Pending if this.deadline.as_mut().is_some_and(|late| late.as_mut().poll(cx).is_ready()) => {
+            Poll::Pending if this.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) => {
                 Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, BodyError::Slow)))
             }
             other => other,

@@ -1,17 +1,20 @@
 //! Reading an inbox: peeks, long polls, raw payloads, attaching and acking.
 
-use hyper::StatusCode;
-use hyper::header::{CONTENT_SECURITY_POLICY, HeaderName};
-
-use super::messages::parse_request_id;
-use super::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range};
-use super::problem::Problem;
-use super::query::Query;
-use super::reply::Reply;
+use axum::Extension;
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderName};
+use restante_broker::Broker;
 use restante_broker::{PeekOptions, Session};
 use restante_proto::command::decode_content;
 use restante_proto::limits;
 use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
+
+use super::messages::request_id;
+use crate::v1::extract::{ClientPath, Json, OffsetPath};
+use crate::v1::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Returns unacked messages without removing them.
 ///
@@ -36,17 +39,22 @@ use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(visit: &Session, name: &Name, query: &Query) -> Result<Reply, Problem> {
-    let look = PeekOptions {
+pub(super) async fn get(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let options = PeekOptions {
         after: query.after()?,
         limit: query.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(0),
         wait: query.wait()?,
         consumer: query.consumer()?,
         registration: query.registration()?,
     };
-    let seen = visit.peek(name, look).await?;
-    let inbox = Inbox::new(name, &seen, look.after, look.consumer.is_some());
-    Ok(Reply::json(StatusCode::OK, &inbox).with_permit(seen.permit))
+    let page = session.peek(&name, options).await?;
+    let inbox = Inbox::new(&name, &page, options.after, options.consumer.is_some());
+    Ok(Reply::json(StatusCode::OK, &inbox).with_permit(page.permit))
 }
 
 /// Returns the raw payload of one unacked message, with the content type it was sent with.
@@ -63,24 +71,28 @@ pub(super) async fn get(visit: &Session, name: &Name, query: &Query) -> Result<R
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn message(visit: &Session, name: &Name, offset: Offset) -> Result<Reply, Problem> {
+pub(super) async fn message(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    OffsetPath(offset): OffsetPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let after = Offset(offset.0.saturating_sub(1));
-    let seen = visit.peek(name, PeekOptions { after, limit: 1, ..PeekOptions::default() }).await?;
-    let found = seen.messages.first().filter(|(delivery, _)| delivery.offset == offset);
+    let page = session.peek(&name, PeekOptions { after, limit: 1, ..PeekOptions::default() }).await?;
+    let found = page.messages.first().filter(|(delivery, _)| delivery.offset == offset);
     let Some((delivery, content)) = found else {
         let detail = format!("the inbox of {name} has no unacked message at offset {offset}");
         return Err(Problem::new(StatusCode::NOT_FOUND, "no_such_message", detail));
     };
     // A delivery receipt has no content.
     let (headers, body) = decode_content(content).unwrap_or_default();
-    let kind = headers.iter().find(|(name, _)| name == CONTENT_TYPE).map_or("application/octet-stream", |(_, v)| v);
+    let content_type =
+        headers.iter().find(|(name, _)| name == CONTENT_TYPE).map_or("application/octet-stream", |(_, v)| v);
     // The payload is untrusted: a browser must not run it as a page of this origin.
-    let reply = Reply::bytes(StatusCode::OK, kind, body).with(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'");
-    let mut response = reply.with_permit(seen.permit).into_response();
-    if let Ok(from) = delivery.from.as_str().parse() {
-        response.headers_mut().insert(HeaderName::from_static("restante-from"), from);
-    }
-    Ok(Reply::ready(response))
+    Ok(Reply::bytes(StatusCode::OK, content_type, body)
+        .with_header(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'")
+        .with_header(HeaderName::from_static("restante-from"), delivery.from.as_str())
+        .with_permit(page.permit))
 }
 
 /// Attaches as the inbox's consumer. The previous consumer is fenced and can no longer ack.
@@ -99,14 +111,20 @@ pub(super) async fn message(visit: &Session, name: &Name, offset: Offset) -> Res
         (status = 504, description = "Outcome unknown. Retrying is safe with `request_id` and `epoch`.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn attach(visit: &Session, name: &Name, body: &AttachRequest) -> Result<Reply, Problem> {
+pub(super) async fn attach(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    Json(body, _permit): Json<AttachRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let prefetch = body.prefetch.unwrap_or(u64::from(limits::PREFETCH_DEFAULT));
     let prefetch = u32::try_from(prefetch).ok().filter(|prefetch| (1..=limits::PREFETCH_MAX).contains(prefetch));
     let Some(prefetch) = prefetch else {
         return Err(Problem::invalid(format!("`prefetch` must be between 1 and {}", limits::PREFETCH_MAX)));
     };
-    let request_id = parse_request_id("attach", name, body.request_id.as_deref())?;
-    let attached = visit.attach(name, request_id, body.registration.map(Id), body.epoch.map(Epoch), prefetch).await?;
+    let request_id = request_id("attach", &name, body.request_id.as_deref())?;
+    let attached =
+        session.attach(&name, request_id, body.registration.map(Id), body.epoch.map(Epoch), prefetch).await?;
     let attached = AttachResponse {
         registration: attached.registration.0,
         epoch: attached.epoch.0,
@@ -135,14 +153,19 @@ pub(super) async fn attach(visit: &Session, name: &Name, body: &AttachRequest) -
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn detach(visit: &Session, name: &Name, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn detach(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let Some((registration, epoch)) = query.consumer()? else {
         return Err(Problem::invalid(
             "query parameter `consumer` is required, as in `consumer=65536:1` (registration:epoch)",
         ));
     };
     let delivered = query.integer("delivered")?.map(Offset);
-    visit.detach(name, registration, epoch, delivered).await?;
+    session.detach(&name, registration, epoch, delivered).await?;
     Ok(Reply::no_content())
 }
 
@@ -163,19 +186,24 @@ pub(super) async fn detach(visit: &Session, name: &Name, query: &Query) -> Resul
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn ack(visit: &Session, name: &Name, body: &AckRequest) -> Result<Reply, Problem> {
-    let acked = submit_ack(visit, name, body).await?;
+pub(super) async fn ack(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    Json(body, _permit): Json<AckRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let acked = submit_ack(&session, &name, &body).await?;
     Ok(Reply::json(StatusCode::OK, &AckResponse { acked: acked.0 }))
 }
 
 /// Validates and submits an ack. Returns the new ack floor.
-pub(super) async fn submit_ack(visit: &Session, name: &Name, body: &AckRequest) -> Result<Offset, Problem> {
+pub(super) async fn submit_ack(session: &Session, name: &Name, body: &AckRequest) -> Result<Offset, Problem> {
     if body.ranges.len() > limits::ACK_RANGES_MAX {
         return Err(Problem::invalid(format!("`ranges` may have at most {} entries", limits::ACK_RANGES_MAX)));
     }
     let ranges = normalize_ranges(body.up_to, &body.ranges);
     let consumer: (RegistrationId, Epoch) = (Id(body.registration), Epoch(body.epoch));
-    Ok(visit.ack(name, consumer, Offset(body.up_to), ranges).await?)
+    Ok(session.ack(name, consumer, Offset(body.up_to), ranges).await?)
 }
 
 /// Sorts and merges `ranges` and clips them to offsets above `up_to`, as the state machine requires.

@@ -1,11 +1,10 @@
 //! The JSON types of `/v1/status` and `/v1/events`.
 
-use serde::Serialize;
-use utoipa::ToSchema;
-
 use restante_broker::Usage;
 use restante_broker::metrics::Metrics;
 use restante_proto::client;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 /// The responding server's view of the cluster, and its counters.
 #[derive(Debug, Serialize, ToSchema)]

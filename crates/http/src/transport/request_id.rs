@@ -1,14 +1,14 @@
 //! The id that ties a request to its log lines: `X-Request-Id`, else the trace id of `traceparent`, else one generated
 //! by the server. The response echoes it.
 
-use hyper::header::{HeaderMap, HeaderValue};
+use axum::http::header::{HeaderMap, HeaderValue};
 
-pub(super) const HEADER: &str = "x-request-id";
+pub(crate) const HEADER: &str = "x-request-id";
 /// Maximum length of an id supplied by the client.
 const BYTES_MAX: usize = 128;
 
 /// Returns the id supplied by the client, if it is valid.
-pub(super) fn from_headers(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn from_headers(headers: &HeaderMap) -> Option<String> {
     let own = headers.get(HEADER).and_then(|value| value.to_str().ok());
     let own = own.filter(|text| (1..=BYTES_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic()));
     own.map(str::to_owned).or_else(|| trace_of(headers.get("traceparent")?))

@@ -1,14 +1,17 @@
 //! Inbox settings and retained messages.
 
-use hyper::StatusCode;
-
-use super::model::{InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages};
-use super::problem::Problem;
-use super::query::Query;
-use super::reply::Reply;
-use restante_broker::{RequestError, Session};
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::Broker;
+use restante_broker::RequestError;
+use restante_proto::Offset;
 use restante_proto::sharing::ClientUpdate;
-use restante_proto::{Name, Offset};
+
+use crate::v1::extract::{ClientPath, Json};
+use crate::v1::model::{InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Returns an inbox's overflow and retention settings.
 #[utoipa::path(
@@ -20,8 +23,12 @@ use restante_proto::{Name, Offset};
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn settings(visit: &Session, name: &Name) -> Result<Reply, Problem> {
-    let (settings, retained) = visit.inbox_settings(name).await?;
+pub(super) async fn settings(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let (settings, retained) = session.inbox_settings(&name).await?;
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
 }
 
@@ -40,9 +47,14 @@ pub(super) async fn settings(visit: &Session, name: &Name) -> Result<Reply, Prob
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn set(visit: &Session, name: &Name, setting: &InboxSettingsRequest) -> Result<Reply, Problem> {
-    visit.update_client(name, ClientUpdate::SetInbox(setting.settings()?)).await?;
-    let (settings, retained) = visit.inbox_settings(name).await.map_err(RequestError::after_partial_success)?;
+pub(super) async fn set(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    Json(setting, _permit): Json<InboxSettingsRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.update_client(&name, ClientUpdate::SetInbox(setting.settings()?)).await?;
+    let (settings, retained) = session.inbox_settings(&name).await.map_err(RequestError::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
 }
 
@@ -61,10 +73,15 @@ pub(super) async fn set(visit: &Session, name: &Name, setting: &InboxSettingsReq
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn retained(visit: &Session, name: &Name, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn retained(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let from = Offset(query.integer("from")?.unwrap_or(0));
     let limit = query.limit()?;
-    let (registration, retained, more, permit) = visit.retained(name, from, limit).await?;
+    let (registration, retained, more, permit) = session.retained(&name, from, limit).await?;
     let next = retained.last().filter(|_| more).map(|(delivery, _)| delivery.offset.0 + 1);
     let messages = retained.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
     Ok(Reply::json(StatusCode::OK, &RetainedMessages { registration: registration.0, messages, next })

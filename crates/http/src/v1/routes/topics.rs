@@ -1,16 +1,18 @@
 //! Topics and subscriptions.
 
-use hyper::StatusCode;
-
-use super::model::{
-    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, Subscriptions, Topic, Topics, name,
-};
-use super::problem::Problem;
-use super::query::Query;
-use super::reply::Reply;
-use restante_broker::Session;
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::Broker;
 use restante_proto::sharing::{ClientUpdate, is_filter, is_topic};
 use restante_proto::{Id, Name};
+
+use crate::v1::extract::{ClientPath, FilterPath, Json, TopicPath};
+use crate::v1::model::{
+    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, Subscriptions, Topic, Topics, name,
+};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Lists topics in name order.
 #[utoipa::path(
@@ -25,10 +27,11 @@ use restante_proto::{Id, Name};
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(visit: &Session, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let after = query.name("after")?;
     let limit = query.limit()?;
-    let (rows, more) = visit.topics(after.as_ref(), limit).await?;
+    let (rows, more) = session.topics(after.as_ref(), limit).await?;
     let topics =
         rows.into_iter().map(|row| Topic { name: row.name.to_string(), subscribers: row.subscribers }).collect();
     Ok(Reply::json(StatusCode::OK, &Topics { topics, more }))
@@ -49,12 +52,16 @@ pub(super) async fn list(visit: &Session, query: &Query) -> Result<Reply, Proble
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn create(visit: &Session, body: &CreateTopicRequest) -> Result<Reply, Problem> {
+pub(super) async fn create(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<CreateTopicRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     if !is_topic(&body.name) {
         let detail = "`name` must have 1 to 64 characters: up to 12 levels of A-Z a-z 0-9 _ - separated by dots";
         return Err(Problem::invalid(detail));
     }
-    let created = visit.create_topic(&name("name", &body.name)?).await?;
+    let created = session.create_topic(&name("name", &body.name)?).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &CreateTopicResponse { name: body.name.clone(), created }))
 }
@@ -70,8 +77,12 @@ pub(super) async fn create(visit: &Session, body: &CreateTopicRequest) -> Result
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn delete(visit: &Session, topic: &Name) -> Result<Reply, Problem> {
-    visit.delete_topic(topic).await?;
+pub(super) async fn delete(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.delete_topic(&topic).await?;
     Ok(Reply::no_content())
 }
 
@@ -90,10 +101,15 @@ pub(super) async fn delete(visit: &Session, topic: &Name) -> Result<Reply, Probl
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn subscribers(visit: &Session, topic: &Name, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn subscribers(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let after = query.integer("after")?.map(Id);
     let limit = query.limit()?;
-    let (rows, more) = visit.subscribers(topic, after, limit).await?;
+    let (rows, more) = session.subscribers(&topic, after, limit).await?;
     let subscriber = |row: restante_proto::client::Subscriber| Subscriber {
         client: row.name.to_string(),
         registration: row.registration.0,
@@ -117,8 +133,13 @@ pub(super) async fn subscribers(visit: &Session, topic: &Name, query: &Query) ->
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn add_subscriber(visit: &Session, topic: &Name, client: &Name) -> Result<Reply, Problem> {
-    visit.update_client(client, ClientUpdate::Subscribe(topic)).await?;
+pub(super) async fn add_subscriber(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    ClientPath(client): ClientPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.update_client(&client, ClientUpdate::Subscribe(&topic)).await?;
     Ok(Reply::no_content())
 }
 
@@ -136,8 +157,13 @@ pub(super) async fn add_subscriber(visit: &Session, topic: &Name, client: &Name)
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn remove_subscriber(visit: &Session, topic: &Name, client: &Name) -> Result<Reply, Problem> {
-    visit.update_client(client, ClientUpdate::Unsubscribe(topic)).await?;
+pub(super) async fn remove_subscriber(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    ClientPath(client): ClientPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.update_client(&client, ClientUpdate::Unsubscribe(&topic)).await?;
     Ok(Reply::no_content())
 }
 
@@ -151,8 +177,12 @@ pub(super) async fn remove_subscriber(visit: &Session, topic: &Name, client: &Na
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn subscriptions(visit: &Session, client: &Name) -> Result<Reply, Problem> {
-    let (topics, filters) = visit.subscriptions(client).await?;
+pub(super) async fn subscriptions(
+    Extension(broker): Extension<Broker>,
+    ClientPath(client): ClientPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let (topics, filters) = session.subscriptions(&client).await?;
     let topics = topics.iter().map(Name::to_string).collect();
     Ok(Reply::json(StatusCode::OK, &Subscriptions { topics, filters }))
 }
@@ -174,8 +204,13 @@ pub(super) async fn subscriptions(visit: &Session, client: &Name) -> Result<Repl
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn subscribe(visit: &Session, client: &Name, filter: &str) -> Result<Reply, Problem> {
-    visit.update_client(client, ClientUpdate::SubscribeFilter(validate_filter(filter)?)).await?;
+pub(super) async fn subscribe(
+    Extension(broker): Extension<Broker>,
+    ClientPath(client): ClientPath,
+    FilterPath(filter): FilterPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.update_client(&client, ClientUpdate::SubscribeFilter(validate_filter(&filter)?)).await?;
     Ok(Reply::no_content())
 }
 
@@ -194,8 +229,13 @@ pub(super) async fn subscribe(visit: &Session, client: &Name, filter: &str) -> R
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn unsubscribe(visit: &Session, client: &Name, filter: &str) -> Result<Reply, Problem> {
-    visit.update_client(client, ClientUpdate::UnsubscribeFilter(validate_filter(filter)?)).await?;
+pub(super) async fn unsubscribe(
+    Extension(broker): Extension<Broker>,
+    ClientPath(client): ClientPath,
+    FilterPath(filter): FilterPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.update_client(&client, ClientUpdate::UnsubscribeFilter(validate_filter(&filter)?)).await?;
     Ok(Reply::no_content())
 }
 

@@ -1,37 +1,29 @@
 //! Responses of the unversioned routes: a status, a JSON object and a few headers.
 
-use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
-use hyper::{Response, StatusCode};
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use axum::response::{IntoResponse, Response};
+use restante_broker::RequestError;
+use restante_proto::{ErrorCode, Offset};
 use serde_json::{Map, Value, json};
 
-use super::body::Body;
 use super::fields::FieldError;
-use super::guard::HeaderError;
-use super::intake::{BodyError, BufferPermit};
-use super::route::BadRoute;
-use restante_broker::RequestError;
-use restante_proto::client::SendFailure;
-use restante_proto::{ErrorCode, Offset, SendRejection};
+use crate::error_text::{code_of, truncate_detail};
+use crate::transport::body::ResponseBody;
+use crate::transport::budget::{BodyError, BufferPermit};
+use crate::transport::guard::HeaderError;
 
 /// The frozen `message` for a malformed request.
 const INVALID_DATA: &str = "Invalid data";
 /// The frozen `message` for an invalid or unknown client name.
-const INVALID_CLIENT: &str = "Invalid client_id";
-
-/// Maximum length of `detail`.
-const DETAIL_CHARS_MAX: usize = 1000;
-
-/// Truncates an error's text. Some errors quote their input, which can be as large as a request body.
-pub(super) fn truncate_detail(detail: impl ToString) -> String {
-    detail.to_string().chars().take(DETAIL_CHARS_MAX).collect()
-}
+pub(super) const INVALID_CLIENT: &str = "Invalid client_id";
 
 /// A response of an unversioned route.
 #[derive(Debug)]
 pub(super) struct LegacyResponse {
     status: StatusCode,
     body: Map<String, Value>,
-    allow: Option<&'static str>,
     retry_after: bool,
     closing: bool,
     offset: Option<Offset>,
@@ -41,7 +33,7 @@ pub(super) struct LegacyResponse {
 impl LegacyResponse {
     fn new(status: StatusCode, message: impl Into<String>) -> Self {
         let body = Map::from_iter([("message".to_owned(), Value::String(message.into()))]);
-        Self { status, body, allow: None, retry_after: false, closing: false, offset: None, permit: None }
+        Self { status, body, retry_after: false, closing: false, offset: None, permit: None }
     }
 
     /// 200 with a `message`.
@@ -75,6 +67,11 @@ impl LegacyResponse {
     /// 404 with this `message`.
     pub fn not_found(message: &str, detail: impl ToString) -> Self {
         Self::new(StatusCode::NOT_FOUND, message).detail(detail)
+    }
+
+    pub fn method_not_allowed() -> Self {
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed")
+            .detail("the `Allow` header lists the methods of this path")
     }
 
     fn conflict(detail: impl ToString) -> Self {
@@ -119,20 +116,18 @@ impl LegacyResponse {
         self.retry_after = true;
         self
     }
+}
 
-    pub fn into_response(self) -> Response<Body> {
+impl IntoResponse for LegacyResponse {
+    fn into_response(self) -> Response {
         let mut text = Value::Object(self.body).to_string();
         text.push('\n');
-        let mut body = Body::whole(text.into());
-        body.hold(self.permit);
-        let mut response = Response::new(body);
+        let body = ResponseBody::complete(text.into()).with_permit(self.permit);
+        let mut response = Response::new(Body::new(body));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if let Some(allow) = self.allow {
-            headers.insert(ALLOW, HeaderValue::from_static(allow));
-        }
         if self.retry_after {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
@@ -143,20 +138,6 @@ impl LegacyResponse {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
-    }
-}
-
-impl From<BadRoute> for LegacyResponse {
-    fn from(error: BadRoute) -> Self {
-        match &error {
-            BadRoute::NoSuchPath => Self::not_found("Not found", error),
-            BadRoute::Name(reason) => Self::not_found(INVALID_CLIENT, reason),
-            BadRoute::Method { allow } => {
-                let allow = Some(*allow);
-                Self { allow, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed").detail(error) }
-            }
-            BadRoute::Number { .. } | BadRoute::Query { .. } => Self::invalid(error),
-        }
     }
 }
 
@@ -198,20 +179,11 @@ impl From<RequestError> for LegacyResponse {
     fn from(failure: RequestError) -> Self {
         match failure {
             RequestError::Rejected(error_code) => from_error_code(error_code),
-            RequestError::Send(error_code) => {
-                let reason = match error_code {
-                    SendRejection::NoSuchClient => "no_such_client",
-                    SendRejection::InboxFull => "inbox_full",
-                    SendRejection::Recipients(_) => "recipients",
-                    SendRejection::NoSuchTopic => "no_such_channel",
-                    SendRejection::TooManyInboxes { .. } => "too_many_inboxes",
-                    SendRejection::NoCapacityForReceipt => "no_room_for_receipt",
-                    SendRejection::TooManyScheduled { .. } => "too_many_scheduled",
-                };
-                let fields = json!({ "outcome": "refused", "reason": reason });
-                Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Refused").detail(error_code).with_fields(fields)
+            RequestError::Send(rejection) => {
+                let fields = json!({ "outcome": "refused", "reason": code_of(&rejection) });
+                Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Refused").detail(rejection).with_fields(fields)
             }
-            RequestError::Producer(failure) => from_send_failure(failure),
+            RequestError::Producer(failure) => Self::conflict(failure),
             RequestError::Unavailable(error_code) => Self::unavailable(error_code),
             RequestError::TooManyKeys => {
                 let detail = "this sender has too many live idempotency keys; use a producer with sequence numbers \
@@ -251,29 +223,5 @@ fn from_error_code(error_code: ErrorCode) -> LegacyResponse {
             LegacyResponse::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&error_code).retry_after()
         }
         _ => LegacyResponse::unavailable(&error_code),
-    }
-}
-
-fn from_send_failure(failure: SendFailure) -> LegacyResponse {
-    let reason = |reason: &str| json!({ "outcome": "not taken", "reason": reason });
-    match &failure {
-        SendFailure::Gap { expected } => {
-            LegacyResponse::conflict(&failure).with_fields(reason("gap")).with_fields(json!({ "expected": expected.0 }))
-        }
-        SendFailure::ContentMismatch => LegacyResponse::conflict(&failure).with_fields(reason("other_content")),
-        SendFailure::AlreadyConfirmed => {
-            // The send was stored or rejected earlier, and the client confirmed that outcome.
-            LegacyResponse::conflict(&failure)
-                .with_fields(json!({ "outcome": "answered before", "reason": "already_confirmed" }))
-        }
-        SendFailure::ProducerClosed => {
-            LegacyResponse::new(StatusCode::GONE, "Gone").detail(&failure).with_fields(reason("stream_closed"))
-        }
-        SendFailure::TooManyInFlight { .. } => {
-            let response =
-                LegacyResponse::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&failure).retry_after();
-            response.with_fields(reason("window_full"))
-        }
-        SendFailure::Unavailable(error_code) => LegacyResponse::unavailable(error_code),
     }
 }

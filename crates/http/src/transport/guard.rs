@@ -6,17 +6,12 @@
 
 use std::net::IpAddr;
 
-use hyper::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, HOST,
-    HeaderValue, ORIGIN, VARY,
-};
-use hyper::http::request::Parts;
-use hyper::{Method, Response};
+use axum::http::header::{CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
+use axum::http::request::Parts;
 
 /// A request rejected because of its headers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum HeaderError {
+pub(crate) enum HeaderError {
     /// `Origin` names a foreign page.
     #[error("cross-origin request from {0:?} is not allowed")]
     Origin(String),
@@ -32,7 +27,7 @@ pub(super) enum HeaderError {
 }
 
 /// Rejects an unknown `Host` and every cross-origin request.
-pub(super) fn check_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Result<(), HeaderError> {
+pub(crate) fn check_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Result<(), HeaderError> {
     match foreign_origin(head, is_ours)? {
         Some(origin) => Err(HeaderError::Origin(origin)),
         None => Ok(()),
@@ -40,15 +35,15 @@ pub(super) fn check_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Resu
 }
 
 /// Like [`check_origin`], but allows pages served by the cluster's other servers, so that the console can fail over.
-/// `is_server` is given the origin's `host:port`. Returns the origin to allow in the response.
-pub(super) fn check_origin_of_cluster(
+/// `is_server` is given the origin's `host:port`.
+pub(crate) fn check_origin_of_cluster(
     head: &Parts,
     is_ours: impl Fn(&str) -> bool,
     is_server: impl Fn(&str) -> bool,
-) -> Result<Option<HeaderValue>, HeaderError> {
-    let Some(origin) = foreign_origin(head, is_ours)? else { return Ok(None) };
+) -> Result<(), HeaderError> {
+    let Some(origin) = foreign_origin(head, is_ours)? else { return Ok(()) };
     match origin.split_once("://") {
-        Some((scheme, authority)) if is_server(&with_port(scheme, authority)) => Ok(head.headers.get(ORIGIN).cloned()),
+        Some((scheme, authority)) if is_server(&with_port(scheme, authority)) => Ok(()),
         _ => Err(HeaderError::Origin(origin)),
     }
 }
@@ -77,31 +72,9 @@ fn foreign_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Result<Option
 
 /// Returns whether a browser sent this request for a foreign page without an `Origin` header, as it does for the `GET`
 /// of an image. The page cannot read the response, so this matters only for a `GET` with side effects.
-pub(super) fn is_cross_site(head: &Parts) -> bool {
+pub(crate) fn is_cross_site(head: &Parts) -> bool {
     let site = head.headers.get("sec-fetch-site");
     !head.headers.contains_key(ORIGIN) && site.is_some_and(|site| site == "cross-site" || site == "same-site")
-}
-
-/// Returns whether the request is a CORS preflight.
-pub(super) fn is_preflight(head: &Parts) -> bool {
-    head.method == Method::OPTIONS && head.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
-}
-
-/// Adds the CORS headers that let `origin` read the response.
-pub(super) fn allow<B>(response: &mut Response<B>, origin: HeaderValue) {
-    let headers = response.headers_mut();
-    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(VARY, HeaderValue::from_static("Origin"));
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("Retry-After, Restante-From"));
-}
-
-/// Adds the CORS headers of a preflight response.
-pub(super) fn allow_requests<B>(response: &mut Response<B>) {
-    let headers = response.headers_mut();
-    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
-    let names = HeaderValue::from_static("Content-Type, Idempotency-Key, Last-Event-ID");
-    headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names);
-    headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
 }
 
 fn is_known(host: &str, is_ours: &impl Fn(&str) -> bool) -> bool {
@@ -126,7 +99,7 @@ fn with_port(scheme: &str, authority: &str) -> String {
 }
 
 /// Accepts a JSON content type, or none at all because legacy clients omit it.
-pub(super) fn check_content_type(head: &Parts) -> Result<(), HeaderError> {
+pub(crate) fn check_content_type(head: &Parts) -> Result<(), HeaderError> {
     let Some(value) = head.headers.get(CONTENT_TYPE) else { return Ok(()) };
     let text = String::from_utf8_lossy(value.as_bytes());
     let kind = text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -136,7 +109,7 @@ pub(super) fn check_content_type(head: &Parts) -> Result<(), HeaderError> {
 
 #[cfg(test)]
 mod tests {
-    use hyper::Request;
+    use axum::http::Request;
 
     use super::*;
 
@@ -181,11 +154,11 @@ mod tests {
             let head = head(&[("host", "127.0.0.1:8081"), ("origin", origin)]);
             check_origin_of_cluster(&head, |_| false, |authority| authority == "127.0.0.1:8080")
         };
-        assert_eq!(of("http://127.0.0.1:8080"), Ok(Some(HeaderValue::from_static("http://127.0.0.1:8080"))));
-        assert_eq!(of("http://127.0.0.1:8081"), Ok(None), "same origin");
+        assert_eq!(of("http://127.0.0.1:8080"), Ok(()));
+        assert_eq!(of("http://127.0.0.1:8081"), Ok(()), "same origin");
         let plain = head(&[("host", "10.0.0.1"), ("origin", "http://10.0.0.2")]);
         let known = check_origin_of_cluster(&plain, |_| false, |authority| authority == "10.0.0.2:80");
-        assert_eq!(known, Ok(Some(HeaderValue::from_static("http://10.0.0.2"))), "default port");
+        assert_eq!(known, Ok(()), "default port");
         for error in ["http://127.0.0.1:9999", "null", "http://evil.example", "127.0.0.1:8080"] {
             assert!(matches!(of(error), Err(HeaderError::Origin(_))), "{error}");
         }

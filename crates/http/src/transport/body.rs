@@ -11,62 +11,62 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, Stream};
 use hyper::body::{Frame, SizeHint};
-
-use super::intake::BufferPermit;
 use restante_proto::limits::HTTP_CHUNK_BYTES;
+
+use super::budget::BufferPermit;
 
 /// The first bytes of every HTTP/1 response.
 const STATUS_LINE_PREFIX: &[u8] = b"HTTP/1.";
 
 /// A response body, either complete or streamed.
-pub(super) struct Body {
+pub(crate) struct ResponseBody {
     /// Data not yet handed to hyper.
     rest: Bytes,
     /// The source of further data, if the body is streamed.
-    feed: Option<BoxStream<'static, Bytes>>,
+    stream: Option<BoxStream<'static, Bytes>>,
     /// Counts the body against the server's buffer budget until it is dropped.
     _permit: BufferPermit,
 }
 
-impl Body {
+impl ResponseBody {
     /// A complete body.
-    pub fn whole(rest: Bytes) -> Self {
-        Self { rest, feed: None, _permit: None }
+    pub fn complete(rest: Bytes) -> Self {
+        Self { rest, stream: None, _permit: None }
     }
 
     /// A streamed body.
-    pub fn feed(feed: impl Stream<Item = Bytes> + Send + 'static) -> Self {
-        Self { rest: Bytes::new(), feed: Some(feed.boxed()), _permit: None }
+    pub fn stream(stream: impl Stream<Item = Bytes> + Send + 'static) -> Self {
+        Self { rest: Bytes::new(), stream: Some(stream.boxed()), _permit: None }
     }
 
     /// Holds `permit` until the body has been written.
-    pub fn hold(&mut self, permit: BufferPermit) {
-        self._permit = permit;
+    pub fn with_permit(self, permit: BufferPermit) -> Self {
+        Self { _permit: permit, ..self }
     }
 }
 
-impl hyper::body::Body for Body {
+impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
         while this.rest.is_empty() {
-            let Some(feed) = &mut this.feed else { return Poll::Ready(None) };
-            match ready!(feed.poll_next_unpin(cx)) {
+            let Some(stream) = &mut this.stream else { return Poll::Ready(None) };
+            match ready!(stream.poll_next_unpin(cx)) {
                 Some(bytes) => this.rest = bytes,
-                None => this.feed = None,
+                None => this.stream = None,
             }
         }
         Poll::Ready(Some(Ok(Frame::data(next_chunk(&mut this.rest)))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.feed.is_none()
+        self.rest.is_empty() && self.stream.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.feed {
+        match self.stream {
             None => SizeHint::with_exact(self.rest.len() as u64),
             Some(_) => SizeHint::new(),
         }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     /// Collects the chunks that are ready.
-    fn chunks(body: &mut Body) -> Vec<Bytes> {
+    fn chunks(body: &mut ResponseBody) -> Vec<Bytes> {
         let next = || body.frame().now_or_never().flatten().map(|frame| frame.unwrap().into_data().unwrap());
         std::iter::from_fn(next).collect()
     }
@@ -99,20 +99,20 @@ mod tests {
     fn body_is_chunked_and_no_chunk_starts_with_a_status_line() {
         let mut text = vec![b'x'; 3 * HTTP_CHUNK_BYTES];
         text[HTTP_CHUNK_BYTES..][..STATUS_LINE_PREFIX.len()].copy_from_slice(STATUS_LINE_PREFIX);
-        let mut body = Body::whole(text.clone().into());
+        let mut body = ResponseBody::complete(text.clone().into());
         assert_eq!(body.size_hint().exact(), Some(text.len() as u64));
         let found = chunks(&mut body);
         assert!(body.is_end_stream());
         let lengths: Vec<usize> = found.iter().map(Bytes::len).collect();
         assert_eq!(lengths, [HTTP_CHUNK_BYTES - 1, HTTP_CHUNK_BYTES, HTTP_CHUNK_BYTES, 1]);
         assert_eq!(found.iter().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>(), text);
-        assert!(Body::whole(Bytes::new()).is_end_stream());
+        assert!(ResponseBody::complete(Bytes::new()).is_end_stream());
     }
 
     #[test]
     fn streamed_body_ends_with_its_source() {
         let texts = ["one", "", "two"].map(|text| Bytes::from_static(text.as_bytes()));
-        let mut body = Body::feed(futures::stream::iter(texts));
+        let mut body = ResponseBody::stream(futures::stream::iter(texts));
         assert_eq!((body.is_end_stream(), body.size_hint().exact()), (false, None));
         assert_eq!(chunks(&mut body), ["one", "two"]);
         assert!(body.is_end_stream());

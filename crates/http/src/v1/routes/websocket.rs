@@ -3,29 +3,35 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use axum::Extension;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::Version;
+use axum::response::{IntoResponse as _, Response};
 use futures::{SinkExt as _, StreamExt as _};
-use hyper::StatusCode;
 use hyper::upgrade::Upgraded;
 use hyper_tungstenite::tungstenite::Error;
 use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
 use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
 use hyper_util::rt::TokioIo;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use super::events::{peek_again, push_permit};
-use super::messages::send_pooled;
-use super::model::{AckRequest, Inbox, Message, PublishAck, Range, SendRequest};
-use super::problem::Problem;
-use super::query::Query;
-use crate::intake::MeteredStream;
 use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError, Session};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::WatchReceiver;
 use restante_state::ConsumerKind;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::events::{peek_again, push_permit};
+use super::messages::send_pooled;
+use crate::transport::budget::MeteredStream;
+use crate::transport::context::Context;
+use crate::v1::extract::{ClientPath, has_few_values};
+use crate::v1::model::{AckRequest, Inbox, Message, PublishAck, Range, SendRequest};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
 
 /// Interval between pings on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
@@ -55,7 +61,7 @@ enum ClientFrame {
         id: serde_json::Value,
         key: Option<String>,
         #[serde(flatten)]
-        sending: Box<SendRequest>,
+        message: Box<SendRequest>,
     },
 }
 
@@ -116,56 +122,75 @@ pub struct SocketFrames {
         (status = 504, description = "It is unknown whether the consumer was attached.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn prepare(desk: &Broker, name: &Name, query: &Query) -> Result<Socket, Problem> {
-    let permit = push_permit(desk)?;
+pub(super) async fn upgrade(
+    Extension(context): Extension<Context>,
+    ClientPath(name): ClientPath,
+    query: Query,
+    mut request: Request,
+) -> Result<Response, Problem> {
+    // HTTP/1.0, which some proxies use, has no upgrades whatever the headers say.
+    if request.version() == Version::HTTP_10 || !hyper_tungstenite::is_upgrade_request(&request) {
+        return Err(upgrade_required());
+    }
+    // Validate the handshake before attaching, so that a rejected request changes nothing.
+    let (response, upgraded) = hyper_tungstenite::upgrade(&mut request, Some(config())).map_err(Problem::invalid)?;
+    let socket = prepare(&context.broker, &name, &query).await?;
+    context.upgrade.set(socket.serve(upgraded));
+    Ok(response.into_response())
+}
+
+/// Attaches if the query asks for it, and reads the first page of the inbox.
+async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, Problem> {
+    let permit = push_permit(broker)?;
     let prefetch = query.count("prefetch", limits::PREFETCH_MAX as usize)?;
-    let mut look = PeekOptions { after: query.after()?, registration: query.registration()?, ..PeekOptions::default() };
-    let visit = desk.connect()?;
-    let mut guard = DetachGuard { visit: &visit, consumer: None };
+    let mut options =
+        PeekOptions { after: query.after()?, registration: query.registration()?, ..PeekOptions::default() };
+    let session = broker.connect()?;
+    let mut guard = DetachGuard { session: &session, consumer: None };
     if query.flag("attach")? {
         let prefetch = prefetch.map_or(limits::PREFETCH_DEFAULT, |prefetch| prefetch as u32);
         let request_id = rand::RngExt::random(&mut runtime::rng());
-        let attached = visit.attach(name, request_id, None, None, prefetch).await?;
-        look.consumer = Some((attached.registration, attached.epoch));
+        let attached = session.attach(name, request_id, None, None, prefetch).await?;
+        options.consumer = Some((attached.registration, attached.epoch));
         guard.consumer = Some((attached.registration, attached.epoch, attached.acked));
     }
-    let seen = match visit.peek(name, look).await {
+    let page = match session.peek(name, options).await {
         // Browsers hide why a handshake failed. Serve the new registration from its start; the `inbox` frame reveals
         // the change.
-        Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if look.registration.is_some() => {
-            (look.registration, look.after) = (None, Offset(0));
-            visit.peek(name, look).await
+        Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if options.registration.is_some() => {
+            (options.registration, options.after) = (None, Offset(0));
+            session.peek(name, options).await
         }
-        seen => seen,
+        page => page,
     };
     // A successful attach has already fenced the previous consumer, so the error must not claim that nothing was done.
-    let seen =
-        seen.map_err(|failure| if look.consumer.is_some() { failure.after_partial_success() } else { failure })?;
-    let consumer = look.consumer.or_else(|| unattached_identity(&seen)).unwrap_or((seen.registration, Epoch(0)));
-    let shutdown = desk.stopping();
+    let page =
+        page.map_err(|failure| if options.consumer.is_some() { failure.after_partial_success() } else { failure })?;
+    let consumer = options.consumer.or_else(|| unattached_identity(&page)).unwrap_or((page.registration, Epoch(0)));
+    let shutdown = broker.stopping();
     runtime::probe("an inbox read over a WebSocket");
-    let (desk, name, first) = (desk.clone(), name.clone(), Some(seen));
+    let (broker, name, first) = (broker.clone(), name.clone(), Some(page));
     guard.consumer = None;
-    Ok(Socket { desk, name, look, consumer, first, last_state: None, shutdown, _permit: permit })
+    Ok(Socket { broker, name, options, consumer, first, last_state: None, shutdown, _permit: permit })
 }
 
 /// Detaches a consumer whose WebSocket was never established, because the client left or the first peek failed. The
 /// inbox would otherwise keep a consumer that does not exist.
 struct DetachGuard<'a> {
-    visit: &'a Session,
+    session: &'a Session,
     consumer: Option<(RegistrationId, Epoch, Offset)>,
 }
 
 impl Drop for DetachGuard<'_> {
     fn drop(&mut self) {
         if let Some((registration, epoch, acked)) = self.consumer {
-            self.visit.detach_in_background(registration, epoch, acked);
+            self.session.detach_in_background(registration, epoch, acked);
         }
     }
 }
 
 /// The size limits of a WebSocket.
-pub(super) fn config() -> WebSocketConfig {
+fn config() -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(limits::HTTP_BODY_BYTES_MAX))
@@ -173,16 +198,16 @@ pub(super) fn config() -> WebSocketConfig {
 }
 
 /// The error for a plain HTTP request to the WebSocket route.
-pub(super) fn upgrade_required() -> Problem {
+fn upgrade_required() -> Problem {
     let detail = "this path requires a WebSocket upgrade over HTTP/1.1, including from any proxy in between";
     Problem::new(StatusCode::UPGRADE_REQUIRED, "upgrade_required", detail)
 }
 
 /// One WebSocket connection.
-pub(super) struct Socket {
-    desk: Broker,
+struct Socket {
+    broker: Broker,
     name: Name,
-    look: PeekOptions,
+    options: PeekOptions,
     /// The registration and epoch used for acks.
     consumer: (RegistrationId, Epoch),
     first: Option<InboxPage>,
@@ -197,7 +222,7 @@ impl Socket {
     pub async fn serve(mut self, upgraded: HyperWebsocket) {
         let Ok(socket) = upgraded.await else { return self.detach().await };
         // The WebSocket has read nothing yet, so it can be rebuilt on a metered transport.
-        let stream = MeteredStream::new(self.desk.clone(), socket.into_inner());
+        let stream = MeteredStream::new(self.broker.clone(), socket.into_inner());
         let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
         if let Err(error) = self.run(&mut socket).await {
             tracing::debug!(client = %self.name, %error, "WebSocket failed");
@@ -215,30 +240,30 @@ impl Socket {
 
     /// Detaches the consumer, if this connection attached one. Unacked messages will be redelivered.
     async fn detach(self) {
-        let Some((registration, epoch)) = self.look.consumer else { return };
+        let Some((registration, epoch)) = self.options.consumer else { return };
         // A failure is harmless: the next consumer fences this one.
-        if let Ok(visit) = self.desk.connect() {
-            let _ = visit.detach(&self.name, registration, epoch, None).await;
+        if let Ok(session) = self.broker.connect() {
+            let _ = session.detach(&self.name, registration, epoch, None).await;
         }
     }
 
     async fn run(&mut self, socket: &mut Stream) -> Result<(), Error> {
-        if let Some(seen) = self.first.take() {
-            self.send_updates(socket, &seen).await?;
+        if let Some(page) = self.first.take() {
+            self.send_updates(socket, &page).await?;
         }
-        let (desk, name) = (self.desk.clone(), self.name.clone());
+        let (broker, name) = (self.broker.clone(), self.name.clone());
         let mut missed_pings = 0;
         loop {
-            let peeking = peek_again(&desk, &name, PeekOptions { wait: PING_INTERVAL, ..self.look });
+            let peeking = peek_again(&broker, &name, PeekOptions { wait: PING_INTERVAL, ..self.options });
             let mut peeking = std::pin::pin!(peeking);
             // Handle the client's frames while the peek waits for messages.
-            let seen = loop {
+            let page = loop {
                 tokio::select! {
                     biased;
                     _ = self.shutdown.changed() => return close(socket, CloseCode::Away, "the server is stopping").await,
                     // Deliveries come first, so that a busy client cannot starve them. Its frames are handled while the
                     // next peek waits for the cluster.
-                    seen = peeking.as_mut() => break seen,
+                    page = peeking.as_mut() => break page,
                     frame = socket.next() => {
                         missed_pings = 0;
                         match frame.transpose()? {
@@ -246,7 +271,7 @@ impl Socket {
                             // tungstenite has queued the close reply; flush it.
                             Some(Frame::Close(_)) => return socket.flush().await,
                             Some(Frame::Text(text)) => {
-                                let response = handle_frame(&desk, &name, self.consumer, text.as_str()).await;
+                                let response = handle_frame(&broker, &name, self.consumer, text.as_str()).await;
                                 drop(text);
                                 socket.get_mut().release(usize::MAX);
                                 send_frame(socket, &response).await?;
@@ -258,17 +283,17 @@ impl Socket {
                     }
                 }
             };
-            match seen {
-                Ok(seen) if seen.messages.is_empty() => {
+            match page {
+                Ok(page) if page.messages.is_empty() => {
                     missed_pings += 1;
                     if missed_pings > MISSED_PINGS_MAX {
                         return close(socket, CloseCode::Away, "ping timeout").await;
                     }
                     // Another consumer may have come and gone, changing the epoch.
-                    self.send_updates(socket, &seen).await?;
+                    self.send_updates(socket, &page).await?;
                     socket.send(Frame::Ping(bytes::Bytes::new())).await?;
                 }
-                Ok(seen) => self.send_updates(socket, &seen).await?,
+                Ok(page) => self.send_updates(socket, &page).await?,
                 Err(problem) => {
                     let text = problem.code.clone();
                     send_frame(socket, &ServerFrame::Problem { id: serde_json::Value::Null, problem }).await?;
@@ -278,18 +303,18 @@ impl Socket {
         }
     }
 
-    async fn send_updates(&mut self, socket: &mut Stream, seen: &InboxPage) -> Result<(), Error> {
-        self.look.registration = Some(seen.registration);
-        if self.look.consumer.is_none() {
-            self.consumer = unattached_identity(seen).unwrap_or(self.consumer);
+    async fn send_updates(&mut self, socket: &mut Stream, page: &InboxPage) -> Result<(), Error> {
+        self.options.registration = Some(page.registration);
+        if self.options.consumer.is_none() {
+            self.consumer = unattached_identity(page).unwrap_or(self.consumer);
         }
-        let state = Some((seen.acked, seen.epoch, seen.reading));
+        let state = Some((page.acked, page.epoch, page.reading));
         if self.last_state != state {
             self.last_state = state;
-            send_frame(socket, &ServerFrame::Inbox(Inbox::summary(&self.name, seen))).await?;
+            send_frame(socket, &ServerFrame::Inbox(Inbox::summary(&self.name, page))).await?;
         }
-        for (delivery, content) in &seen.messages {
-            self.look.after = self.look.after.max(delivery.offset);
+        for (delivery, content) in &page.messages {
+            self.options.after = self.options.after.max(delivery.offset);
             send_frame(socket, &ServerFrame::Message(Message::new(delivery, content))).await?;
         }
         Ok(())
@@ -300,14 +325,14 @@ impl Socket {
 ///
 /// Returns `None` while an HTTP consumer is attached, because acks in its epoch would remove its messages. Acks in a
 /// native session's epoch are rejected anyway.
-fn unattached_identity(seen: &InboxPage) -> Option<(RegistrationId, Epoch)> {
-    (seen.reading != ConsumerKind::Sessionless).then_some((seen.registration, seen.epoch))
+fn unattached_identity(page: &InboxPage) -> Option<(RegistrationId, Epoch)> {
+    (page.reading != ConsumerKind::Sessionless).then_some((page.registration, page.epoch))
 }
 
 /// Parses a client frame. `id` is limited because it stays in memory until the client reads the response.
 fn parse_frame(text: &str) -> Result<ClientFrame, Problem> {
     let invalid = |what: &str, max: usize| Problem::invalid(format!("{what}; the limit is {max}"));
-    if !super::has_few_values(text.as_bytes(), limits::WEBSOCKET_VALUES_MAX) {
+    if !has_few_values(text.as_bytes(), limits::WEBSOCKET_VALUES_MAX) {
         return Err(invalid("the frame has too many JSON values", limits::WEBSOCKET_VALUES_MAX));
     }
     let frame: ClientFrame = serde_json::from_str(text).map_err(Problem::invalid)?;
@@ -319,7 +344,7 @@ fn parse_frame(text: &str) -> Result<ClientFrame, Problem> {
     Ok(frame)
 }
 
-async fn handle_frame(desk: &Broker, name: &Name, consumer: (RegistrationId, Epoch), text: &str) -> ServerFrame {
+async fn handle_frame(broker: &Broker, name: &Name, consumer: (RegistrationId, Epoch), text: &str) -> ServerFrame {
     let problem = |id, problem| ServerFrame::Problem { id, problem };
     let frame = match parse_frame(text) {
         Ok(frame) => frame,
@@ -329,25 +354,25 @@ async fn handle_frame(desk: &Broker, name: &Name, consumer: (RegistrationId, Epo
         ClientFrame::Ack { up_to, ranges } => {
             let (registration, epoch) = (consumer.0.0, consumer.1.0);
             let body = AckRequest { registration, epoch, up_to, ranges };
-            match ack(desk, name, &body).await {
+            match ack(broker, name, &body).await {
                 Ok(acked) => ServerFrame::Acked { acked },
                 Err(error) => problem(serde_json::Value::Null, error),
             }
         }
-        ClientFrame::Send { id, key, sending } => match send(desk, name, key.as_deref(), &sending).await {
+        ClientFrame::Send { id, key, message } => match send(broker, name, key.as_deref(), &message).await {
             Ok(receipt) => ServerFrame::Sent { id, receipt },
             Err(error) => problem(id, error),
         },
     }
 }
 
-async fn ack(desk: &Broker, name: &Name, body: &AckRequest) -> Result<u64, Problem> {
-    Ok(super::inbox::submit_ack(&desk.connect()?, name, body).await?.0)
+async fn ack(broker: &Broker, name: &Name, body: &AckRequest) -> Result<u64, Problem> {
+    Ok(super::inbox::submit_ack(&broker.connect()?, name, body).await?.0)
 }
 
-async fn send(desk: &Broker, name: &Name, key: Option<&str>, sending: &SendRequest) -> Result<PublishAck, Problem> {
-    sending.without_sender()?;
-    send_pooled(&desk.connect()?, name, key, &sending.outgoing()?).await
+async fn send(broker: &Broker, name: &Name, key: Option<&str>, message: &SendRequest) -> Result<PublishAck, Problem> {
+    message.without_sender()?;
+    send_pooled(&broker.connect()?, name, key, &message.outgoing()?).await
 }
 
 async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {

@@ -7,12 +7,13 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use restante_broker::ServerSelector;
+use restante_proto::limits;
+use restante_proto::{Name, Offset};
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use restante_broker::ServerSelector;
-use restante_proto::limits;
-use restante_proto::{Name, Offset, RequestId};
+use crate::transport::F64_EXACT_MAX;
 
 /// The fields of a request body. Each accessor validates its own field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -26,18 +27,11 @@ pub struct Fields {
     port: Scalar,
     new_port: Scalar,
     server: Scalar,
-    request_id: Scalar,
     registration: Scalar,
     epoch: Scalar,
     up_to: Scalar,
-    confirmed: Scalar,
-    delivered: Scalar,
-    window: Scalar,
     ranges: Option<Vec<[u64; 2]>>,
 }
-
-/// 2^53. From here on, an `f64` cannot represent every integer.
-pub(super) const F64_EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// A field whose type is checked on access, so that a wrong type and a missing field give different errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -96,14 +90,6 @@ impl Fields {
         serde_json::from_slice(body).map_err(|error| FieldError::Malformed(error.to_string()))
     }
 
-    /// Like [`Self::parse`], but an empty body counts as `{}`.
-    ///
-    /// # Errors
-    /// [`FieldError::Malformed`] unless `body` is empty or a JSON object.
-    pub fn parse_optional(body: &[u8]) -> Result<Self, FieldError> {
-        if body.iter().all(u8::is_ascii_whitespace) { Ok(Self::default()) } else { Self::parse(body) }
-    }
-
     /// Returns `client_id`.
     ///
     /// # Errors
@@ -137,10 +123,10 @@ impl Fields {
             (Scalar::Text(text) | Scalar::Number(text), Scalar::Missing) => text.clone().into(),
             (Scalar::Missing, Scalar::Missing) => return Err(FieldError::Missing("message")),
             (Scalar::Missing, Scalar::Text(text)) => {
-                let invalid = |_| FieldError::Field { field: "message_base64", what: "base64" };
+                let invalid = |_| FieldError::Field { field: "message_base64", what: "valid base64" };
                 STANDARD.decode(text).map_err(invalid)?.into()
             }
-            (Scalar::Missing, _) => return Err(FieldError::Field { field: "message_base64", what: "text" }),
+            (Scalar::Missing, _) => return Err(FieldError::Field { field: "message_base64", what: "a string" }),
             (Scalar::Other, _) => {
                 return Err(FieldError::Field { field: "message", what: "a string or a number of at most 19 digits" });
             }
@@ -159,7 +145,7 @@ impl Fields {
     /// # Errors
     /// If both are missing, or the value is invalid.
     pub fn target_server(&self) -> Result<ServerSelector, FieldError> {
-        self.place("port", &self.port)
+        self.selector("port", &self.port)
     }
 
     /// Returns the server selected by `new_port` or, failing that, by `server`.
@@ -167,35 +153,18 @@ impl Fields {
     /// # Errors
     /// If both are missing, or the value is invalid.
     pub fn new_target_server(&self) -> Result<ServerSelector, FieldError> {
-        self.place("new_port", &self.new_port)
+        self.selector("new_port", &self.new_port)
     }
 
-    fn place(&self, field: &'static str, port: &Scalar) -> Result<ServerSelector, FieldError> {
+    fn selector(&self, field: &'static str, port: &Scalar) -> Result<ServerSelector, FieldError> {
         if let (Scalar::Missing, Scalar::Text(_)) = (port, &self.server) {
             return Ok(ServerSelector::Server(name("server", &self.server)?));
         }
         let port = integer(field, port)?.ok_or(FieldError::Missing(field))?;
         match u16::try_from(port) {
             Ok(port) if port > 0 => Ok(ServerSelector::Port(port)),
-            _ => Err(FieldError::Field { field, what: "port" }),
+            _ => Err(FieldError::Field { field, what: "a port number" }),
         }
-    }
-
-    /// Returns the request id.
-    ///
-    /// # Errors
-    /// Unless it has 1 to 32 hexadecimal digits, ignoring hyphens.
-    pub fn request_id(&self) -> Result<Option<RequestId>, FieldError> {
-        let text = match &self.request_id {
-            Scalar::Missing => return Ok(None),
-            Scalar::Text(text) | Scalar::Number(text) => text.replace('-', ""),
-            Scalar::Other => String::new(),
-        };
-        let invalid = FieldError::Field { field: "nonce", what: "UUID, nor up to 32 hexadecimal digits" };
-        if text.is_empty() || text.len() > 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(invalid);
-        }
-        RequestId::from_str_radix(&text, 16).map(Some).map_err(|_| invalid)
     }
 
     /// Returns an optional integer field by name.
@@ -207,9 +176,6 @@ impl Fields {
             "registration" => &self.registration,
             "epoch" => &self.epoch,
             "up_to" => &self.up_to,
-            "confirmed" => &self.confirmed,
-            "delivered" => &self.delivered,
-            "window" => &self.window,
             _ => &Scalar::Missing,
         };
         integer(field, value)
@@ -395,13 +361,6 @@ mod tests {
         assert_eq!(ranges(r#"{"ranges": [[5, 6], [8, 8]]}"#), Ok(vec![pair(5, 6), pair(8, 8)]));
         assert_eq!(ranges("{}"), Ok(vec![]));
         assert!(ranges(r#"{"ranges": [[3, 6]]}"#).is_err() && ranges(r#"{"ranges": [[6, 5]]}"#).is_err());
-        let request_id = |text: &str| parse(text).request_id();
-        assert_eq!(request_id(r#"{"nonce": "0000-0000-00ff"}"#), Ok(Some(255)));
-        assert_eq!(request_id(r#"{"nonce": 10}"#), Ok(Some(16)));
-        assert_eq!(request_id("{}"), Ok(None));
-        for invalid in [r#"{"nonce": ""}"#, r#"{"nonce": "+1"}"#, r#"{"nonce": "x"}"#, r#"{"nonce": []}"#] {
-            assert!(request_id(invalid).is_err(), "{invalid}");
-        }
     }
 
     #[test]
@@ -411,8 +370,6 @@ mod tests {
         {
             assert!(matches!(Fields::parse(invalid.as_bytes()), Err(FieldError::Malformed(_))), "{invalid}");
         }
-        assert_eq!(Fields::parse_optional(b" \n"), Ok(Fields::default()));
-        assert!(Fields::parse_optional(b"x").is_err());
         let deep = "[".repeat(100_000);
         assert!(Fields::parse(format!("{{\"x\": {deep}").as_bytes()).is_err());
     }

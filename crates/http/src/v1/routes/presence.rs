@@ -1,17 +1,18 @@
 //! Presence changes, by long poll and as server-sent events.
 
+use axum::Extension;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
 use bytes::Bytes;
-use hyper::StatusCode;
-use hyper::http::request::Parts;
-
-use super::events::{KEEPALIVE_INTERVAL, RETRY_FIELD, last_event_id, push_permit, write_event};
-use super::model::{Presence, PresenceUpdate};
-use super::problem::Problem;
-use super::query::Query;
-use super::reply::Reply;
-use restante_broker::{Broker, PresenceChanges, PushPermit, Session};
+use restante_broker::{Broker, PresenceChanges, PushPermit};
 use restante_proto::ErrorCode;
 use restante_runtime::WatchReceiver;
+
+use super::events::{KEEPALIVE_INTERVAL, RETRY_FIELD, last_event_id, push_permit, write_event};
+use crate::v1::model::{Presence, PresenceUpdate};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Returns the presence changes after the cursor `since`, or without `since` the current cursor.
 ///
@@ -30,8 +31,9 @@ use restante_runtime::WatchReceiver;
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(visit: &Session, query: &Query) -> Result<Reply, Problem> {
-    let changed = visit.presence(query.integer("since")?, query.wait()?).await;
+pub(super) async fn get(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let changed = session.presence(query.integer("since")?, query.wait()?).await;
     Ok(Reply::json(StatusCode::OK, &Presence::from(changed)))
 }
 
@@ -55,16 +57,22 @@ impl From<PresenceChanges> for Presence {
         (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn watch(desk: &Broker, head: &Parts, query: &Query) -> Result<Reply, Problem> {
-    let since = last_event_id(head).or(query.integer("since")?);
-    let permit = push_permit(desk)?;
-    let watcher =
-        Watcher { shutdown: desk.stopping(), desk: desk.clone(), since, started: false, ended: false, _permit: permit };
+pub(super) async fn watch(Extension(broker): Extension<Broker>, head: Parts, query: Query) -> Result<Reply, Problem> {
+    let since = last_event_id(&head).or(query.integer("since")?);
+    let permit = push_permit(&broker)?;
+    let watcher = Watcher {
+        shutdown: broker.stopping(),
+        broker: broker.clone(),
+        since,
+        started: false,
+        ended: false,
+        _permit: permit,
+    };
     Ok(Reply::events(futures::stream::unfold(watcher, Watcher::next)))
 }
 
 struct Watcher {
-    desk: Broker,
+    broker: Broker,
     shutdown: WatchReceiver<bool>,
     since: Option<u64>,
     started: bool,
@@ -85,7 +93,7 @@ impl Watcher {
         let changed = tokio::select! {
             biased;
             _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-            changed = poll_presence(&self.desk, self.since) => changed,
+            changed = poll_presence(&self.broker, self.since) => changed,
         };
         match changed {
             Ok(PresenceChanges { up_to, events }) => {
@@ -117,6 +125,6 @@ impl Watcher {
     }
 }
 
-async fn poll_presence(desk: &Broker, since: Option<u64>) -> Result<PresenceChanges, Problem> {
-    Ok(desk.connect()?.presence(since, KEEPALIVE_INTERVAL).await)
+async fn poll_presence(broker: &Broker, since: Option<u64>) -> Result<PresenceChanges, Problem> {
+    Ok(broker.connect()?.presence(since, KEEPALIVE_INTERVAL).await)
 }

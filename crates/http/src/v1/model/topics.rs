@@ -1,12 +1,12 @@
 //! Destinations, topics and delivery receipts.
 
+use restante_proto::limits;
+use restante_proto::sharing::{self, Recipients, is_topic};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::super::problem::Problem;
 use super::name;
-use restante_proto::limits;
-use restante_proto::sharing::{self, Recipients, is_topic};
+use crate::v1::problem::Problem;
 
 /// Where a message goes: a client, a list of clients, a topic, or all clients.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use hyper::StatusCode;
+use axum::Extension;
+use axum::http::StatusCode;
 use rand::Rng as _;
-
-use super::model::{Message, MessageSchema, SendRequest};
-use super::problem::{Outcome, Problem};
-use super::query::Query;
-use super::reply::Reply;
-use crate::intake::BufferPermit;
-use restante_broker::{RequestOutcome, Session, request_headers};
+use restante_broker::Broker;
+use restante_broker::{RequestOutcome, request_headers};
 use restante_proto::command::reply_name;
 use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
+
+use crate::v1::extract::Json;
+use crate::v1::model::{Message, MessageSchema, SendRequest};
+use crate::v1::problem::{Outcome, Problem};
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// The default for `wait`.
 const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -40,19 +42,19 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
     ),
 )]
 pub(super) async fn request(
-    visit: &Session,
-    query: &Query,
-    sending: SendRequest,
-    (body, permit): (Vec<u8>, BufferPermit),
+    Extension(broker): Extension<Broker>,
+    query: Query,
+    Json(message, permit): Json<SendRequest>,
 ) -> Result<Reply, Problem> {
-    let from = sending.from()?;
+    let session = broker.connect()?;
+    let from = message.from()?;
     let deadline = match query.integer("wait")? {
         None => REPLY_TIMEOUT_DEFAULT,
         Some(_) => query.wait()?,
     };
     let until = runtime::now() + deadline;
     let replies = reply_name(&from, runtime::rng().next_u64()).map_err(Problem::invalid)?;
-    let outgoing = sending.outgoing_with(request_headers(&replies, deadline))?;
+    let outgoing = message.outgoing_with(request_headers(&replies, deadline))?;
     if !matches!(outgoing.to, Recipients::Client(_)) {
         return Err(Problem::new(
             StatusCode::CONFLICT,
@@ -60,10 +62,10 @@ pub(super) async fn request(
             "a request must be addressed to exactly one client",
         ));
     }
-    let sent = visit.request(&from, &replies, &outgoing).await;
+    let sent = session.request(&from, &replies, &outgoing).await;
     let inbox = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
     // Release the request's buffer budget before the wait, which can be long.
-    drop((sending, outgoing, body, permit));
+    drop((message, outgoing, permit));
     let cause = match inbox.reply(until).await {
         RequestOutcome::Replied(delivery, content, permit) => {
             return Ok(Reply::json(StatusCode::OK, &Message::new(&delivery, &content)).with_permit(permit));

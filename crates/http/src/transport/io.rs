@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
 use restante_proto::limits;
 use restante_runtime as runtime;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Size of a single read.
 const READ_BUFFER_BYTES: usize = 8 << 10;
@@ -21,7 +20,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 const EMPTY_BODY_SUFFIX: &[u8] = b"content-length: 0\r\n\r\n";
 
 /// A connection, with a write timeout and a lingering close.
-pub(super) struct Io {
+pub(crate) struct Io {
     /// Bytes that the listener read to detect the protocol.
     prefix: Bytes,
     reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
@@ -182,7 +181,7 @@ fn with_body(bytes: &[u8]) -> Option<Bytes> {
 
 /// hyper's timer, backed by the runtime's clock.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Timer;
+pub(crate) struct Timer;
 
 struct Sleep(Pin<Box<tokio::time::Sleep>>);
 

@@ -1,23 +1,24 @@
 //! Client registration and server status.
 
-use hyper::StatusCode;
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::Broker;
 
-use super::model::{Client, Clients, RegisterRequest, name};
-use super::problem::Problem;
-use super::query::Query;
-use super::reply::Reply;
-use super::report::Status;
-use restante_broker::{Broker, Session};
-use restante_proto::Name;
+use crate::v1::extract::{ClientPath, Json};
+use crate::v1::model::status::Status;
+use crate::v1::model::{Client, Clients, RegisterRequest, name};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
 
 /// Returns this server's view of the cluster, and its counters.
 #[utoipa::path(
     get, path = "/v1/status", tag = "cluster", operation_id = "status",
     responses((status = 200, description = "The server's status.", body = Status)),
 )]
-pub(super) async fn status(desk: &Broker) -> Reply {
-    let status = desk.status(true).await;
-    Reply::json(StatusCode::OK, &Status::new(status, &desk.usage(), desk.metrics()))
+pub(super) async fn status(Extension(broker): Extension<Broker>) -> Reply {
+    let status = broker.status(true).await;
+    Reply::json(StatusCode::OK, &Status::new(status, &broker.usage(), broker.metrics()))
 }
 
 /// Lists registered clients in name order.
@@ -34,10 +35,11 @@ pub(super) async fn status(desk: &Broker) -> Reply {
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(visit: &Session, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let after = query.name("after")?;
     let limit = query.limit()?;
-    let (rows, more) = visit.clients(after.as_ref(), limit, query.flag("local")?).await?;
+    let (rows, more) = session.clients(after.as_ref(), limit, query.flag("local")?).await?;
     Ok(Reply::json(StatusCode::OK, &Clients { clients: rows.into_iter().map(Client::from).collect(), more }))
 }
 
@@ -58,10 +60,14 @@ pub(super) async fn list(visit: &Session, query: &Query) -> Result<Reply, Proble
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn register(visit: &Session, body: &RegisterRequest) -> Result<Reply, Problem> {
+pub(super) async fn register(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<RegisterRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let client = name("name", &body.name)?;
-    let server = body.server.as_deref().map(|server| name("home", server)).transpose()?;
-    let (row, created) = visit.ensure_registered(&client, server.as_ref()).await?;
+    let server = body.server.as_deref().map(|server| name("server", server)).transpose()?;
+    let (row, created) = session.ensure_registered(&client, server.as_ref()).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &Client::from(row)))
 }
@@ -76,8 +82,9 @@ pub(super) async fn register(visit: &Session, body: &RegisterRequest) -> Result<
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(visit: &Session, name: &Name) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &Client::from(visit.client(name).await?)))
+pub(super) async fn get(Extension(broker): Extension<Broker>, ClientPath(name): ClientPath) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    Ok(Reply::json(StatusCode::OK, &Client::from(session.client(&name).await?)))
 }
 
 /// Deregisters a client, closing its producers and discarding its backlog.
@@ -96,8 +103,13 @@ pub(super) async fn get(visit: &Session, name: &Name) -> Result<Reply, Problem> 
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn deregister(visit: &Session, name: &Name, query: &Query) -> Result<Reply, Problem> {
+pub(super) async fn deregister(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
     let registration = query.integer("registration")?.map(restante_proto::Id);
-    visit.deregister(name, registration).await?;
+    session.deregister(&name, registration).await?;
     Ok(Reply::no_content())
 }

@@ -1,14 +1,14 @@
 //! Inbox settings, retained messages and presence.
 
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use super::super::problem::Problem;
-use super::super::query::INTEGER_MAX;
-use super::{Client, Message, optional_integer};
 use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::RETAINED_MESSAGES_MAX;
 use restante_proto::sharing::{self, InboxSettings};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Client, Message, optional_integer};
+use crate::v1::problem::Problem;
+use crate::v1::query::INTEGER_MAX;
 
 /// What a full inbox does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

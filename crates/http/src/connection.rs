@@ -1,0 +1,116 @@
+//! Serves one HTTP connection.
+
+use std::convert::Infallible;
+use std::sync::LazyLock;
+
+use axum::Router;
+use axum::http::header::{CONNECTION, HeaderValue};
+use axum::http::{Request, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use restante_broker::Broker;
+use restante_broker::metrics::limits::Limit;
+use restante_proto::limits;
+use restante_runtime::{Connection, WatchReceiver};
+use tower_service::Service as _;
+use tracing::Instrument as _;
+
+use crate::transport::context::{Context, UpgradeSlot};
+use crate::transport::io::{Io, Timer};
+use crate::transport::request_id;
+use crate::{legacy, pages, v1};
+
+/// Size limit of hyper's buffer for one connection.
+const CONNECTION_BUFFER_BYTES: usize = 4 * limits::HTTP_HEAD_BYTES_MAX;
+/// Maximum number of headers in a request.
+const HEADERS_MAX: usize = 64;
+
+/// All routes. The router has no state, because every request carries its [`Context`], so it is built only once even
+/// when one process simulates many servers.
+static ROUTER: LazyLock<Router> =
+    LazyLock::new(|| v1::with_middleware(v1::routes().merge(pages::routes())).merge(legacy::router()).with_state(()));
+
+/// Serves one connection until it closes, or until `shutdown` changes and the request in flight is answered.
+///
+/// `prefix` holds the bytes already read from the connection. If `over_limit` is set, the server has too many
+/// connections: it answers one request, with 503 unless that is a health check or a metrics scrape.
+///
+/// # Errors
+/// If the connection fails.
+pub async fn serve(
+    broker: Broker,
+    prefix: Bytes,
+    connection: Connection,
+    over_limit: bool,
+    mut shutdown: WatchReceiver<bool>,
+) -> std::io::Result<()> {
+    let io = Io::new(prefix, connection.reader, connection.writer);
+    let upgrade = UpgradeSlot::default();
+    let context = Context { broker, over_limit, upgrade: upgrade.clone() };
+    let service = service_fn(move |request| handle(context.clone(), request));
+    let head_timeout = if over_limit { limits::HTTP_HEAD_TIMEOUT / 10 } else { limits::HTTP_HEAD_TIMEOUT };
+    let serving = http1::Builder::new()
+        .timer(Timer)
+        .header_read_timeout(head_timeout)
+        .max_header_size(limits::HTTP_HEAD_BYTES_MAX)
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(CONNECTION_BUFFER_BYTES)
+        // hyper would read the system clock for the `Date` header, which breaks determinism.
+        .auto_date_header(false)
+        .serve_connection(io, service)
+        .with_upgrades();
+    let mut serving = Box::pin(serving);
+    let ended = tokio::select! {
+        biased;
+        ended = serving.as_mut() => ended,
+        _ = shutdown.changed() => {
+            // Finish the request in flight and accept no further ones.
+            serving.as_mut().graceful_shutdown();
+            serving.as_mut().await
+        }
+    };
+    // Dropping the connection fails a pending upgrade, which lets its WebSocket session clean up.
+    drop(serving);
+    upgrade.run().await;
+    ended.map_err(std::io::Error::other)
+}
+
+/// Routes one request, and records it in the log and the metrics.
+async fn handle(context: Context, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+    let (broker, over_limit) = (context.broker.clone(), context.over_limit);
+    let id = request_id::from_headers(request.headers()).unwrap_or_else(|| broker.next_request_id());
+    let span = tracing::debug_span!("request", id, method = %request.method(), path = request.uri().path());
+    request.extensions_mut().insert(broker.clone());
+    request.extensions_mut().insert(context);
+
+    let routing = ROUTER.clone().call(request);
+    let mut response = routing.instrument(span.clone()).await?;
+
+    let status = response.status();
+    span.in_scope(|| tracing::debug!(status = status.as_u16(), "answered"));
+    broker.metrics().record_http_response(status.as_u16());
+    if status == StatusCode::PAYLOAD_TOO_LARGE {
+        broker.metrics().hit(Limit::HttpBody);
+    }
+    if let Ok(id) = HeaderValue::from_str(&id) {
+        response.headers_mut().insert(request_id::HEADER, id);
+    }
+    if over_limit {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// axum panics on conflicting routes only when the router is built.
+    #[test]
+    fn routes_do_not_conflict() {
+        assert!(ROUTER.has_routes());
+    }
+}

@@ -1,0 +1,56 @@
+//! What a request knows about its connection.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use parking_lot::Mutex;
+use restante_broker::Broker;
+use restante_proto::ErrorCode;
+use restante_runtime::BoxFuture;
+
+/// The request extension that describes the connection. Handlers that need only the [`Broker`] extract that instead.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub broker: Broker,
+    /// Whether the server had too many connections when it accepted this one.
+    pub over_limit: bool,
+    pub upgrade: UpgradeSlot,
+}
+
+impl Context {
+    /// Returns the context of a request.
+    pub fn of(head: &Parts) -> &Self {
+        head.extensions.get().expect("`serve` adds a context to every request")
+    }
+
+    /// Rejects a request for `path` if the connection is over the server's limit.
+    ///
+    /// Health checks are exempt, so that a supervisor does not restart a server that is merely busy. So are metrics,
+    /// which matter most under overload; they cost more than a rejection, so only a few extra connections get them.
+    pub fn check_connection_limit(&self, path: &str) -> Result<(), ErrorCode> {
+        let is_exempt = || path.starts_with("/health/") || (path == "/metrics" && self.broker.accepts_monitoring());
+        if self.over_limit && !is_exempt() {
+            return Err(ErrorCode::TooManyConnections { limit: self.broker.max_connections() as u64 });
+        }
+        Ok(())
+    }
+}
+
+/// Holds the WebSocket session that continues after an upgrade. The connection's own task runs it, so that it keeps
+/// counting towards the connection limit.
+#[derive(Clone, Default)]
+pub(crate) struct UpgradeSlot(Arc<Mutex<Option<BoxFuture<'static, ()>>>>);
+
+impl UpgradeSlot {
+    pub fn set(&self, session: impl Future<Output = ()> + Send + 'static) {
+        *self.0.lock() = Some(Box::pin(session));
+    }
+
+    pub async fn run(self) {
+        let session = self.0.lock().take();
+        if let Some(session) = session {
+            session.await;
+        }
+    }
+}

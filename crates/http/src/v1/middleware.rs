@@ -1,0 +1,105 @@
+//! Middleware of `/v1` and the pages: the origin check, CORS and the connection limit.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, ORIGIN, RETRY_AFTER};
+use axum::http::{Method, StatusCode};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Response};
+use tower_http::cors::{AllowOrigin, CorsLayer};
+
+use super::problem::Problem;
+use super::routes::events;
+use crate::transport::context::Context;
+use crate::transport::guard;
+
+/// How long a browser may cache a preflight response.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
+
+/// Adds the middleware to `routes`. A request passes the layers in the reverse of the order below.
+pub(crate) fn with_middleware(routes: Router) -> Router {
+    // `check_origin` runs first, so every origin that reaches this layer belongs to the cluster.
+    let cors = CorsLayer::new()
+        .allow_origin(AllowOrigin::mirror_request())
+        .allow_methods([Method::GET, Method::POST, Method::PUT, Method::DELETE])
+        .allow_headers([
+            CONTENT_TYPE,
+            HeaderName::from_static("idempotency-key"),
+            HeaderName::from_static("last-event-id"),
+        ])
+        .expose_headers([RETRY_AFTER, HeaderName::from_static("restante-from")])
+        .max_age(PREFLIGHT_MAX_AGE)
+        .vary([ORIGIN]);
+    routes
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(from_fn(check_connection_limit))
+        .layer(from_fn(keep_event_sources_reconnecting))
+        .layer(cors)
+        .layer(from_fn(check_origin))
+}
+
+async fn method_not_allowed() -> Problem {
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        "the `Allow` header lists the methods of this path",
+    )
+}
+
+async fn check_origin(request: Request, next: Next) -> Result<Response, Problem> {
+    let (head, body) = request.into_parts();
+    let broker = &Context::of(&head).broker;
+    guard::check_origin_of_cluster(
+        &head,
+        |host| broker.is_cluster_host(host),
+        |server| broker.is_cluster_authority(server),
+    )?;
+    Ok(next.run(Request::from_parts(head, body)).await)
+}
+
+async fn check_connection_limit(request: Request, next: Next) -> Result<Response, Problem> {
+    let (head, body) = request.into_parts();
+    Context::of(&head).check_connection_limit(head.uri.path())?;
+    Ok(next.run(Request::from_parts(head, body)).await)
+}
+
+/// An `EventSource` never reconnects after a status other than 200, so it gets transient errors as an `end` event.
+async fn keep_event_sources_reconnecting(request: Request, next: Next) -> Response {
+    let is_event_source = is_event_source(request.headers());
+    let response = next.run(request).await;
+    if is_event_source { transient_error_as_event(response) } else { response }
+}
+
+fn is_event_source(headers: &HeaderMap) -> bool {
+    headers.get(ACCEPT).and_then(|types| types.to_str().ok()).is_some_and(|types| types.contains("text/event-stream"))
+}
+
+fn transient_error_as_event(response: Response) -> Response {
+    match response.extensions().get::<Problem>() {
+        Some(problem) if problem.is_transient() => events::end(problem).into_response(),
+        _ => response,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::ErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn event_source_gets_transient_errors_as_events() {
+        let response = |code: ErrorCode| Problem::from(code).into_response();
+        assert_eq!(response(ErrorCode::NoLeader).status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(transient_error_as_event(response(ErrorCode::NoLeader)).status(), StatusCode::OK);
+        let permanent = transient_error_as_event(response(ErrorCode::NotRegistered));
+        assert_eq!(permanent.status(), StatusCode::NOT_FOUND, "a permanent error must stop reconnects");
+
+        let mut headers = HeaderMap::new();
+        assert!(!is_event_source(&headers));
+        headers.insert(ACCEPT, "text/event-stream".parse().unwrap());
+        assert!(is_event_source(&headers));
+    }
+}

@@ -1,0 +1,104 @@
+//! The OpenAPI document, generated from the handlers and their types.
+
+use axum::http::StatusCode;
+use restante_broker::metrics::chronicle::ServerEvent;
+use utoipa::OpenApi;
+
+use super::{clients, events, inbox, messages, presence, requests, retention, topics, websocket};
+use crate::v1::model;
+use crate::v1::problem::Problem;
+use crate::v1::reply::Reply;
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Restante",
+        description = "A durable message broker. Clients register under a name and exchange messages through \
+             inboxes and topics. Any server can serve any client.",
+    ),
+    paths(
+        messages::send,
+        messages::send_batch,
+        requests::request,
+        inbox::get,
+        events::inbox,
+        websocket::upgrade,
+        inbox::message,
+        inbox::ack,
+        inbox::attach,
+        inbox::detach,
+        retention::settings,
+        retention::set,
+        retention::retained,
+        messages::open_producer,
+        messages::get_producer,
+        messages::put,
+        messages::receipts,
+        messages::close_producer,
+        topics::list,
+        topics::create,
+        topics::delete,
+        topics::subscribers,
+        topics::add_subscriber,
+        topics::remove_subscriber,
+        topics::subscriptions,
+        topics::subscribe,
+        topics::unsubscribe,
+        clients::list,
+        clients::register,
+        clients::get,
+        clients::deregister,
+        presence::get,
+        presence::watch,
+        clients::status,
+        events::watch,
+    ),
+    components(schemas(ServerEvent, model::status::TrafficSample, model::Message)),
+    tags(
+        (name = "messages", description = "Sending."),
+        (name = "inbox", description = "Receiving and acking."),
+        (name = "producers", description = "Sends deduplicated by sequence."),
+        (name = "topics", description = "Topics and subscriptions."),
+        (name = "clients", description = "Registration and presence."),
+        (name = "cluster", description = "Server status and events."),
+    ),
+)]
+struct Document;
+
+/// `GET /v1/openapi.json`
+pub(super) async fn document() -> Result<Reply, Problem> {
+    let json = Document::openapi().to_json();
+    let json = json.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error))?;
+    Ok(Reply::bytes(StatusCode::OK, "application/json", json))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use axum::body::Body;
+    use axum::http::Request;
+    use tower_service::Service as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn document_matches_the_routes() {
+        let document = serde_json::to_value(Document::openapi()).unwrap();
+        assert_eq!(document["openapi"], "3.1.0");
+        let mut router = crate::v1::routes();
+        let mut operations = 0;
+        for (path, item) in document["paths"].as_object().unwrap() {
+            // No route accepts PATCH, so the router lists the path's methods without running a handler.
+            let request = Request::patch(path.replace(['{', '}'], "")).body(Body::empty()).unwrap();
+            let response = router.call(request).await.unwrap();
+            assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED, "{path}");
+            let allow = response.headers()["allow"].to_str().unwrap().to_lowercase();
+            let routed: BTreeSet<&str> = allow.split(',').filter(|method| *method != "head").collect();
+            let documented: BTreeSet<&str> = item.as_object().unwrap().keys().map(String::as_str).collect();
+            assert_eq!(routed, documented, "{path}");
+            operations += documented.len();
+        }
+        assert_eq!(operations, 35, "the number of documented operations changed");
+    }
+}
