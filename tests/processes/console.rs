@@ -57,12 +57,12 @@ fn two_windows_chat_across_a_leader_failure() {
     let leader = cluster.wait_for_leader();
     let (here, there) = (leader, (leader + 1) % 3);
     let watch = browser.open(&url(&cluster, there, ""), (1440, 900), false);
-    browser.wait(&watch, "the leader", &has_text("#headline", &format!("{} leads, in term", cluster.name(leader))));
+    browser.wait(&watch, "the leader", &has_text("#headline", &format!("Leader: {}, term", cluster.name(leader))));
     browser.wait(&watch, "all servers", "document.querySelectorAll('#servers tr').length === 3");
     browser.wait(
         &watch,
         "all servers to be reachable",
-        "!document.querySelector('#servers').innerText.includes('no answer')",
+        "!document.querySelector('#servers').innerText.includes('unreachable')",
     );
     browser.wait(
         &watch,
@@ -72,11 +72,11 @@ fn two_windows_chat_across_a_leader_failure() {
     // Alice uses the leader, Bob another server.
     let alice = browser.open(&url(&cluster, here, "#/client/alice"), (720, 900), false);
     let bob = browser.open(&url(&cluster, there, "#/client/bob"), (720, 900), true);
-    browser.wait(&alice, "alice's page", &has_text("#client-words", "at home at"));
-    browser.wait(&bob, "bob's page", &has_text("#client-words", "at home at"));
+    browser.wait(&alice, "alice's page", &has_text("#client-words", "assigned to"));
+    browser.wait(&bob, "bob's page", &has_text("#client-words", "assigned to"));
     send(&mut browser, &alice, "bob", "hello bob <b>& all</b>");
     browser.wait(&bob, "the message", &has_text("#messages", "hello bob <b>& all</b>"));
-    browser.wait(&alice, "the receipt", &has_text("#messages", "accepted at position 1"));
+    browser.wait(&alice, "the receipt", &has_text("#messages", "accepted at offset 1"));
     assert_eq!(browser.evaluate(&bob, "document.querySelector('#send-to').value"), "alice", "an answer goes back");
     send(&mut browser, &bob, "alice", "hello alice");
     browser.wait(&alice, "the answer", &has_text("#messages", "hello alice"));
@@ -84,28 +84,28 @@ fn two_windows_chat_across_a_leader_failure() {
     send(&mut browser, &alice, "missing", "is this delivered?");
     browser.wait(&alice, "the rejection", &has_text("#messages", "no client of that name is registered"));
     // Bob acks the messages he has seen.
-    browser.wait(&bob, "something to acknowledge", "!document.querySelector('#acknowledge').disabled");
-    browser.evaluate(&bob, "document.querySelector('#acknowledge').click()");
-    browser.wait(&bob, "it to be gone", &has_text("#waiting-words", "nothing waits"));
+    browser.wait(&bob, "something to acknowledge", "!document.querySelector('#ack').disabled");
+    browser.evaluate(&bob, "document.querySelector('#ack').click()");
+    browser.wait(&bob, "it to be gone", &has_text("#backlog-words", "no unacked messages"));
     browser.wait(&alice, "the delivery receipt", &has_text("#messages", "acked ✓"));
     save_screenshot(&mut browser, &alice, "chat-light");
     save_screenshot(&mut browser, &bob, "chat-dark");
 
     cluster.kill(leader);
-    browser.wait(&watch, "the loss", &has_text("#servers", "no answer"));
+    browser.wait(&watch, "the loss", &has_text("#servers", "unreachable"));
     let other =
-        [(leader + 1) % 3, (leader + 2) % 3].map(|n| format!("text.startsWith('{} leads, in term')", cluster.name(n)));
+        [(leader + 1) % 3, (leader + 2) % 3].map(|n| format!("text.startsWith('Leader: {}, term')", cluster.name(n)));
     let led = format!(
         "(() => {{ const text = document.querySelector('#headline').innerText; return {} }})()",
         other.join(" || ")
     );
     browser.wait(&watch, "another leader", &led);
-    browser.wait(&watch, "the election in the log", &has_text("#log", "leads, in term"));
+    browser.wait(&watch, "the election in the log", &has_text("#log", "is the leader in term"));
     // Alice's server is down. Her page fails over, and her message arrives once.
-    browser.wait(&alice, "alice's page to move", &has_text("#via", &format!("{} is gone: via", cluster.name(here))));
+    browser.wait(&alice, "alice's page to move", &has_text("#via", &format!("{} is down: via", cluster.name(here))));
     send(&mut browser, &alice, "bob", "still here");
     browser.wait(&bob, "the message after the failover", &has_text("#messages", "still here"));
-    browser.wait(&alice, "the receipt after the failover", &has_text("#messages", "accepted at position 2"));
+    browser.wait(&alice, "the receipt after the failover", &has_text("#messages", "accepted at offset 2"));
     send(&mut browser, &bob, "alice", "so am I");
     browser.wait(&alice, "the answer after the failover", &has_text("#messages", "so am I"));
     save_screenshot(&mut browser, &watch, "cluster-one-down");
@@ -126,12 +126,12 @@ fn console_manages_topics_and_publishes() {
         register(&cluster, name);
     }
     let topics = browser.open(&url(&cluster, 0, "#/topics"), (1440, 900), false);
-    browser.wait(&topics, "no topic", &has_text("#topics-words", "There is no topic here"));
+    browser.wait(&topics, "no topic", &has_text("#topics-words", "No topics"));
     browser.type_into(&topics, "#make-name", "orders.new");
     browser.press(&topics, "Enter");
     browser.wait(&topics, "the topic", &has_text("#topic-rows", "orders.new"));
     let topic = browser.open(&url(&cluster, 1, "#/topic/orders.new"), (390, 844), true);
-    browser.wait(&topic, "missing", &has_text("#topic-words", "missing has joined"));
+    browser.wait(&topic, "an empty topic", &has_text("#topic-words", "no subscribers"));
     for name in ["bob", "carol"] {
         browser.type_into(&topic, "#join-name", name);
         browser.press(&topic, "Enter");
@@ -140,20 +140,20 @@ fn console_manages_topics_and_publishes() {
     save_screenshot(&mut browser, &topic, "topic-dark");
     let alice = browser.open(&url(&cluster, 2, "#/client/alice"), (720, 900), false);
     let bob = browser.open(&url(&cluster, 0, "#/client/bob"), (720, 900), false);
-    browser.wait(&alice, "alice's page", &has_text("#client-words", "at home at"));
+    browser.wait(&alice, "alice's page", &has_text("#client-words", "assigned to"));
     send(&mut browser, &alice, "#orders.new", "3 chairs");
     browser.wait(&alice, "the receipt", &has_text("#messages", "accepted, in 2 inboxes"));
     browser.wait(&bob, "the message", &has_text("#messages", "alice to #orders.new"));
-    browser.wait(&bob, "what else he gets", &has_text("#client-words", "gets #orders.new"));
+    browser.wait(&bob, "what else he gets", &has_text("#client-words", "subscribed to #orders.new"));
     send(&mut browser, &alice, "bob, missing", "both of you or neither");
-    browser.wait(&alice, "the rejection", &has_text("#messages", "went to none"));
+    browser.wait(&alice, "the rejection", &has_text("#messages", "sent to none of the recipients"));
     browser.evaluate(&topic, "document.querySelector('#subscriber-rows button').click()");
     browser.wait(&topic, "one to leave", &has_text("#topic-words", "1 subscriber"));
     send(&mut browser, &alice, "#orders.new", "and a table");
     browser.wait(&alice, "the second receipt", &has_text("#messages", "accepted, in 1 inbox"));
     // Deleting a topic or a client asks for confirmation.
     browser.evaluate(&topic, "window.confirm = () => true; document.querySelector('#end-topic').click()");
-    browser.wait(&topic, "the topic's end", &has_text("#topics-words", "There is no topic here"));
+    browser.wait(&topic, "the topic's end", &has_text("#topics-words", "No topics"));
     browser.evaluate(&bob, "window.confirm = () => true; document.querySelector('#deregister').click()");
     browser.wait(&bob, "the clients", "location.hash === '#/clients'");
     assert_eq!(ask(&cluster.address(1), "GET", "/v1/clients/bob", None).status, 404);
@@ -186,12 +186,12 @@ fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
                     "",
                     "document.querySelectorAll('#picture .node.leader').length === 1 && document.querySelectorAll('#servers tr').length === 3",
                 ),
-                ("topics", "#/topics", "document.querySelector('#topics-words').innerText.includes('no topic')"),
+                ("topics", "#/topics", "document.querySelector('#topics-words').innerText.includes('No topics')"),
                 ("clients", "#/clients", "document.querySelectorAll('#client-rows tr').length === 50"),
                 (
                     "client",
                     "#/client/client-00007",
-                    "document.querySelector('#client-words')?.innerText.includes('at home at')",
+                    "document.querySelector('#client-words')?.innerText.includes('assigned to')",
                 ),
             ] {
                 let page = browser.open(&url(&cluster, 0, hash), size, dark);
@@ -224,7 +224,7 @@ fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
         browser.press(&page, "Tab");
         seen.push(browser.evaluate(&page, "document.activeElement.innerText.trim()"));
     }
-    assert_eq!(seen, ["Skip to the content", "Restante", "Cluster", "Clients"], "{seen:?}");
+    assert_eq!(seen, ["Skip to content", "Restante", "Cluster", "Clients"], "{seen:?}");
     browser.press(&page, "Enter");
     browser.wait(&page, "the clients", "document.querySelectorAll('#client-rows tr').length === 50");
     browser.evaluate(&page, "document.querySelector('.skip').focus()");
@@ -265,10 +265,10 @@ fn console_pages_through_a_large_backlog() {
     post(&cluster.address(0), "/v1/messages/batch", &json!({ "from": "alice", "messages": messages }))
         .expect_status(200);
     let page = browser.open(&url(&cluster, 0, "#/client/alice"), (720, 900), false);
-    browser.wait(&page, "a part of them", &has_text("#more-words", "300 more wait"));
+    browser.wait(&page, "a part of them", &has_text("#more-words", "300 more in the backlog"));
     browser.evaluate(&page, "document.querySelector('#more-on').click()");
-    browser.wait(&page, "the next part", &has_text("#more-words", "100 more wait"));
-    browser.evaluate(&page, "document.querySelector('#acknowledge').click()");
+    browser.wait(&page, "the next part", &has_text("#more-words", "100 more in the backlog"));
+    browser.evaluate(&page, "document.querySelector('#ack').click()");
     browser.wait(&page, "the rest", &has_text("#messages", "number 500."));
     assert_eq!(browser.errors, Vec::<String>::new());
 }
@@ -281,17 +281,17 @@ fn reloaded_page_fails_over_to_another_server() {
     let here = (leader + 1) % 3;
     register(&cluster, "alice");
     let page = browser.open(&url(&cluster, here, "#/client/alice"), (1000, 800), false);
-    browser.wait(&page, "alice's page", &has_text("#client-words", "at home at"));
+    browser.wait(&page, "alice's page", &has_text("#client-words", "assigned to"));
     let kept = "caches.open('console').then((kept) => kept.keys()).then((keys) => keys.length >= 10)";
     wait_for("its files to be kept", || (browser.evaluate(&page, kept) == true).then_some(()));
     browser.wait(&page, "the worker", "navigator.serviceWorker.controller");
     cluster.kill(here);
     browser.evaluate(&page, "window.before = true; setTimeout(() => location.reload(), 0)");
     browser.wait(&page, "the page to be loaded again", "window.before === undefined && document.querySelector('#via')");
-    browser.wait(&page, "it to go on", &has_text("#via", &format!("{} is gone: via", cluster.name(here))));
-    browser.wait(&page, "alice's page again", &has_text("#client-words", "at home at"));
+    browser.wait(&page, "it to go on", &has_text("#via", &format!("{} is down: via", cluster.name(here))));
+    browser.wait(&page, "alice's page again", &has_text("#client-words", "assigned to"));
     send(&mut browser, &page, "alice", "to myself");
-    browser.wait(&page, "the receipt", &has_text("#messages", "accepted at position 1"));
+    browser.wait(&page, "the receipt", &has_text("#messages", "accepted at offset 1"));
     browser.evaluate(&page, "location.hash = '#/'");
-    browser.wait(&page, "the cluster", &has_text("#servers", "no answer"));
+    browser.wait(&page, "the cluster", &has_text("#servers", "unreachable"));
 }

@@ -95,7 +95,7 @@ fn clients_can_be_managed_at_any_server() {
     assert_eq!((names(&rest), &rest["more"]), (vec!["carol".to_owned()], &json!(false)));
     let bob = expect_status(&call(&a, "GET", "/clients/bob", None), 200);
     assert_eq!((&bob["online"], &bob["backlog"]), (&json!(false), &json!(0)));
-    let other = format!("/clients/bob?registration={}", bob["registration"].as_u64().expect("a sequence") + 1);
+    let other = format!("/clients/bob?registration={}", bob["registration"].as_u64().expect("a number") + 1);
     assert_eq!(expect_status(&call(&b, "DELETE", &other, None), 409)["code"], "registration_ended");
     expect_status(&call(&b, "DELETE", "/clients/bob", None), 204);
     assert_eq!(expect_status(&call(&c, "GET", "/clients/bob", None), 404)["code"], "not_registered");
@@ -111,17 +111,17 @@ fn text_and_binary_payloads_round_trip() {
     let bytes = json!({ "from": "alice", "to": "bob", "payload_base64": "/wA=", "content_type": "image/x-two" });
     assert_eq!(expect_status(&call(&b, "POST", "/messages", Some(bytes)), 201)["offset"], 2);
     let raw =
-        request(&a, "POST", "/v1/messages?from=alice&to=bob", &[("Content-Type", "payload/x-raw")], Some(b"as it is"));
+        request(&a, "POST", "/v1/messages?from=alice&to=bob", &[("Content-Type", "text/x-raw")], Some(b"as it is"));
     assert_eq!(expect_status(&raw, 201)["offset"], 3);
     let seen = expect_status(&call(&b, "GET", "/clients/bob/inbox", None), 200);
     assert_eq!(payloads(&seen), ["grüße", "as it is"]);
     assert_eq!(seen["messages"][0]["headers"], json!([["thread", "7"]]));
     assert_eq!(seen["messages"][1]["payload_base64"], "/wA=");
-    assert_eq!(seen["messages"][2]["headers"], json!([["content-type", "payload/x-raw"]]));
+    assert_eq!(seen["messages"][2]["headers"], json!([["content-type", "text/x-raw"]]));
     let third = request(&b, "GET", "/v1/clients/bob/messages/3", &[], None);
     assert_eq!(
         (third.status, third.header("content-type"), third.text.as_str()),
-        (200, Some("payload/x-raw"), "as it is")
+        (200, Some("text/x-raw"), "as it is")
     );
     assert_eq!(third.header("restante-from"), Some("alice"));
     assert_eq!(expect_status(&call(&b, "GET", "/clients/bob/messages/4", None), 404)["code"], "no_such_message");
@@ -144,7 +144,7 @@ fn text_and_binary_payloads_round_trip() {
         request(&a, "POST", "/v1/messages", &[("Content-Type", "application/x-www-form-urlencoded")], Some(b"a=b"));
     assert_eq!(expect_status(&form, 415)["code"], "unsupported_media_type");
     // The recipient could not tell that the payload is compressed.
-    let packed = [("Content-Type", "payload/plain"), ("Content-Encoding", "gzip")];
+    let packed = [("Content-Type", "text/plain"), ("Content-Encoding", "gzip")];
     let packed = request(&a, "POST", "/v1/messages?from=alice&to=bob", &packed, Some(b"x"));
     assert_eq!(expect_status(&packed, 415)["code"], "unsupported_media_type");
 }
@@ -299,7 +299,7 @@ fn cors_allows_only_cluster_origins() {
     let origin = format!("http://{a}");
     let asked = request(&b, "GET", "/v1/status", &[("Origin", &origin)], None);
     assert_eq!((asked.status, asked.header("access-control-allow-origin")), (200, Some(origin.as_str())));
-    assert_eq!(asked.header("vary"), Some("Origin"));
+    assert_eq!(asked.header("vary"), Some("origin"));
     // A user may have opened the console as `localhost`.
     let by_name = format!("http://localhost:{}", a.rsplit_once(':').expect("a port").1);
     let asked = request(&b, "GET", "/v1/status", &[("Origin", &by_name)], None);
@@ -310,10 +310,10 @@ fn cors_allows_only_cluster_origins() {
         ("Access-Control-Request-Headers", "content-type"),
     ];
     let asked = request(&b, "OPTIONS", "/v1/producers/1/1", &preflight, None);
-    assert_eq!(asked.status, 204, "{asked:?}");
+    assert_eq!(asked.status, 200, "{asked:?}");
     assert!(asked.header("access-control-allow-methods").is_some_and(|methods| methods.contains("PUT")), "{asked:?}");
     assert!(
-        asked.header("access-control-allow-headers").is_some_and(|names| names.contains("Idempotency-Key")),
+        asked.header("access-control-allow-headers").is_some_and(|names| names.contains("idempotency-key")),
         "{asked:?}"
     );
     for bad in ["http://evil.example", "null", "http://127.0.0.1:1"] {
@@ -437,7 +437,7 @@ fn delivery_receipt_is_kept_until_collected() {
     let inbox = expect_status(&call(&c, "GET", "/clients/bob/inbox", None), 200);
     expect_status(&call(&c, "POST", "/clients/bob/inbox/acks", Some(inbox["ack"].clone())), 200);
     let outcome = json!({ "acked": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true });
-    let receipt = json!([{ "sequence": 1, "sequence": 1, "outcome": outcome }]);
+    let receipt = json!([{ "index": 1, "sequence": 1, "outcome": outcome }]);
     assert_eq!(expect_status(&waiting.join().expect("a response"), 200)["receipts"], receipt);
     assert_eq!(receipts(&a, ""), receipt, "the receipt is returned until it is collected");
     assert_eq!(receipts(&a, "?collected=1"), json!([]));

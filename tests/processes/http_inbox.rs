@@ -43,10 +43,10 @@ fn inbox_has_one_consumer_and_fences_the_previous_one() {
         &call(&a, "DELETE", &format!("/clients/bob/inbox/consumer?consumer={consumer}&delivered=0"), None),
         204,
     );
-    assert_eq!(expect_status(&call(&a, "GET", "/clients/bob/inbox", None), 200)["consumer"], "missing");
+    assert_eq!(expect_status(&call(&a, "GET", "/clients/bob/inbox", None), 200)["consumer"], "none");
     // A native session's consumer cannot be detached over HTTP: it would not notice, and would wait forever.
     let mut session = Raw::welcome(&a);
-    let before = Epoch(newer["epoch"].as_u64().expect("a sequence"));
+    let before = Epoch(newer["epoch"].as_u64().expect("a number"));
     let (registration, epoch, _) = session.attach("bob", &cluster.name(0), before, 10);
     let target = format!("/clients/bob/inbox/consumer?consumer={}:{}", registration.0, epoch.0);
     assert_eq!(expect_status(&call(&b, "DELETE", &target, None), 409)["code"], "attached_by_session");
@@ -107,8 +107,8 @@ fn sse_reports_cluster_and_inbox_events() {
     // Skip the earlier elections that the stream replays first.
     let elected = wait_for("an election", || {
         let event = watching.next("event")?;
-        let text = event["payload"].as_str().unwrap_or_default().to_owned();
-        (event["kind"] == "election" && text.contains("leads") && !text.starts_with(&cluster.name(leader)))
+        let text = event["text"].as_str().unwrap_or_default().to_owned();
+        (event["kind"] == "election" && text.contains("is the leader") && !text.starts_with(&cluster.name(leader)))
             .then_some(text)
     });
     assert!(elected.contains("in term"), "{elected}");
@@ -243,7 +243,7 @@ fn websocket_delivers_acks_and_sends() {
     drop(newer);
     let left = wait_for("the consumer to detach", || {
         let inbox = expect_status(&call(&cluster.address(1), "GET", "/clients/bob/inbox", None), 200);
-        (inbox["consumer"] == "missing").then_some(inbox)
+        (inbox["consumer"] == "none").then_some(inbox)
     });
     assert_eq!((payloads(&left)[0], &left["messages"][0]["redelivered"]), ("once", &json!(true)));
     assert_eq!(left["ack"]["up_to"], 4, "any caller may ack without a consumer");

@@ -3,6 +3,7 @@
 use restante_proto::limits;
 use serde_json::{Value, json};
 
+use super::api::{call, expect_status};
 use crate::support::http::{Http, Response, ask, limit_hits, post};
 use crate::support::{Cluster, signal, wait_for};
 
@@ -86,7 +87,7 @@ fn legacy_routes_keep_their_responses() {
     let seen = inbox(&cluster.address(0), "A");
     assert_eq!(texts(&seen)[1..], [0, 1, 2].map(|n| format!("grüße {n} 😀 \"\\\n")));
     assert_eq!(seen["messages"][0]["sender_id"], "7");
-    assert_eq!(seen["messages"][3]["position"], 4);
+    assert_eq!(seen["messages"][3]["offset"], 4);
     for (path, body) in [
         ("/register", json!({ "client_id": "A" })),
         ("/register", json!({ "port": 8080 })),
@@ -182,8 +183,6 @@ fn errors_without_a_leader_are_retryable() {
         ("POST", "/register", Some(r#"{"client_id": "c", "port": 8080}"#)),
         ("POST", "/check_and_move", Some(r#"{"client_id": "missing", "new_port": 8080}"#)),
         ("GET", "/inbox/missing", None),
-        ("POST", "/streams", Some(r#"{"client_id": "missing"}"#)),
-        ("PUT", "/streams/1/1", Some(r#"{"receiver_id": "missing", "message": ""}"#)),
     ] {
         let response = ask(&address, method, path, body);
         assert_eq!(response.expect_status(503)["message"], "Service unavailable", "{path}");
@@ -199,48 +198,45 @@ fn errors_without_a_leader_are_retryable() {
 fn sequence_is_stored_once_across_servers() {
     let mut cluster = ready_cluster(3);
     registered(&cluster, &["alice", "bob"]);
-    let request_id = json!({ "client_id": "alice", "nonce": "6ba7b810-9dad-11d1-80b4-00c04fd430c8" });
-    let opened = post(&cluster.address(0), "/streams", &request_id).expect_status(200);
-    assert_eq!(post(&cluster.address(1), "/streams", &request_id).expect_status(200)["stream"], opened["stream"]);
-    let stream = opened["stream"].as_u64().expect("a number");
-    let put = |address: &str, number: u64, body: Value| {
-        ask(address, "PUT", &format!("/streams/{stream}/{number}"), Some(&body.to_string()))
+    let opening = json!({ "client": "alice", "request_id": "6ba7b8109dad11d180b400c04fd430c8" });
+    let open = |server: usize| post(&cluster.address(server), "/v1/producers", &opening).expect_status(201);
+    let producer = open(0)["producer"].clone();
+    assert_eq!(open(1)["producer"], producer);
+    let put = |address: &str, sequence: u64, body: Value| {
+        call(address, "PUT", &format!("/producers/{producer}/{sequence}"), Some(body))
     };
-    let to_bob = |text: &str| json!({ "receiver_id": "bob", "message": text });
-    assert_eq!(put(&cluster.address(0), 1, to_bob("one")).expect_status(200)["position"], 1);
-    let gap = put(&cluster.address(1), 3, to_bob("three")).expect_status(409);
-    assert_eq!((&gap["reason"], &gap["expected"]), (&json!("gap"), &json!(2)));
-    assert_eq!(put(&cluster.address(2), 1, to_bob("another")).expect_status(409)["reason"], "other_content");
-    let rejected = put(&cluster.address(1), 2, json!({ "receiver_id": "missing", "message": "x" })).expect_status(422);
-    assert_eq!(rejected["reason"], "no_such_client");
-    assert_eq!(
-        put(&cluster.address(2), 2, json!({ "receiver_id": "missing", "message": "x" })).expect_status(422),
-        rejected
-    );
-    let again_opened = post(&cluster.address(1), "/streams", &request_id).expect_status(200);
-    assert_eq!((&again_opened["stream"], &again_opened["next"]), (&opened["stream"], &json!(3)));
+    let to_bob = |text: &str| json!({ "to": "bob", "payload": text });
+    assert_eq!(put(&cluster.address(0), 1, to_bob("one")).expect_status(200)["offset"], 1);
+    let gap = expect_status(&put(&cluster.address(1), 3, to_bob("three")), 409);
+    assert_eq!((&gap["code"], &gap["expected"]), (&json!("gap"), &json!(2)));
+    assert_eq!(expect_status(&put(&cluster.address(2), 1, to_bob("another")), 409)["code"], "content_mismatch");
+    // A rejection consumes its sequence, and a retry gets the same rejection.
+    let to_missing = json!({ "to": "missing", "payload": "x" });
+    let rejected = expect_status(&put(&cluster.address(1), 2, to_missing.clone()), 404);
+    assert_eq!(rejected["code"], "no_such_client");
+    assert_eq!(expect_status(&put(&cluster.address(2), 2, to_missing), 404), rejected);
+    let reopened = open(1);
+    assert_eq!((&reopened["producer"], &reopened["next"]), (&producer, &json!(3)));
     // The first outcome survives a leader failure.
     let leader = cluster.wait_for_leader();
-    assert_eq!(put(&cluster.address(leader), 3, to_bob("three")).expect_status(200)["position"], 2);
+    assert_eq!(put(&cluster.address(leader), 3, to_bob("three")).expect_status(200)["offset"], 2);
     cluster.kill(leader);
     let other = cluster.address((leader + 1) % 3);
-    for number in [3, 1] {
-        let text = if number == 3 { "three" } else { "one" };
-        let repeated = retry_unavailable("a response", || Some(put(&other, number, to_bob(text)))).expect_status(200);
-        assert_eq!(repeated["position"], number.div_ceil(2));
+    for (sequence, text, offset) in [(3, "three", 2), (1, "one", 1)] {
+        let repeated = retry_unavailable("a response", || Some(put(&other, sequence, to_bob(text)))).expect_status(200);
+        assert_eq!(repeated["offset"], offset);
     }
-    let binary = json!({ "receiver_id": "bob", "message_base64": "/wA=", "confirmed": 3 });
-    assert_eq!(put(&other, 4, binary).expect_status(200)["position"], 3);
-    assert_eq!(put(&other, 3, to_bob("three")).expect_status(409)["reason"], "already_confirmed");
+    let binary = json!({ "to": "bob", "payload_base64": "/wA=" });
+    let confirming = call(&other, "PUT", &format!("/producers/{producer}/4?confirmed=3"), Some(binary));
+    assert_eq!(confirming.expect_status(200)["offset"], 3);
+    assert_eq!(expect_status(&put(&other, 3, to_bob("three")), 409)["code"], "already_confirmed");
     let seen = inbox(&other, "bob");
     assert_eq!(seen["messages"][2]["message_base64"], "/wA=");
     assert_eq!(seen["messages"].as_array().map(Vec::len), Some(3));
-    ask(&other, "DELETE", &format!("/streams/{stream}"), None).expect_status(200);
-    assert_eq!(put(&other, 5, to_bob("five")).expect_status(410)["reason"], "stream_closed");
-    assert_eq!(
-        post(&other, "/streams", &json!({ "client_id": "missing" })).expect_status(404)["message"],
-        "Invalid client_id"
-    );
+    expect_status(&call(&other, "DELETE", &format!("/producers/{producer}"), None), 204);
+    assert_eq!(expect_status(&put(&other, 5, to_bob("five")), 410)["code"], "producer_closed");
+    let unregistered = post(&other, "/v1/producers", &json!({ "client": "missing" }));
+    assert_eq!(expect_status(&unregistered, 404)["code"], "not_registered");
 }
 
 #[test]
@@ -296,11 +292,11 @@ fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
     for text in ["1", "2", "3", "4"] {
         share(&cluster.address(0), "alice", "bob", text).expect_status(200);
     }
-    let attach = |number: usize, body: Value| post(&cluster.address(number), "/inbox/bob/attach", &body);
-    let first = attach(0, json!({ "window": 2, "nonce": "1" })).expect_status(200);
+    let attach = |number: usize, body: Value| post(&cluster.address(number), "/v1/clients/bob/inbox/consumer", &body);
+    let first = attach(0, json!({ "prefetch": 2, "request_id": "1" })).expect_status(200);
     assert_eq!(first["epoch"], 1);
     assert_eq!(
-        attach(1, json!({ "window": 2, "nonce": "1" })).expect_status(200),
+        attach(1, json!({ "prefetch": 2, "request_id": "1" })).expect_status(200),
         first,
         "a retry returns the same consumer"
     );
@@ -320,7 +316,7 @@ fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
         waiting.send("GET", &target, None);
         waiting
     };
-    let second = attach(2, json!({ "window": 100 })).expect_status(200);
+    let second = attach(2, json!({ "prefetch": 100 })).expect_status(200);
     assert_eq!((&second["epoch"], &second["acked"]), (&json!(2), &json!(1)));
     let mut waiting = waiting;
     let fenced = waiting.read(true).expect("a response").expect_status(409);
@@ -334,7 +330,7 @@ fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
     let marks: Vec<&Value> = seen["messages"].as_array().expect("a list").iter().map(|m| &m["redelivered"]).collect();
     assert_eq!((texts(&seen), marks), (vec!["2", "3", "4"], vec![&json!(true), &json!(true), &json!(false)]));
     assert_eq!(
-        attach(0, json!({ "epoch": 1 })).expect_status(409)["epoch"],
+        expect_status(&attach(0, json!({ "epoch": 1 })), 409)["epoch"],
         2,
         "an attach with a stale epoch fences no consumer"
     );
@@ -343,8 +339,8 @@ fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
     assert_eq!(listening.lines().count(), 3, "{listening}");
     assert_eq!(post(&cluster.address(1), "/inbox/bob/ack", &seen["ack"]).expect_status(409)["reason"], "fenced");
     assert_eq!(inbox(&cluster.address(1), "bob")["backlog"], 0);
-    let detached = json!({ "registration": second["registration"], "epoch": second["epoch"] });
-    assert_eq!(post(&cluster.address(1), "/inbox/bob/detach", &detached).expect_status(409)["reason"], "fenced");
+    let detach = format!("/clients/bob/inbox/consumer?consumer={}:{}", second["registration"], second["epoch"]);
+    assert_eq!(expect_status(&call(&cluster.address(1), "DELETE", &detach, None), 409)["code"], "epoch_mismatch");
 }
 
 #[test]
@@ -378,10 +374,10 @@ fn legacy_errors_are_json() {
         ("GET", "/registers", 404, None),
         ("GET", "/register", 405, Some("POST")),
         ("DELETE", "/share", 405, Some("POST")),
-        ("POST", "/inbox/bob", 405, Some("GET, HEAD")),
-        ("get", "/inbox/bob", 405, Some("GET, HEAD")),
-        ("OPTIONS", "/streams/1/1", 405, Some("PUT")),
-        ("PUT", "/streams/1/0", 400, None),
+        ("POST", "/inbox/bob", 405, Some("GET,HEAD")),
+        ("get", "/inbox/bob", 405, Some("GET,HEAD")),
+        ("OPTIONS", "/inbox/bob/ack", 405, Some("POST")),
+        ("POST", "/streams", 404, None),
         ("GET", "/inbox/bob?after=x", 400, None),
         ("GET", "/inbox/no%20name", 404, None),
     ] {

@@ -188,7 +188,7 @@ fn cli_delays_configures_inboxes_and_replays() {
         cluster.run(&["register", who]).ok();
     }
     let shown = cluster.run(&["inbox", "show", "bob"]).ok();
-    assert!(shown.contains("refuses messages when it is full") && shown.contains("keeps nothing"), "{shown}");
+    assert!(shown.contains("rejects new messages when full") && shown.contains("retains no acked messages"), "{shown}");
     let set = cluster.run(&["inbox", "set", "bob", "--retain", "2", "--retain-for", "24h", "--json"]).json();
     assert_eq!(
         set,
@@ -203,10 +203,9 @@ fn cli_delays_configures_inboxes_and_replays() {
     cluster.run(&["inbox", "set", "bob"]).fails(2, "--overflow");
     cluster.run(&["inbox", "set", "bob", "--retain", "100001"]).fails(2, "100001");
     cluster.run(&["inbox", "show", "missing"]).fails(3, "no client of that name is registered");
-    let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--deliver-after", "300ms", "later"]).ok();
-    assert_eq!(sent, "accepted: comes to bob in 0.30 s\n");
-    let sent =
-        cluster.run(&["send", "--from", "alice", "--to", "bob", "--deliver-after", "300ms", "--json", "also"]).json();
+    let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--delay", "300ms", "later"]).ok();
+    assert_eq!(sent, "accepted: will be delivered to bob in 0.30 s\n");
+    let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--delay", "300ms", "--json", "also"]).json();
     assert!(sent["deliver_at_ms"].as_u64() > Some(0) && sent["to"] == "bob" && sent["inboxes"].is_null(), "{sent}");
     for body in ["one", "two"] {
         cluster.run(&["send", "--from", "alice", "--to", "bob", body]).ok();
@@ -236,7 +235,7 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     for who in ["alice", "bob"] {
         call("POST", "/clients", Some(json!({ "name": who }))).expect_status(201);
     }
-    let since = begun["up_to"].as_u64().expect("a sequence");
+    let since = begun["up_to"].as_u64().expect("a number");
     let changes = call("GET", &format!("/presence?since={since}&wait=10"), None).expect_status(200);
     assert_eq!(changes["events"][0]["change"], "registered");
     assert_eq!(changes["events"][0]["client"]["name"], "alice");
@@ -278,7 +277,7 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     assert!(lines.any(|line| line.strip_prefix("id: ").is_some_and(|id| id.parse::<u64>().is_ok())));
     // Resume from the cursor of the earlier long poll.
     let mut events = Http::connect(&address);
-    let up_to = changes["up_to"].as_u64().expect("a sequence");
+    let up_to = changes["up_to"].as_u64().expect("a number");
     events.write(format!("GET /v1/presence/events?since={up_to} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n").as_bytes());
     call("POST", "/clients", Some(json!({ "name": "carol" }))).expect_status(201);
     let mut lines = BufReader::new(events.into_stream()).lines().map_while(Result::ok);

@@ -165,10 +165,10 @@ fn cli_publishes_to_topics_and_lists() {
         cluster.run(&["register", client]).ok();
     }
     assert_eq!(cluster.run(&["topic", "create", "orders.new"]).ok(), "created topic orders.new\n");
-    cluster.run(&["topic", "create", "orders.new"]).fails(3, "there is a topic of that name already");
-    cluster.run(&["topic", "join", "bob", "orders.new"]).ok();
-    cluster.run(&["topic", "subscribe", "carol", "orders.>"]).ok();
-    cluster.run(&["topic", "subscribe", "carol", "or>"]).fails(2, "orders.*.eu");
+    cluster.run(&["topic", "create", "orders.new"]).fails(3, "the topic already exists");
+    cluster.run(&["topic", "subscribe", "bob", "orders.new"]).ok();
+    cluster.run(&["topic", "subscribe-filter", "carol", "orders.>"]).ok();
+    cluster.run(&["topic", "subscribe-filter", "carol", "or>"]).fails(2, "orders.*.eu");
     let sent = cluster.run(&["send", "--from", "alice", "--topic", "orders.new", "3 chairs"]).ok();
     assert_eq!(sent, "accepted: in 2 inboxes\n");
     let listed = cluster.run(&["topic", "list", "--json"]).json();
@@ -176,13 +176,13 @@ fn cli_publishes_to_topics_and_lists() {
     let subscribers = cluster.run(&["topic", "subscribers", "orders.new"]).ok();
     assert_eq!(subscribers, "bob\n");
     let to_two = ["send", "--from", "alice", "--to", "bob", "--to", "missing", "x"];
-    cluster.run(&to_two).fails(3, "went to none of them; not registered: missing");
+    cluster.run(&to_two).fails(3, "so none of them received the message; not registered: missing");
     let typed = ["send", "--from", "alice", "--to", "bob", "--content-type", "application/json", "{}"];
     cluster.run(&typed).ok();
     let mut waits = cluster.restante(&["send", "--from", "alice", "--to", "bob", "--receipt", "delivered", "sign"]);
     let waiting = std::thread::spawn(move || run(&mut waits));
     let heard = cluster.run(&["consume", "bob", "--count", "3"]).ok();
-    assert!(heard.contains("alice in orders.new: 3 chairs"), "{heard}");
+    assert!(heard.contains("alice on orders.new: 3 chairs"), "{heard}");
     assert!(heard.contains("[content-type=application/json] {}"), "{heard}");
     let told = waiting.join().expect("the thread does not panic").ok();
     assert!(told.ends_with("delivered: acked by its recipient\n"), "{told}");
@@ -224,7 +224,7 @@ async fn request_gets_one_reply_or_times_out() {
     let mut answers = cluster.restante(&["reply", "bob", "--exec", "cat", "--count", "1"]);
     let answering = std::thread::spawn(move || run(&mut answers));
     let reply = cluster.run(&["request", "--from", "alice", "--to", "bob", "--json", "mirror"]).json();
-    assert_eq!((&reply["body"], &reply["from"]), (&"mirror".into(), &"bob".into()));
+    assert_eq!((&reply["payload"], &reply["from"]), (&"mirror".into(), &"bob".into()));
     answering.join().expect("the thread does not panic").ok();
 }
 

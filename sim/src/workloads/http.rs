@@ -78,7 +78,7 @@ impl HttpClient {
             request += &format!("idempotency-key: {key}\r\n");
         }
         if self.raw_body.is_some() {
-            request += "content-type: application/octet-producer\r\n";
+            request += "content-type: application/octet-stream\r\n";
         }
         let text = || body.map(Value::to_string).unwrap_or_default().into();
         let body: Bytes = self.raw_body.clone().unwrap_or_else(text);
@@ -207,7 +207,7 @@ async fn read_response(connection: &mut Connection, buffer: &mut Vec<u8>) -> io:
     }
     let body: Vec<u8> = buffer.drain(..length).collect();
     let mut value: Value = serde_json::from_slice(&body).map_err(|_| invalid_data("response body is not JSON"))?;
-    if let Some(offset) = header("restante-offset").and_then(|text| text.parse::<u64>().ok()) {
+    if let Some(offset) = header("restante-position").and_then(|text| text.parse::<u64>().ok()) {
         value["offset"] = offset.into();
     }
     Ok(((status, value), closes))
@@ -301,28 +301,20 @@ impl HttpSender {
             }
             // Vary `confirmed` between attempts, as a client that received other publish acks in between would.
             let confirmed = if self.http.ctx.rng.random_bool(0.5) { last } else { 0 };
-            let (target, body) = match self.profile.sends_v1 {
-                true => {
-                    let to_whom = if raw_body.is_some() { format!("&to={to}") } else { String::new() };
-                    let target = format!("/v1/producers/{producer}/{sequence}?confirmed={confirmed}{to_whom}");
-                    (target, json!({ "to": to, "payload": text }))
-                }
-                false => {
-                    let body = json!({ "receiver_id": to, "message": text, "confirmed": confirmed });
-                    (format!("/producers/{producer}/{sequence}"), body)
-                }
-            };
+            let to_query = if raw_body.is_some() { format!("&to={to}") } else { String::new() };
+            let target = format!("/v1/producers/{producer}/{sequence}?confirmed={confirmed}{to_query}");
+            let body = json!({ "to": to, "payload": text });
             self.http.raw_body = raw_body.clone();
             let (status, response) = self.http.request_with_retry("PUT", &target, &body).await;
             self.http.raw_body = None;
             let rejected = |why| Observation::Rejected { send: send.clone(), reason: why };
-            let what = match (status, response["reason"].as_str().or(response["code"].as_str())) {
+            let what = match (status, response["code"].as_str()) {
                 (200, _) => {
                     let offset = response["offset"].as_u64().unwrap_or(0);
                     Observation::Accepted { send: send.clone(), offset }
                 }
-                (422 | 404, Some("no_such_client")) => rejected(RejectReason::NoSuchClient),
-                (422 | 409, Some("inbox_full")) => rejected(RejectReason::InboxFull),
+                (404, Some("no_such_client")) => rejected(RejectReason::NoSuchClient),
+                (409, Some("inbox_full")) => rejected(RejectReason::InboxFull),
                 (410, Some("producer_closed")) => {
                     // An earlier copy may have been applied before the producer was closed.
                     if answers == 0 {
@@ -408,14 +400,11 @@ impl HttpSender {
             return Ok(producer);
         }
         let (client, request_id) = (self.profile.name.as_str(), next_request_id(&self.http.ctx));
-        let (target, body) = match self.profile.sends_v1 {
-            true => ("/v1/producers", json!({ "client": client, "request_id": request_id })),
-            false => ("/producers", json!({ "client_id": client, "request_id": request_id })),
-        };
+        let body = json!({ "client": client, "request_id": request_id });
         loop {
-            let (status, response) = self.http.request_with_retry("POST", target, &body).await;
+            let (status, response) = self.http.request_with_retry("POST", "/v1/producers", &body).await;
             match (status, response["producer"].as_u64()) {
-                (200 | 201, Some(id)) => {
+                (201, Some(id)) => {
                     let producer = (id, self.http.ctx.journal.next_producer(), 0);
                     self.producer = Some(producer);
                     return Ok(producer);

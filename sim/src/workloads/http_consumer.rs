@@ -114,8 +114,7 @@ impl HttpConsumer {
         } else {
             format!("/inbox/{}", profile.name)
         };
-        let consumer_path =
-            if profile.consumes_v1 { format!("{inbox_path}/consumer") } else { format!("{inbox_path}/attach") };
+        let consumer_path = format!("/v1/clients/{}/inbox/consumer", profile.name);
         loop {
             let (session, inbox) = (ctx.journal.next_session(), profile.name.to_string());
             http.write(Observation::Attaching { session, inbox: inbox.clone(), prefetch });

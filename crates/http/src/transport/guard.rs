@@ -129,13 +129,13 @@ mod tests {
 
     #[test]
     fn foreign_origin_and_host_are_rejected() {
-        for good in
+        for valid in
             ["127.0.0.1:8080", "127.0.0.1", "[::1]:8080", "[::1]", "localhost:8080", "LOCALHOST", "mail.example:1"]
         {
-            assert_eq!(origin(good, None), Ok(()), "{good}");
-            assert_eq!(origin(good, Some(&format!("http://{good}"))), Ok(()), "{good}");
-            assert!(matches!(origin(good, Some("http://evil.example")), Err(HeaderError::Origin(_))));
-            assert!(matches!(origin(good, Some("null")), Err(HeaderError::Origin(_))));
+            assert_eq!(origin(valid, None), Ok(()), "{valid}");
+            assert_eq!(origin(valid, Some(&format!("http://{valid}"))), Ok(()), "{valid}");
+            assert!(matches!(origin(valid, Some("http://evil.example")), Err(HeaderError::Origin(_))));
+            assert!(matches!(origin(valid, Some("null")), Err(HeaderError::Origin(_))));
         }
         // DNS rebinding: the foreign name resolves to this machine.
         assert!(matches!(origin("evil.example:8080", Some("http://evil.example:8080")), Err(HeaderError::Host(_))));
@@ -168,8 +168,8 @@ mod tests {
 
     #[test]
     fn content_type_is_json_or_absent() {
-        for good in ["application/json", "application/json; charset=utf-8", "TEXT/JSON", "application/x.y+json", ""] {
-            assert_eq!(check_content_type(&head(&[("content-type", good)])), Ok(()), "{good}");
+        for valid in ["application/json", "application/json; charset=utf-8", "TEXT/JSON", "application/x.y+json", ""] {
+            assert_eq!(check_content_type(&head(&[("content-type", valid)])), Ok(()), "{valid}");
         }
         assert_eq!(check_content_type(&head(&[])), Ok(()));
         for error in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=json"] {
