@@ -281,15 +281,15 @@ pub fn is_topic(text: &str) -> bool {
 /// last level may be `>`, which matches one or more.
 pub fn is_filter(text: &str) -> bool {
     let mut levels = text.split('.').peekable();
-    let mut good = text.len() <= limits::NAME_BYTES_MAX;
+    let mut valid = text.len() <= limits::NAME_BYTES_MAX;
     while let Some(level) = levels.next() {
-        good &= match level {
+        valid &= match level {
             "*" => true,
             ">" => levels.peek().is_none(),
             level => Name::is_valid(level),
         };
     }
-    good
+    valid
 }
 
 /// Whether `topic` matches `filter`.
@@ -334,8 +334,8 @@ mod tests {
 
     #[test]
     fn topic_levels_must_not_be_empty() {
-        for good in ["orders", "orders.new.eu", "a-b.c_d.9"] {
-            assert!(is_topic(good), "{good}");
+        for valid in ["orders", "orders.new.eu", "a-b.c_d.9"] {
+            assert!(is_topic(valid), "{valid}");
         }
         for bad in ["", ".", "orders.", ".orders", "a..b", "a.*", "a.>", "a b", &"x".repeat(65)] {
             assert!(!is_topic(bad), "{bad}");
@@ -345,8 +345,8 @@ mod tests {
 
     #[test]
     fn filter_wildcards_are_validated() {
-        for good in ["*", ">", "orders.*.eu", "orders.>", "*.*", "*.>", "orders"] {
-            assert!(is_filter(good), "{good}");
+        for valid in ["*", ">", "orders.*.eu", "orders.>", "*.*", "*.>", "orders"] {
+            assert!(is_filter(valid), "{valid}");
         }
         for bad in ["", "orders.>.eu", "or*", "a.>b", "a..b", "a.", ">.", &"x.".repeat(40)] {
             assert!(!is_filter(bad), "{bad}");

@@ -18,7 +18,7 @@ use super::{BoxFuture, Connection, Disk, File, Listener, Network, OpenMode};
 pub(crate) struct RealRuntime;
 
 #[expect(clippy::disallowed_methods, reason = "this module implements the runtime that all other code uses")]
-mod seam {
+mod os {
     use std::collections::BTreeMap;
     use std::net::SocketAddr;
     use std::time::Duration;
@@ -413,7 +413,7 @@ mod tests {
 
     use socket2::{Domain, Socket, Type};
 
-    use super::seam::{connect_to_any, shared_lookup};
+    use super::os::{connect_to_any, shared_lookup};
     use super::*;
 
     fn listening(backlog: i32) -> (Socket, SocketAddr) {

@@ -293,7 +293,7 @@ mod send_failures {
 mod outcomes {
     use super::*;
     variants!(SendOutcome: Accepted, Rejected, Reached, Scheduled);
-    mod refusals {
+    mod rejections {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSuchTopic, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled);
@@ -322,17 +322,17 @@ mod outcomes {
             SendRejection::NoCapacityForReceipt,
             SendRejection::TooManyScheduled { limit: 16_384 },
         ] {
-            all.push(refusals::name(error_code));
+            all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
-            golden.value(&format!("{}.{}", variant(&value), refusals::name(error_code)), &value);
+            golden.value(&format!("{}.{}", variant(&value), rejections::name(error_code)), &value);
         }
-        assert_eq!(all, refusals::ALL);
+        assert_eq!(all, rejections::ALL);
         golden.complete(VARIANTS);
         golden.finish();
     }
 }
 
-mod refusals {
+mod error_codes {
     use super::*;
     variants!(ErrorCode:
         AlreadyRegistered, NotRegistered, RegistrationEnded, TooManyClients, TooManyProducers, EpochMismatch, Stopping,

@@ -56,16 +56,16 @@ impl Model {
         let silent = self.producers.iter().map(|producer| producer.used.saturating_add(idle));
         let backlog = self.clients.iter().flat_map(|client| &client.messages).filter(|message| !message.acked);
         let retained = self.clients.iter().flat_map(|client| &client.retained).filter_map(|(.., until)| *until);
-        let later = self.delayed.iter().map(|later| later.due);
-        silent.chain(backlog.filter_map(|message| message.expires)).chain(later).chain(retained).min()
+        let delayed = self.delayed.iter().map(|delayed| delayed.due);
+        silent.chain(backlog.filter_map(|message| message.expires)).chain(delayed).chain(retained).min()
     }
 
     /// Counts all live messages, pending messages with a TTL, and retained copies with a time limit.
     pub fn messages(&self) -> (u64, u64, u64) {
         let backlog = || self.clients.iter().flat_map(|client| &client.messages).filter(|message| !message.acked);
         let retained = || self.clients.iter().flat_map(|client| &client.retained);
-        let later = self.delayed.iter().map(|later| &later.message);
-        let all = backlog().chain(retained().map(|(_, message, _)| message)).chain(later);
+        let delayed = self.delayed.iter().map(|delayed| &delayed.message);
+        let all = backlog().chain(retained().map(|(_, message, _)| message)).chain(delayed);
         let all: BTreeSet<Id> = all.map(|message| message.id).collect();
         let expiring: BTreeSet<Id> =
             backlog().filter(|message| message.expires.is_some()).map(|message| message.id).collect();
@@ -88,26 +88,26 @@ impl Model {
     /// The slots and bytes reserved in an inbox, which overflow cannot drop.
     fn reserved(&self, client: RegistrationId) -> (u64, u64) {
         let retained = self.producers.iter().filter(|s| s.owner == client);
-        let later: Vec<_> = self.delayed.iter().filter(|later| later.is_for(client)).collect();
-        let places = self.tracked.iter().filter(|t| t.sender == client).count() as u64
+        let delayed: Vec<_> = self.delayed.iter().filter(|delayed| delayed.is_for(client)).collect();
+        let slots = self.tracked.iter().filter(|t| t.sender == client).count() as u64
             + retained.map(|s| s.receipts.len() as u64 - s.collected).sum::<u64>()
-            + later.len() as u64;
-        (places, later.iter().map(|later| later.message.content.len() as u64).sum())
+            + delayed.len() as u64;
+        (slots, delayed.iter().map(|delayed| delayed.message.content.len() as u64).sum())
     }
 
     fn lacks_capacity(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
         let known = self.clients.iter().find(|known| known.id == client).expect("a client");
-        let (places, reserved_bytes) = self.reserved(client);
-        known.backlog().len() as u64 + places + extra_slots >= self.quotas.inbox_messages
+        let (slots, reserved_bytes) = self.reserved(client);
+        known.backlog().len() as u64 + slots + extra_slots >= self.quotas.inbox_messages
             || known.backlog_bytes() + reserved_bytes + bytes as u64 > self.quotas.inbox_bytes
     }
 
     /// Whether an inbox cannot take the message even by dropping older ones.
     pub fn is_full(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
         let known = self.clients.iter().find(|known| known.id == client).expect("a client");
-        let (places, reserved_bytes) = self.reserved(client);
+        let (slots, reserved_bytes) = self.reserved(client);
         let drops = known.settings.overflow == Overflow::DropOldest
-            && places + extra_slots < self.quotas.inbox_messages
+            && slots + extra_slots < self.quotas.inbox_messages
             && reserved_bytes + bytes as u64 <= self.quotas.inbox_bytes;
         self.lacks_capacity(client, bytes, extra_slots) && !drops
     }
@@ -154,11 +154,11 @@ impl Model {
                 Some(client) => reached.push(client.id),
             },
             Target::Clients(names) => {
-                for (place, name) in names.iter().enumerate() {
+                for (index, name) in names.iter().enumerate() {
                     match self.named(name) {
-                        None => unreached.unknown |= 1 << place,
+                        None => unreached.unknown |= 1 << index,
                         Some(client) if self.is_full(client.id, content.len(), extra_slots(client.id)) => {
-                            unreached.full |= 1 << place;
+                            unreached.full |= 1 << index;
                         }
                         Some(client) => reached.push(client.id),
                     }
@@ -258,10 +258,10 @@ impl Model {
     /// Delivers the delayed messages that are due. Runs first in every entry.
     pub fn deliver_due(&mut self, effects: &mut Effects) {
         let now = self.time;
-        let mut due: Vec<Delayed> = self.delayed.iter().filter(|later| later.due <= now).cloned().collect();
-        due.sort_by_key(|later| (later.due, later.message.id));
+        let mut due: Vec<Delayed> = self.delayed.iter().filter(|delayed| delayed.due <= now).cloned().collect();
+        due.sort_by_key(|delayed| (delayed.due, delayed.message.id));
         for Delayed { message, to, .. } in due {
-            self.delayed.retain(|later| later.message.id != message.id);
+            self.delayed.retain(|delayed| delayed.message.id != message.id);
             let bytes = message.content.len();
             let (mut reached, is_named) = match to {
                 DelayedDestination::Clients(clients) => (clients, true),
@@ -307,8 +307,8 @@ impl Model {
             let mut cleared = Vec::new();
             for registration in self.all_clients() {
                 let client = self.client(registration).expect("a client");
-                let places = (1u64..).zip(&mut client.messages);
-                for (offset, message) in places.filter(|(_, message)| message.id == id && !message.acked) {
+                let slots = (1u64..).zip(&mut client.messages);
+                for (offset, message) in slots.filter(|(_, message)| message.id == id && !message.acked) {
                     message.acked = true;
                     cleared.push(id);
                     effects.push(Effect::Withdrawn { registration, offset: Offset(offset), dropped: false });
@@ -347,25 +347,25 @@ impl Model {
 
     fn issue_receipt(&mut self, message: Id, effects: &mut Effects) {
         let at = self.tracked.iter().position(|t| t.message == message).expect("it is tracked");
-        let Tracked { sender, producer, sequence: number, outcome, .. } = self.tracked.remove(at);
+        let Tracked { sender, producer, sequence, outcome, .. } = self.tracked.remove(at);
         if self.clients.iter().all(|client| client.id != sender) {
             return;
         }
         match self.producers.iter_mut().find(|s| s.id == producer) {
             Some(open) => {
-                open.receipts.push((message, number, outcome));
-                let sequence = open.receipts.len() as u64;
+                open.receipts.push((message, sequence, outcome));
+                let receipt_index = open.receipts.len() as u64;
                 effects.push(Effect::DeliveryReceipt {
                     producer,
-                    receipt_index: sequence,
-                    sequence: Sequence(number),
+                    receipt_index,
+                    sequence: Sequence(sequence),
                     outcome,
                 });
             }
             None => self.enqueue_receipt(
                 sender,
                 message,
-                DeliveryReceipt { producer, sequence: Sequence(number), outcome },
+                DeliveryReceipt { producer, sequence: Sequence(sequence), outcome },
                 effects,
             ),
         }

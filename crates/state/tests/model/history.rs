@@ -59,10 +59,10 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
     );
     let resumes = prop::option::of(prop::option::weighted(0.2, 0usize..4));
     let attach = (0u128..4, name(), name(), near(), resumes, 0u32..4).prop_map(
-        |(request_id, name, home, epoch, resumes, prefetch)| Operation::Attach {
+        |(request_id, name, server, epoch, resumes, prefetch)| Operation::Attach {
             request_id,
             name,
-            server: home,
+            server,
             epoch,
             resumes,
             prefetch,
@@ -70,10 +70,10 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
     );
     let detach = (0usize..4, near(), prop::option::of(-1i64..5))
         .prop_map(|(client, epoch, delivered)| Operation::Detach { client, epoch, delivered });
-    let vanish = (0usize..4, near(), name()).prop_map(|(client, epoch, home)| Operation::ConsumerLost {
+    let consumer_lost = (0usize..4, near(), name()).prop_map(|(client, epoch, server)| Operation::ConsumerLost {
         client,
         epoch,
-        server: home,
+        server,
     });
     let sessionless = prop_oneof![
         2 => (0u128..4, name(), prop::option::weighted(0.3, 0usize..4), near(), 0u32..4).prop_map(
@@ -88,7 +88,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
                 ranges
             }),
         2 => (name(), name(), prop::option::of(name()))
-            .prop_map(|(name, home, instead_of)| Operation::AssignServer { name, server: home, instead_of }),
+            .prop_map(|(name, server, instead_of)| Operation::AssignServer { name, server, instead_of }),
         1 => (name(), prop::collection::vec(name(), 0..3), -1i64..30)
             .prop_map(|(from, to, later)| Operation::ReassignClients { from, to, later }),
     ];
@@ -114,7 +114,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
     let confirm = (0usize..5, near()).prop_map(|(producer, confirmed)| Operation::Confirm { producer, confirmed });
     let others = prop_oneof![
         4 => confirm,
-        6 => (0u128..2, name(), name()).prop_map(|(request_id, name, home)| Operation::Register { request_id, name, server: home }),
+        6 => (0u128..2, name(), name()).prop_map(|(request_id, name, server)| Operation::Register { request_id, name, server }),
         2 => (name(), prop::option::of(0usize..4))
             .prop_map(|(name, registration)| Operation::Deregister { name, registration }),
         6 => (0u128..4, name()).prop_map(|(request_id, name)| Operation::Open { request_id, name }),
@@ -135,7 +135,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         mix.acks => ack,
         mix.consumers * 2 => attach,
         mix.consumers => detach,
-        mix.consumers => vanish,
+        mix.consumers => consumer_lost,
         mix.consumers => sessionless,
         mix.sharing => sharing,
         mix.others => others,

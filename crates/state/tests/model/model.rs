@@ -208,31 +208,38 @@ impl Model {
 
     pub fn command(&mut self, origin: Origin, id: Id, command: &Command<'_>, content: &[u8], effects: &mut Effects) {
         match command {
-            Command::Send { producer, sequence: number, confirmed, to } => {
-                let (producer, number) = (*producer, *number);
-                let (result, repeated, arrived) = self.send((id, producer, number), *confirmed, to, content, effects);
-                effects.push(Effect::Sent { origin, producer, sequence: number, result, duplicate: repeated });
+            Command::Send { producer, sequence, confirmed, to } => {
+                let (producer, sequence) = (*producer, *sequence);
+                let (result, repeated, arrived) = self.send((id, producer, sequence), *confirmed, to, content, effects);
+                effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: repeated });
                 effects.extend(arrived.map(|(registration, offset)| Effect::Appended { registration, offset }));
             }
-            Command::SendWithOptions { producer, sequence: number, confirmed, to, options } => {
-                self.send_with_options((origin, id), (*producer, *number, *confirmed), to, *options, content, effects);
+            Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
+                self.send_with_options(
+                    (origin, id),
+                    (*producer, *sequence, *confirmed),
+                    to,
+                    *options,
+                    content,
+                    effects,
+                );
             }
             Command::CollectReceipts { producer, up_to } => {
                 let time = self.time;
                 if let Some(known) = self.producers.iter_mut().find(|s| s.id == *producer) {
                     known.used = time;
                     known.collected = known.collected.max((*up_to).min(known.receipts.len() as u64));
-                    let rest = (1u64..).zip(&known.receipts).filter(|(sequence, _)| *sequence > known.collected);
-                    effects.extend(rest.map(|(sequence, (_, number, outcome))| Effect::DeliveryReceipt {
+                    let rest = (1u64..).zip(&known.receipts).filter(|(index, _)| *index > known.collected);
+                    effects.extend(rest.map(|(receipt_index, (_, sequence, outcome))| Effect::DeliveryReceipt {
                         producer: *producer,
-                        receipt_index: sequence,
-                        sequence: Sequence(*number),
+                        receipt_index,
+                        sequence: Sequence(*sequence),
                         outcome: *outcome,
                     }));
                 } else {
-                    let (producer, number) = (*producer, Sequence(0));
+                    let (producer, sequence) = (*producer, Sequence(0));
                     let result = Err(SendFailure::ProducerClosed);
-                    effects.push(Effect::Sent { origin, producer, sequence: number, result, duplicate: false });
+                    effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: false });
                 }
             }
             Command::Confirm { producer, confirmed } => {
@@ -265,8 +272,8 @@ impl Model {
                 there.sort_by_key(|client| client.id);
                 for client in there {
                     client.lose(from, time, effects);
-                    let place = (client.id.0 ^ client.id.index()) as usize % servers.len();
-                    client.server = servers[place].to_owned();
+                    let index = (client.id.0 ^ client.id.index()) as usize % servers.len();
+                    client.server = servers[index].to_owned();
                 }
             }
             Command::SetQuotas(quotas) => self.quotas = *quotas,

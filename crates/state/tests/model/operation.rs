@@ -278,8 +278,8 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let ranges = ranges_above(up_to, ranges);
             Command::Ack { registration, epoch: epoch_of(registration, epoch), up_to: Offset(up_to), ranges }
         }
-        Operation::Register { request_id, name, server: home } => {
-            Command::Register { request_id, name: NAMES[name], server: NAMES[home] }
+        Operation::Register { request_id, name, server } => {
+            Command::Register { request_id, name: NAMES[name], server: NAMES[server] }
         }
         Operation::Deregister { name, registration } => {
             let registration = registration.map(|choice| pick(&seen_ids.registrations, choice));
@@ -289,29 +289,29 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
         Operation::Close { producer } => {
             Command::CloseProducer { request_id: 4, producer: pick(&seen_ids.producers, producer) }
         }
-        Operation::Attach { request_id, name, server: home, epoch, resumes, prefetch } => {
-            let (name, home) = (NAMES[name], NAMES[home]);
+        Operation::Attach { request_id, name, server, epoch, resumes, prefetch } => {
+            let (name, server) = (NAMES[name], NAMES[server]);
             let expected = Epoch(plus(model.named(name).map_or(0, |client| client.epoch), epoch));
             // Resume either the name's current registration or a different one.
             let holder = model.named(name).map_or(Id(0), |client| client.id);
             let resumes = resumes.map(|other| other.map_or(holder, |choice| pick(&seen_ids.registrations, choice)));
-            Command::Attach { request_id, name, server: home, expected, resumes, prefetch }
+            Command::Attach { request_id, name, server, expected, resumes, prefetch }
         }
         Operation::Detach { client, epoch, delivered } => {
             let registration = pick(&seen_ids.registrations, client);
             let delivered = delivered.map(|ahead| Offset(plus(ack_floor_of(registration), ahead)));
             Command::Detach { request_id: 5, registration, epoch: epoch_of(registration, epoch), delivered }
         }
-        Operation::ConsumerLost { client, epoch, server: home } => {
+        Operation::ConsumerLost { client, epoch, server } => {
             let registration = pick(&seen_ids.registrations, client);
-            Command::ConsumerLost { registration, epoch: epoch_of(registration, epoch), server: NAMES[home] }
+            Command::ConsumerLost { registration, epoch: epoch_of(registration, epoch), server: NAMES[server] }
         }
-        Operation::AssignServer { name, server: home, instead_of } => {
-            let instead_of = instead_of.map(|home| NAMES[home]);
-            Command::AssignServer { request_id: 6, name: NAMES[name], server: NAMES[home], instead_of }
+        Operation::AssignServer { name, server, instead_of } => {
+            let instead_of = instead_of.map(|server| NAMES[server]);
+            Command::AssignServer { request_id: 6, name: NAMES[name], server: NAMES[server], instead_of }
         }
         Operation::ReassignClients { from, ref to, later } => {
-            let to = to.iter().map(|home| NAMES[*home]).collect();
+            let to = to.iter().map(|server| NAMES[*server]).collect();
             Command::ReassignClients { from: NAMES[from], to, until: Time(plus(model.time, later)) }
         }
         Operation::AttachSessionless { request_id, name, registration, epoch, prefetch } => {

@@ -63,9 +63,9 @@ impl Model {
         let (time, bytes_max) = (self.time, self.quotas.inbox_bytes);
         let name_is_good = |name: &str| Name::new(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
         match *command {
-            Command::Register { request_id, name, server: home } => {
+            Command::Register { request_id, name, server } => {
                 name_is_good(name)?;
-                name_is_good(home)?;
+                name_is_good(server)?;
                 match self.named(name) {
                     Some(known) if known.request_id == request_id => {
                         return Ok(Response::Registered { registration: known.id });
@@ -80,7 +80,7 @@ impl Model {
                     id,
                     name: name.to_owned(),
                     request_id,
-                    server: home.to_owned(),
+                    server: server.to_owned(),
                     last_seen: time,
                     epoch: 0,
                     consumer: None,
@@ -146,11 +146,11 @@ impl Model {
                 self.close(producer, effects);
                 Ok(Response::ProducerClosed)
             }
-            Command::Attach { request_id, name, server: home, expected, resumes, prefetch } => {
-                name_is_good(home)?;
-                let consumer = (request_id, prefetch, Some(home));
+            Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
+                name_is_good(server)?;
+                let consumer = (request_id, prefetch, Some(server));
                 let answer = self.attach(consumer, name, resumes, expected, resumes.is_some(), effects)?;
-                self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").server = home.to_owned();
+                self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").server = server.to_owned();
                 Ok(answer)
             }
             Command::AttachSessionless { request_id, name, registration, expected, prefetch } => {
@@ -225,19 +225,19 @@ impl Model {
                 self.client(id).expect("it is registered").changed_by = request_id;
                 Ok(Response::Done)
             }
-            Command::AssignServer { name, server: home, instead_of, .. } => {
-                name_is_good(home)?;
+            Command::AssignServer { name, server, instead_of, .. } => {
+                name_is_good(server)?;
                 let registration = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.client(registration).expect("it is registered");
                 let current = client.server().to_owned();
-                if instead_of.is_some_and(|expected| expected != current) && current != home {
+                if instead_of.is_some_and(|expected| expected != current) && current != server {
                     return Err(ErrorCode::ServerMismatch { server: Name::new(&current).expect("it was checked") });
                 }
                 if let Some(down) = instead_of {
                     client.lose(down, time, effects);
                 }
                 if client.session().is_none() {
-                    client.server = home.to_owned();
+                    client.server = server.to_owned();
                 }
                 Ok(Response::ServerAssigned { registration })
             }
