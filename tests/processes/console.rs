@@ -48,9 +48,10 @@ fn send(browser: &mut Browser, page: &Page, to: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
 fn two_windows_chat_across_a_leader_failure() {
     let mut cluster = ready_cluster(3);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     for name in ["alice", "bob"] {
         register(&cluster, name);
     }
@@ -119,9 +120,10 @@ fn two_windows_chat_across_a_leader_failure() {
 }
 
 #[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
 fn console_manages_topics_and_publishes() {
     let cluster = ready_cluster(3);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     for name in ["alice", "bob", "carol"] {
         register(&cluster, name);
     }
@@ -161,9 +163,10 @@ fn console_manages_topics_and_publishes() {
 }
 
 #[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
 fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
     let cluster = ready_cluster(3);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     std::thread::scope(|scope| {
         // Register concurrently, so that requests share log entries.
         for part in 0..40 {
@@ -257,9 +260,10 @@ fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
 }
 
 #[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
 fn console_pages_through_a_large_backlog() {
     let cluster = ready_cluster(3);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     register(&cluster, "alice");
     let messages: Vec<Value> = (1..=500).map(|n| json!({ "to": "alice", "text": format!("number {n}.") })).collect();
     post(&cluster.address(0), "/v1/messages/batch", &json!({ "from": "alice", "messages": messages }))
@@ -274,9 +278,10 @@ fn console_pages_through_a_large_backlog() {
 }
 
 #[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
 fn reloaded_page_fails_over_to_another_server() {
     let mut cluster = ready_cluster(3);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let leader = cluster.wait_for_leader();
     let here = (leader + 1) % 3;
     register(&cluster, "alice");

@@ -82,6 +82,7 @@ fn replica_id(cluster: &Cluster, index: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a C compiler; run by tests/interop/run"]
 async fn hung_disk_affects_only_its_server() {
     let cluster = cluster_of(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
@@ -112,6 +113,7 @@ async fn hung_disk_affects_only_its_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a C compiler; run by tests/interop/run"]
 async fn failed_sync_or_write_exits_with_9_and_server_recovers() {
     let mut cluster = cluster_of(3);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
@@ -140,6 +142,7 @@ async fn failed_sync_or_write_exits_with_9_and_server_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a C compiler; run by tests/interop/run"]
 async fn five_servers_survive_hung_leader_disk_and_a_failed_disk() {
     let mut cluster = cluster_of(5);
     let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;

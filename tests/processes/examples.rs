@@ -21,12 +21,8 @@ fn example(name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Python with requests; run by tests/interop/run"]
 fn python_example_sends_each_message_once_with_a_server_down() {
-    let has_requests = Command::new("python3").args(["-c", "import requests"]).output();
-    if !has_requests.is_ok_and(|output| output.status.success()) {
-        eprintln!("python3 with requests is not here: examples/api/chat.py is not run");
-        return;
-    }
     let mut cluster = ready_cluster(3);
     let leader = cluster.wait_for_leader();
     cluster.kill((leader + 1) % 3);
@@ -41,11 +37,8 @@ fn python_example_sends_each_message_once_with_a_server_down() {
 }
 
 #[test]
+#[ignore = "needs curl; run by tests/interop/run"]
 fn curl_example_sends_reads_and_acks() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("curl is not here: examples/api/chat.sh is not run");
-        return;
-    }
     let cluster = ready_cluster(1);
     let output =
         run_briefly(Command::new("bash").args([example("chat.sh"), format!("http://{}", cluster.address(0))])).ok();
@@ -56,9 +49,10 @@ fn curl_example_sends_reads_and_acks() {
 }
 
 #[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
 fn browser_example_runs_in_a_cluster_page() {
     let cluster = ready_cluster(3);
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let text = std::fs::read_to_string(example("browser.html")).expect("the example");
     let (_, script) = text.split_once("<script>").expect("a script");
     let (script, _) = script.split_once("</script>").expect("its end");

@@ -58,7 +58,8 @@ fn metrics_documentation_matches_endpoint() {
     let leader = cluster.wait_for_leader();
     let declared = families(&metrics_page(&cluster.address(leader)));
     assert!(declared.len() > 30, "{declared:?}");
-    let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md")).expect("the page");
+    let document =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md")).expect("the page");
     let listed: BTreeMap<String, String> = document
         .lines()
         .filter_map(|line| {

@@ -20,20 +20,13 @@ use serde_json::Value;
 
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/// Finds a browser. Returns `None` if `RESTANTE_NO_BROWSER=1` is set.
-fn browser() -> Option<PathBuf> {
-    if env::var("RESTANTE_NO_BROWSER").is_ok_and(|value| value == "1") {
-        return None;
-    }
+/// Finds Chromium or Chrome on the `PATH`.
+fn browser() -> PathBuf {
     let paths = env::var_os("PATH").unwrap_or_default();
-    let found =
-        env::split_paths(&paths).flat_map(|path| BROWSERS.map(|name| path.join(name))).find(|path| path.is_file());
-    assert!(
-        found.is_some(),
-        "no browser found: install one (Debian: apt-get install -y chromium), or set \
-             RESTANTE_NO_BROWSER=1 to skip this test"
-    );
-    found
+    env::split_paths(&paths)
+        .flat_map(|path| BROWSERS.map(|name| path.join(name)))
+        .find(|path| path.is_file())
+        .expect("no browser found: install Chromium, or use tests/interop/run")
 }
 
 fn page_of(plan: &Plan, scenario: &dyn Scenario) -> (Verdict, String) {
@@ -85,8 +78,9 @@ fn check_click(seen: &Value) {
 }
 
 #[test]
-fn a_violation_is_shown_and_a_message_that_is_clicked_shows_its_content() {
-    let Some(browser) = browser() else { return };
+#[ignore = "needs Chromium; run by tests/interop/run"]
+fn page_shows_violation_and_clicked_message() {
+    let browser = browser();
     let plan: Plan = "seed 3\nclients 4\nmessages 20\nduration 3s\nat 1s for 600ms crash a".parse().expect("a plan");
     let (verdict, page) = page_of(&plan, &Toy { flaw: Some(Flaw::NoOrder) });
     let Verdict::Safety(violations) = &verdict else { panic!("{verdict}") };
@@ -104,8 +98,9 @@ fn a_violation_is_shown_and_a_message_that_is_clicked_shows_its_content() {
 }
 
 #[test]
-fn a_run_of_the_cluster_that_passes_is_shown() {
-    let Some(browser) = browser() else { return };
+#[ignore = "needs Chromium; run by tests/interop/run"]
+fn page_shows_passing_cluster_run() {
+    let browser = browser();
     let plan =
         "seed 7\nclients 3\nmessages 15\nduration 3s\nat 1.5s for 500ms crash leader\nat 2.2s for 300ms isolate b";
     let (verdict, page) = page_of(&plan.parse().expect("a plan"), &Cluster);

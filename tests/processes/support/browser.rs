@@ -34,16 +34,9 @@ fn find() -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Starts a browser, or returns `None` if `RESTANTE_NO_BROWSER=1`.
-    pub fn start() -> Option<Self> {
-        if std::env::var("RESTANTE_NO_BROWSER").is_ok_and(|value| value == "1") {
-            eprintln!("RESTANTE_NO_BROWSER=1: skipping the browser test");
-            return None;
-        }
-        let browser = find().expect(
-            "no browser found; install Chromium (Debian: apt-get install -y chromium) or set \
-                 RESTANTE_NO_BROWSER=1",
-        );
+    /// Starts a headless browser. Panics if none is installed.
+    pub fn start() -> Self {
+        let browser = find().expect("no browser found: install Chromium, or use tests/interop/run");
         let profile = tempfile::Builder::new().prefix("restante-browser-").tempdir().expect("a temporary directory");
         let mut child = Command::new(browser)
             .args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"])
@@ -67,7 +60,7 @@ impl Browser {
         if let MaybeTlsStream::Plain(stream) = socket.get_ref() {
             stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         }
-        Some(Self { child, socket, last_id: 0, errors: Vec::new(), _profile: profile })
+        Self { child, socket, last_id: 0, errors: Vec::new(), _profile: profile }
     }
 
     /// Calls a DevTools method and returns its result.

@@ -168,7 +168,8 @@ pub fn is_alive(pid: u32) -> bool {
 
 /// Sends a signal by name, such as `INT`.
 pub fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args(["-s", name, &pid.to_string()]).status().expect("there is a kill command");
+    // Use the shell's builtin, because minimal systems have no `kill` program.
+    let sent = Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status().expect("sh runs");
     assert!(sent.success(), "cannot send SIG{name} to {pid}");
 }
 
