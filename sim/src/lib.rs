@@ -25,7 +25,9 @@
 
 pub mod checkers;
 pub mod env;
+pub mod guarantee;
 pub mod history;
+pub mod observed;
 pub mod plan;
 pub mod recording;
 pub mod report;

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
+use restante_runtime::event::LogState;
 use restante_runtime::{BoxFuture, Disk, Host};
 
 use crate::history::{Journal, Process};
+use crate::observed::ServerState;
 use crate::plan::Plan;
 use crate::recording::{FrameDecoder, SizeDecoder};
 use crate::rng::SeededRng;
@@ -122,8 +124,8 @@ pub enum Recovery {
     Member {
         /// The replica id on the disk.
         replica_id: u64,
-        /// The detail of the `log.opened` event.
-        log: String,
+        /// The log and vote that Raft found.
+        log: LogState,
         /// The state at the checkpoint, and after the last committed log entry.
         states: Vec<StateDigest>,
         /// The unacked messages in the checkpoint.
@@ -135,7 +137,7 @@ pub enum Recovery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The id of the cluster that was backed up.
-    pub cluster: String,
+    pub cluster: u128,
     /// Index of the last log entry in the backup.
     pub applied: u64,
     /// Digest of the state at `applied`.
@@ -326,8 +328,8 @@ pub struct ClientContext {
 /// The servers' state as seen through their events.
 #[derive(Debug)]
 pub struct ClusterView {
-    /// The detail of the latest observed event, by host and kind.
-    pub observed: BTreeMap<(String, &'static str), String>,
+    /// What each host last reported about itself.
+    pub observed: BTreeMap<String, ServerState>,
     /// The run's plan.
     pub plan: Arc<Plan>,
     /// The servers that are expected to be healthy.

@@ -16,7 +16,7 @@ use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::command::{CORRELATION_ID, Command, DEADLINE_MS, Headers, REPLY_TO, decode_content, is_reply_name};
 use restante_proto::{Name, Offset, Time};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 
 /// A reply inbox that has been idle for this long is assumed to belong to a dead process.
 const REPLY_INBOX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -41,7 +41,7 @@ pub(super) async fn reap_reply_inboxes(node: Arc<Node>) {
         let (clients, more) = node.store.state_machine.lock().list_clients(after.as_ref(), SWEEP_PAGE_SIZE);
         let now = node.clock.now();
         for client in clients.iter().filter(|client| is_abandoned(client, now)) {
-            runtime::probe("a forgotten client for replies ended");
+            runtime::probe(Probe::AbandonedReplyInboxRemoved);
             let (request_id, registration) = (new_request_id(), Some(client.registration));
             last_batch = node.registry.lock().batcher.push(&Command::Deregister {
                 request_id,

@@ -22,6 +22,7 @@ use restante_proto::client::{Reply, Request};
 use restante_proto::limits;
 use restante_proto::{ErrorCode, RequestId};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_storage::{Checkpoint, SnapshotReader, StorageError};
 
 /// How long a read waits for the checkpoint before returning an empty part.
@@ -138,7 +139,7 @@ async fn serve(node: Arc<Node>, session: SessionId, mut requests: mpsc::Receiver
                     Ok((bytes, last)) => {
                         node.registry.reply(session, &Reply::BackupPart { request_id, offset, last }, &bytes);
                         if last {
-                            runtime::probe("a backup made");
+                            runtime::probe(Probe::BackupCompleted);
                             active = None;
                         }
                     }
@@ -262,7 +263,7 @@ impl Export {
         let grown = size.saturating_sub(self.size);
         let is_full = node.log.disk_full();
         if is_full || grown > limits::BACKUP_GROWTH_BYTES.max(self.size) {
-            runtime::probe("a backup that was too slow");
+            runtime::probe(Probe::BackupTooSlow);
             let reason = if is_full {
                 format!("the disk of server {} is full, and the backup prevents reclaiming space", node.me.name)
             } else {

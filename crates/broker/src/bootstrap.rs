@@ -26,7 +26,7 @@ use restante_proto::peer::{
 };
 use restante_proto::{self as proto, ClusterId, ErrorCode, Name, RequestId, ServerAddress};
 use restante_runtime as runtime;
-use restante_runtime::Host;
+use restante_runtime::{Host, Probe};
 use restante_storage::{DataDirectory, Identity, RestoreInfo};
 
 /// How often the other servers are probed.
@@ -104,11 +104,11 @@ pub(super) async fn find_identity(server: &Server, directory: &DataDirectory) ->
                 let cluster = ClusterId(rand::RngExt::random(&mut runtime::rng()));
                 let replica_id = members.iter().find(|f| f.server.name == *name).map_or(0, |f| f.replica_id);
                 let bootstrap_record = BootstrapRecord { members, quotas: server.settings.quotas };
-                runtime::probe("a cluster founded");
+                runtime::probe(Probe::ClusterBootstrapped);
                 match directory.restore_info() {
                     None => tracing::info!(%cluster, "all listed servers are empty; bootstrapping a cluster"),
                     Some(seed) => {
-                        runtime::probe("a cluster founded with a backup's state");
+                        runtime::probe(Probe::ClusterRestored);
                         let RestoreInfo { backup, from, .. } = seed;
                         tracing::info!(%cluster, %from, backup = format!("{backup:032x}"), "bootstrapping a cluster from a restored backup");
                     }
@@ -119,7 +119,7 @@ pub(super) async fn find_identity(server: &Server, directory: &DataDirectory) ->
                 let join = Bootstrap::Join { disk, address: server.settings.address().to_owned() };
                 match call_peer(&server.host, name, &member, &join, JOIN_TIMEOUT).await {
                     Ok(BootstrapReply::Joined { cluster, replica_id }) => {
-                        runtime::probe("a cluster joined with a new disk");
+                        runtime::probe(Probe::ReplicaJoined);
                         tracing::info!(%cluster, replica_id, "joining a cluster with a new disk");
                         Some(Identity { cluster, name: name.clone(), replica_id, bootstrap: None })
                     }
@@ -361,7 +361,7 @@ pub(super) async fn watch_for_retirement(node: Arc<Node>, disk: RequestId) {
         for other in whereabouts::other_servers(&node) {
             let answer = call_peer(&node.host, &node.me.name, &other, &join, PROBE_TIMEOUT).await;
             if matches!(answer, Ok(BootstrapReply::Retired)) {
-                runtime::probe("a server without a vote heard that it was removed");
+                runtime::probe(Probe::NonVoterLearnedOfRemoval);
                 node.reachability.retire(PeerRejection::Removed { replica_id: node.me.replica_id });
                 return;
             }

@@ -17,6 +17,7 @@ use crate::metrics::limits::Limit;
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 /// Admission rate while throttled, shared by all clients.
 const BYTES_PER_SECOND: u64 = 8 << 20;
@@ -44,7 +45,7 @@ impl Throttle {
         let cached = node.store.state_machine.lock().totals().content_bytes_in_memory;
         let was_active = self.is_active.swap(cached > max, Ordering::Relaxed);
         if cached > max && !was_active {
-            runtime::probe("sends let in slowly");
+            runtime::probe(Probe::SendsThrottled);
             tracing::warn!(cached, "checkpoints cannot keep up with incoming messages; throttling sends");
         }
     }

@@ -13,6 +13,7 @@ use restante_proto::limits;
 use restante_proto::sharing::{Recipients, SendOptions};
 use restante_proto::{ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::{ConsumerKind, ProducerView};
 
 /// A message to send.
@@ -255,7 +256,7 @@ impl Session {
             for pending in pending {
                 outcomes.push(match self.with_deadline(pending).await {
                     Ok(Ok(Err(SendFailure::Unavailable(ErrorCode::Busy)))) => {
-                        runtime::probe("the rest of a batch sent again");
+                        runtime::probe(Probe::HttpBatchRemainderResent);
                         capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
                         break;
                     }
@@ -269,7 +270,7 @@ impl Session {
             }
             // The remaining messages were not admitted. The caller should retry only those.
             if let Err(failure) = capacity {
-                runtime::probe("there was no room for the rest of a batch");
+                runtime::probe(Probe::HttpBatchOutOfCapacity);
                 outcomes.resize(sends.len(), Err(failure));
             }
         }

@@ -20,6 +20,7 @@ use super::peek::{self, Permit};
 use restante_proto::client::Reply;
 use restante_proto::{Epoch, Offset, RegistrationId};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::{Content, PendingMessage, StateMachine};
 
 /// Delay before retrying a failed checkpoint read.
@@ -182,7 +183,7 @@ async fn fetch(node: Arc<Node>, fetch: Fetch, read_slots: Arc<Semaphore>) {
     let mut registry = node.registry.lock();
     let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return };
     consumer.fetching = false;
-    runtime::probe("bodies read back from the checkpoint");
+    runtime::probe(Probe::PayloadsLoaded);
     match read {
         // A message that expired or was evicted meanwhile must not be delivered after its withdrawal notice.
         Ok(Some((messages, contents)))
@@ -191,7 +192,7 @@ async fn fetch(node: Arc<Node>, fetch: Fetch, read_slots: Arc<Semaphore>) {
             put(&mut registry, registration, epoch, messages, &contents, reserved);
         }
         Ok(_) => {
-            runtime::probe("what was read back waited no more");
+            runtime::probe(Probe::LoadedPayloadObsolete);
             // Start again from the first message. Removed messages are no longer in the inbox.
             consumer.next = first;
         }

@@ -23,7 +23,7 @@ use restante_proto::{
     Epoch, ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendRejection, Sequence, ServerAddress,
 };
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 use restante_state::{ConsumerKind, RegistrationView, Response};
 
 /// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
@@ -277,7 +277,7 @@ impl Session {
                         | SendFailure::Gap { .. }
                         | SendFailure::TooManyInFlight { .. }
                         | SendFailure::Unavailable(ErrorCode::Busy),
-                    ))) => runtime::probe("a stream of the server's own opened again"),
+                    ))) => runtime::probe(Probe::PooledProducerReopened),
                     Ok(Ok(Err(_)) | Err(_)) | Err(_) => return Err(RequestError::Unknown),
                 },
             }
@@ -477,7 +477,7 @@ impl Session {
     /// space.
     pub(super) async fn admit_send(&self, message: &OutgoingMessage) -> Result<(), RequestError> {
         if self.node.log.disk_full() {
-            runtime::probe("a full disk refused a send by HTTP");
+            runtime::probe(Probe::DiskFullRejectedHttpSend);
             self.node.metrics.hit(Limit::Disk);
             return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }

@@ -12,7 +12,7 @@ use restante_proto::batch::Batch;
 use restante_proto::frame;
 use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 
 /// A batch not applied within this time, plus an allowance for its size, is resent. Batches are deduplicated, so a
 /// needless resend only costs bandwidth.
@@ -38,7 +38,7 @@ pub(super) async fn forward(node: Arc<Node>) {
         if let Some((sequence, since)) = oldest
             && runtime::now() >= since + timeout
         {
-            runtime::probe("batches forwarded again for lack of news");
+            runtime::probe(Probe::BatchesResentAfterTimeout);
             tracing::debug!(sequence, "batch not applied in time; resending");
             oldest = None;
             link = None;
@@ -47,7 +47,7 @@ pub(super) async fn forward(node: Arc<Node>) {
         if leader.refresh() {
             link = None;
             if node.registry.forwarded().0.is_some() {
-                runtime::probe("batches forwarded again to a new leader");
+                runtime::probe(Probe::BatchesResentToNewLeader);
             }
             node.registry.rewind();
         }

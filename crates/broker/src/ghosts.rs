@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::node::Node;
 use restante_proto::{Id, RegistrationId};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 
 /// Time between sweeps, which is also how long consumers have to reconnect after a restart.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ impl StaleConsumerReaper {
         let (attached, next) = state.consumers_at(&node.me.name, self.after, SWEEP_PAGE_SIZE);
         self.after = next.unwrap_or(Id(0));
         if node.registry.detach_stale_consumers(&mut self.last_batch, &attached) {
-            runtime::probe("a reader gone that nobody knew of");
+            runtime::probe(Probe::StaleConsumerDetached);
         }
     }
 }

@@ -69,7 +69,7 @@ use restante_proto::ServerAddress;
 use restante_proto::limits;
 use restante_proto::peer::PeerRejection;
 use restante_runtime as runtime;
-use restante_runtime::{Disk, Event, Host, Instant, WatchReceiver, watch};
+use restante_runtime::{Disk, Event, Host, Instant, Probe, WatchReceiver, watch};
 use restante_storage::{DataDirectory, OpenError, is_full};
 
 /// How long a stopping server waits for HTTP responses to be read.
@@ -209,7 +209,7 @@ pub async fn run(
 async fn open_directory(disk: Arc<dyn Disk>) -> Result<DataDirectory, OpenError> {
     runtime::blocking(move || match DataDirectory::open(disk.clone()) {
         Err(damaged @ OpenError::Damaged { .. }) => {
-            runtime::probe("a damaged directory set aside");
+            runtime::probe(Probe::DirectoryQuarantined);
             tracing::error!(%damaged, "the data directory is damaged; quarantining it");
             DataDirectory::quarantine_and_open(disk, &damaged.to_string())
         }
@@ -285,12 +285,8 @@ async fn quarantine(
     reason: String,
     count: &mut u32,
 ) -> Result<DataDirectory, ServerError> {
-    runtime::probe("damaged data set aside");
-    runtime::observe(|| Event {
-        kind: "standing",
-        who: None,
-        detail: format!("incarnation=none votes=false: {reason}"),
-    });
+    runtime::probe(Probe::DataQuarantined);
+    runtime::observe(|| Event::Quarantining { reason: reason.clone() });
     tracing::error!(reason, "this server's data is damaged; quarantining it and rejoining with an empty disk");
     let set = runtime::blocking(move || directory.quarantine(&reason).map(|()| directory));
     let directory = set.await.map_err(disk_failed)?;

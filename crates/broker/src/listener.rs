@@ -40,7 +40,7 @@ pub(super) async fn accept(server: Arc<Server>, mut port: Box<dyn Listener>) {
             Ok(_) if is_overrun(&server) => server.metrics.hit(Limit::Connections),
             Ok(connection) => {
                 let count = server.connections.fetch_add(1, Ordering::Relaxed);
-                runtime::observe(|| Event { kind: "connections", who: None, detail: format!("counted={}", count + 1) });
+                runtime::observe(|| Event::ConnectionAccepted { counted: count + 1 });
                 let server = server.clone();
                 runtime::spawn(async move {
                     let peer = connection.peer.clone();
@@ -55,7 +55,7 @@ pub(super) async fn accept(server: Arc<Server>, mut port: Box<dyn Listener>) {
                         }
                     }
                     server.connections.fetch_sub(1, Ordering::Relaxed);
-                    runtime::observe(|| Event { kind: "visits", who: None, detail: http_usage(&server) });
+                    runtime::observe(|| http_usage(&server));
                 });
             }
             Err(error) => {
@@ -73,10 +73,14 @@ fn is_overrun(server: &Server) -> bool {
 }
 
 /// Formats HTTP resource usage for the simulator.
-fn http_usage(server: &Arc<Server>) -> String {
-    let counts = Broker(server.clone()).usage();
-    let (http, feeds, bodies) = (counts.http_connections, counts.push_connections, counts.http_body_bytes);
-    format!("connections={} http={http} feeds={feeds} bodies={bodies}", counts.connections)
+fn http_usage(server: &Arc<Server>) -> Event {
+    let usage = Broker(server.clone()).usage();
+    Event::ConnectionClosed {
+        connections: usage.connections,
+        http: usage.http_connections,
+        push: usage.push_connections,
+        body_bytes: usage.http_body_bytes,
+    }
 }
 
 async fn serve(server: &Arc<Server>, connection: Connection, over_limit: bool) -> io::Result<()> {

@@ -16,6 +16,7 @@ use super::status;
 use crate::raft::Member;
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
+use restante_runtime::event::{Event, MembershipStep};
 use restante_state::ServerEntry;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,7 +35,7 @@ pub(super) async fn reconcile(node: Arc<Node>) {
         let Some(step) = current_view(&node, known).and_then(|view| view.next_step()) else { continue };
         // The step may take long, which would make that index stale.
         before = None;
-        runtime::observe(|| restante_runtime::Event { kind: "membership", who: None, detail: format!("{step:?}") });
+        runtime::observe(|| Event::MembershipChange(step.kind()));
         let raft = &node.raft;
         let done = match &step {
             Step::AddLearner { replica_id, member } => {
@@ -82,6 +83,19 @@ enum Step {
     RemoveLearners { learners: BTreeSet<ReplicaId> },
     /// The leader itself was removed. Its successor will remove its vote.
     TransferLeadership,
+}
+
+impl Step {
+    fn kind(&self) -> MembershipStep {
+        match self {
+            Self::AddLearner { .. } => MembershipStep::AddLearner,
+            Self::Promote { .. } => MembershipStep::Promote,
+            Self::Remove { .. } => MembershipStep::RemoveVoter,
+            Self::FinishJoint => MembershipStep::FinishJoint,
+            Self::RemoveLearners { .. } => MembershipStep::RemoveLearners,
+            Self::TransferLeadership => MembershipStep::TransferLeadership,
+        }
+    }
 }
 
 /// The Raft membership and the server list, as the leader sees them.

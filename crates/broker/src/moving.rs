@@ -16,7 +16,7 @@ use super::status;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name, Time};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 
 /// A server is down after this long without contact, or after four maximum election timeouts if that is longer.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(super) async fn reassign_clients(node: Arc<Node>) {
         let serving = if serving.is_empty() { &up } else { &serving };
         for server in assigned.iter().filter(|server| !serving.contains(*server)) {
             if up.contains(server) {
-                runtime::probe("clients moved away from a home that is drained");
+                runtime::probe(Probe::ClientsReassignedFromDrainedServer);
                 tracing::info!(%server, "server drained; reassigning its clients");
             } else {
                 if logged.insert(server.clone()) {
@@ -56,7 +56,7 @@ pub(super) async fn reassign_clients(node: Arc<Node>) {
                     node.metrics.events.record(runtime::unix_millis(), "clients", true, text);
                     tracing::info!(%server, "server unreachable; reassigning its clients");
                 }
-                runtime::probe("clients moved away from a home that is down");
+                runtime::probe(Probe::ClientsReassignedFromDownServer);
             }
             let to = serving.iter().map(Name::as_str).collect();
             let until = Time(node.clock.now().0 + PROPOSAL_TTL_MS);

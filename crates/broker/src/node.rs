@@ -35,7 +35,7 @@ use restante_proto::limits;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord, BootstrapReply, Hello, PeerRejection};
 use restante_proto::{ErrorCode, Name, Origin, ReplicaId, RequestId};
 use restante_runtime as runtime;
-use restante_runtime::{Disk, Event, Host, Instant};
+use restante_runtime::{Disk, Event, Host, Instant, Probe};
 use restante_state::Response;
 use restante_storage::{DataDirectory, Identity, Wal};
 
@@ -113,8 +113,11 @@ impl Node {
                 .await?;
         let RecoveredState { log, boot, checkpoint, state_machine: post_office } = stored;
         let origin = Origin { replica_id: identity.replica_id, boot };
-        let detail = format!("incarnation={} boot={boot} cluster={}", identity.replica_id, identity.cluster);
-        runtime::observe(|| Event { kind: "node", who: None, detail });
+        runtime::observe(|| Event::ReplicaStarted {
+            replica_id: identity.replica_id,
+            boot,
+            cluster: identity.cluster.0,
+        });
         let registry = Arc::new(SessionRegistry::new(
             origin,
             identity.name.clone(),
@@ -224,9 +227,9 @@ impl Node {
     /// The server became unavailable, or a snapshot replaced the state.
     pub async fn read_barrier(&self) -> Result<(), RecvError> {
         let barrier_id = self.read_barriers.fetch_add(1, Ordering::Relaxed);
-        runtime::observe(|| Event { kind: "look.asked", who: None, detail: barrier_id.to_string() });
+        runtime::observe(|| Event::ReadBarrierStarted { id: barrier_id });
         self.registry.barrier().await?;
-        runtime::observe(|| Event { kind: "look.ready", who: None, detail: barrier_id.to_string() });
+        runtime::observe(|| Event::ReadBarrierPassed { id: barrier_id });
         Ok(())
     }
 
@@ -268,7 +271,7 @@ impl Node {
             if leaving.is_none()
                 && let Some(reason) = self.store.damage()
             {
-                runtime::probe("a damaged checkpoint when it was needed");
+                runtime::probe(Probe::CheckpointDamageFoundOnRead);
                 leaving = Some(ending::spawn_critical(self, scrub::quarantine_when_safe(self.clone(), reason)));
             }
             if let Some(rejection) =
@@ -297,14 +300,13 @@ impl Node {
         let role = (metrics.current_term, metrics.state.is_leader());
         if *before != Some(role) {
             match (before.is_some_and(|(_, led)| led), role.1) {
-                (false, true) => runtime::probe("a leader elected"),
-                (true, false) => runtime::probe("a leader stepped down"),
+                (false, true) => runtime::probe(Probe::LeaderElected),
+                (true, false) => runtime::probe(Probe::LeaderSteppedDown),
                 _ => {}
             }
             *before = Some(role);
             *self.led_since.lock() = role.1.then(runtime::now);
-            let name = if role.1 { "leader" } else { "follower" };
-            runtime::observe(|| Event { kind: "role", who: None, detail: format!("term={} role={name}", role.0) });
+            runtime::observe(|| Event::Role { term: role.0, is_leader: role.1 });
         }
     }
 
@@ -314,8 +316,7 @@ impl Node {
         if *before != Some(votes) {
             *before = Some(votes);
             let replica_id = self.me.replica_id;
-            let detail = format!("incarnation={replica_id} votes={votes}");
-            runtime::observe(|| Event { kind: "standing", who: None, detail });
+            runtime::observe(|| Event::MemberStatus { replica_id, is_voter: votes });
         }
     }
 

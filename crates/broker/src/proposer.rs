@@ -21,7 +21,7 @@ use restante_proto::Origin;
 use restante_proto::batch::{self, Batch};
 use restante_proto::limits;
 use restante_runtime as runtime;
-use restante_runtime::{Event, WatchReceiver, WatchSender, watch};
+use restante_runtime::{Event, Probe, WatchReceiver, WatchSender, watch};
 
 /// Maximum uncommitted entries.
 const MAX_IN_FLIGHT: usize = 4;
@@ -124,7 +124,7 @@ pub(super) async fn propose(node: Arc<Node>) {
         let mut bytes = size(&batches);
         let held_back = !node.can_append(bytes + proposed.iter().map(|(_, bytes)| bytes).sum::<u64>());
         if held_back {
-            runtime::probe("a full disk held an entry back");
+            runtime::probe(Probe::DiskFullDelayedEntry);
             let mut all_committed = true;
             while !in_flight.is_empty() && !is_isolated(&node) {
                 if let Ok(Some(is_committed)) = runtime::timeout(ISOLATION_CHECK_INTERVAL, in_flight.next()).await {
@@ -148,7 +148,7 @@ pub(super) async fn propose(node: Arc<Node>) {
         follow::proposed(&batches);
         let term = own_term(&node);
         let time = node.clock.stamp(term);
-        runtime::observe(|| Event { kind: "stamped", who: None, detail: format!("time={} term={term}", time.0) });
+        runtime::observe(|| Event::EntryStamped { time_ms: time.0, term });
         let entry = batch::encode_entry(time, &batches);
         let (responder, result) = OneshotResponder::new_pair();
         if node.raft.client_write_ff(EntryBody(entry), Some(responder)).await.is_err() {
@@ -199,7 +199,7 @@ fn drop_duplicates(node: &Node, in_flight: &VecDeque<(Vec<(Origin, u64)>, u64)>,
             || taken.contains(&id)
             || in_flight.iter().any(|(entry, _)| entry.contains(&id));
         if is_known {
-            runtime::probe("a batch that was known already left out");
+            runtime::probe(Probe::DuplicateBatchNotProposed);
         }
         taken.push(id);
         !is_known

@@ -40,7 +40,7 @@ pub(super) async fn scrub(node: Arc<Node>) {
         match one_pass(&node, pass).await {
             Ok(bytes) => {
                 tracing::debug!(bytes, "scrub pass found no damage");
-                runtime::observe(|| Event { kind: "scrub", who: None, detail: format!("bytes={bytes}") });
+                runtime::observe(|| Event::ScrubFinished { bytes });
             }
             Err(error) => return quarantine_when_safe(node, error.to_string()).await,
         }
@@ -125,7 +125,7 @@ pub(super) async fn quarantine_when_safe(node: Arc<Node>, reason: String) {
         "this server's data is damaged; it will be quarantined once the cluster has a quorum without \
              this server"
     );
-    runtime::observe(|| Event { kind: "damage", who: None, detail: reason.clone() });
+    runtime::observe(|| Event::DamageFound { reason: reason.clone() });
     loop {
         if has_quorum_without_self(&node).await {
             // Another server may be doing the same. Announce first and check again, so that at least one of the two

@@ -23,6 +23,7 @@ use restante_proto::limits;
 use restante_proto::sharing::{ClientUpdate, Target, is_filter};
 use restante_proto::{self as proto, ErrorCode, Name, ProducerId, frame};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::check_command;
 
 /// A connection that sends nothing for this long is closed. Idle clients send pings.
@@ -301,7 +302,7 @@ impl NativeConnection {
     async fn with_keepalive(&self, work: impl Future<Output = ()>) {
         let mut work = std::pin::pin!(work);
         while runtime::timeout(KEEPALIVE_INTERVAL, work.as_mut()).await.is_err() {
-            runtime::probe("a client was told to wait for room");
+            runtime::probe(Probe::ClientBackpressured);
             self.node.registry.reply(self.id, &Reply::Pong(0), &[]);
         }
     }
@@ -322,7 +323,7 @@ impl NativeConnection {
                     Ok(
                         Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. },
                     ) if disk_full => {
-                        runtime::probe("a full disk refused a send");
+                        runtime::probe(Probe::DiskFullRejectedSend);
                         self.node.metrics.hit(Limit::Disk);
                         let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
                         registry.reply(self.id, &Reply::SendFailed { producer, sequence, reason });

@@ -19,9 +19,9 @@ use super::node::Node;
 use super::observer::EventRecorder;
 use super::whereabouts::AddressAnnouncer;
 use crate::raft::LogId;
+use restante_proto::Time;
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::{ErrorCode, Time};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -86,19 +86,15 @@ fn release_entries(node: &Node) {
 fn report_sizes(node: &Node) {
     // One more frame is admitted as long as any capacity is left.
     let max = node.settings.max_pending_bytes + limits::CLIENT_FRAME_BYTES_MAX;
-    let pending = || format!("pending={}/{max}", node.registry.lock().batcher.bytes());
-    runtime::observe(|| Event { kind: "sizes", who: None, detail: pending() });
-    let resources = || {
-        let registry = node.registry.resource_counts(&node.store.state_machine.lock());
-        let (backups, segments) = (node.backups.in_progress(), node.log.obsolete_segments());
-        let lost = u8::from(node.registry.lock().unavailable == Some(ErrorCode::NoLeader));
-        format!(
-            "{registry} backups={backups} segments={segments} bodies={} out-of-touch={lost}",
-            excess_payload_bytes(node)
-        )
-    };
-    runtime::observe(|| Event { kind: "under-way", who: None, detail: resources() });
-    runtime::observe(|| Event { kind: "own-streams", who: None, detail: node.registry.pooled_producer_ids() });
+    runtime::observe(|| Event::PendingBytes { bytes: node.registry.lock().batcher.bytes(), limit: max });
+    runtime::observe(|| {
+        let mut resources = node.registry.resources(&node.store.state_machine.lock());
+        resources.backups = node.backups.in_progress();
+        resources.others.push(("obsolete_segments", node.log.obsolete_segments() as u64));
+        resources.others.push(("excess_payload_bytes", excess_payload_bytes(node)));
+        Event::Resources(resources)
+    });
+    runtime::observe(|| Event::PooledProducers(node.registry.pooled_producer_ids()));
 }
 
 /// Publishes the server list when the membership changes.

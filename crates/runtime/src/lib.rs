@@ -8,8 +8,10 @@
 //! `clippy.toml` bans the standard library and tokio functions that would bypass this crate.
 
 mod disk;
+pub mod event;
 mod network;
 mod partial_file;
+mod probe;
 mod real;
 mod task;
 mod watch;
@@ -21,8 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use disk::{Disk, File, OpenMode};
+pub use event::Event;
 pub use network::{BoxFuture, Connection, Listener, Network};
 pub use partial_file::{FileError, PartialFile};
+pub use probe::Probe;
 pub use real::{RealDisk, RealNetwork};
 pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, spawn};
 pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
@@ -75,8 +79,8 @@ pub trait Runtime: Sync {
     }
 
     /// Records that execution reached a coverage probe.
-    fn probe(&self, name: &'static str) {
-        self.observe(&mut || Event { kind: "place", who: None, detail: name.to_owned() });
+    fn probe(&self, probe: Probe) {
+        self.observe(&mut || Event::Probe(probe));
     }
 }
 
@@ -172,19 +176,8 @@ pub fn wants_entry(index: u64) -> bool {
 }
 
 /// Marks a rare code path. The simulation suite fails if none of its runs reaches the probe.
-pub fn probe(name: &'static str) {
-    CURRENT.get().probe(name);
-}
-
-/// Something that happened inside a server or client, for the simulator's trace and checkers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
-    /// The type of event.
-    pub kind: &'static str,
-    /// The client that the event is about, if any.
-    pub who: Option<String>,
-    /// The event's data.
-    pub detail: String,
+pub fn probe(probe: Probe) {
+    CURRENT.get().probe(probe);
 }
 
 /// The network and disk of one machine.

@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use restante_runtime::Event;
+
 use crate::history::{Entry, Exchange, History, Observation, Process, SendKey};
+use crate::observed::Observed;
 use crate::plan::Plan;
 use crate::scenario::Stage;
 
@@ -74,13 +77,9 @@ pub(crate) fn check(history: &History, plan: &Plan) -> Vec<String> {
 ///
 /// # Errors
 /// Fails if a server reports a stalled disk although no operation was slow, which takes it out of service needlessly.
-/// Also fails if a client call returned neither a result nor a timeout.
-pub(crate) fn read(host: &str, kind: &str, detail: &str) -> Result<(), String> {
-    if kind == "disk" && detail.contains("hangs=true") && detail.contains("slow=false") {
-        return Err(format!("{host} reports a stalled disk, but no disk operation was slow"));
-    }
-    if kind == "overdue" {
-        return Err(format!("{host} got neither a result nor a timeout for {detail}"));
+pub(crate) fn read(observed: &Observed) -> Result<(), String> {
+    if matches!(observed.event, Event::DiskStall { stalled: true }) && !observed.slow_disk {
+        return Err(format!("{} reports a stalled disk, but no disk operation was slow", observed.host));
     }
     Ok(())
 }
@@ -99,25 +98,24 @@ impl IdleChecker {
     ///
     /// # Errors
     /// Fails if a client loses its connection, or there are too many entries or elections.
-    pub fn read(&mut self, host: &str, kind: &str, detail: &str, http_reads: bool) -> Result<(), String> {
-        match kind {
-            "apply" if !http_reads => {
+    pub fn read(&mut self, host: &str, event: &Event, http_reads: bool) -> Result<(), String> {
+        match event {
+            Event::Applied { .. } if !http_reads => {
                 let entries = self.entries.entry(host.to_owned()).or_default();
                 *entries += 1;
                 if *entries > MAX_IDLE_ENTRIES {
-                    return Err(format!("{host} keeps writing log entries while the cluster is idle: {detail}"));
+                    return Err(format!("{host} keeps writing log entries while the cluster is idle: {event}"));
                 }
                 Ok(())
             }
-            "role" if detail.ends_with(" role=leader") => {
+            Event::Role { is_leader: true, .. } => {
                 self.elections += 1;
                 if self.elections > MAX_IDLE_ELECTIONS {
                     return Err(format!("repeated elections in an idle, healthy cluster; the last elected {host}"));
                 }
                 Ok(())
             }
-            "client_attached" => Err(format!("{host} lost its connection while idle and reconnected to {detail}")),
-            "let_go" => Err(format!("the {detail} of {host} was closed while idle")),
+            Event::ClientConnection { .. } => Err(format!("{host} lost its connection while idle")),
             _ => Ok(()),
         }
     }
@@ -379,24 +377,23 @@ mod tests {
     #[test]
     fn idle_cluster_keeps_connections_and_writes_little() {
         let mut idle = IdleChecker::default();
-        assert!(
-            (0..8).all(|_| idle.read("a", "apply", "", false).is_ok()) && idle.read("b", "apply", "", false).is_ok()
-        );
-        assert!(idle.read("a", "apply", "", false).is_err() && idle.read("a", "apply", "", true).is_ok());
-        assert!(
-            (1..=5).all(|term| idle.read("a", "role", &format!("term={term} role=leader"), true).is_ok())
-                && idle.read("a", "role", "term=6 role=follower", true).is_ok()
-        );
-        assert!(idle.read("b", "role", "term=6 role=leader", true).is_err());
-        assert!(idle.read("client1", "client_attached", "b", true).is_err());
-        assert!(idle.read("client1", "let_go", "WebSocket", true).is_err());
+        let applied = Op::Applied(1, 1, 0).event();
+        assert!((0..8).all(|_| idle.read("a", &applied, false).is_ok()) && idle.read("b", &applied, false).is_ok());
+        assert!(idle.read("a", &applied, false).is_err() && idle.read("a", &applied, true).is_ok());
+        assert!((1..=5).all(|term| idle.read("a", &Event::Role { term, is_leader: true }, true).is_ok()));
+        assert!(idle.read("a", &Event::Role { term: 6, is_leader: false }, true).is_ok());
+        assert!(idle.read("b", &Event::Role { term: 6, is_leader: true }, true).is_err());
+        for server in [Some("b".to_owned()), None] {
+            assert!(idle.read("client1", &Event::ClientConnection { server }, true).is_err());
+        }
     }
 
     #[test]
     fn only_a_slow_disk_may_be_reported_as_stalled() {
-        let read = |detail| super::read("a", "disk", detail).is_ok();
-        assert!(read("hangs=true slow=true") && read("hangs=false slow=false"));
-        assert!(!read("hangs=true slow=false"));
+        let accepts =
+            |stalled, slow_disk| read(&Observed { slow_disk, ..observed(Event::DiskStall { stalled }) }).is_ok();
+        assert!(accepts(true, true) && accepts(false, false));
+        assert!(!accepts(true, false));
     }
 
     #[test]

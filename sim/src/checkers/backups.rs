@@ -26,7 +26,7 @@ impl BackupChecker {
         &mut self,
         request: u64,
         found: &Restored,
-        digest_at: impl Fn(u64) -> Option<String>,
+        digest_at: impl Fn(u64) -> Option<u64>,
     ) -> Result<(), String> {
         let Some(before) = self.asked.remove(&request) else { return Ok(()) };
         // If an initial server loses its disk before the first commit, a different cluster is bootstrapped, and indexes
@@ -37,11 +37,12 @@ impl BackupChecker {
                 found.applied, before.host, before.index
             ));
         }
-        let digest = format!("{:016x}", found.digest);
+        let digest = found.digest;
         match digest_at(found.applied) {
-            Some(known) if known != digest => {
-                Err(format!("a backup at entry {} has digest {digest}, but the servers had {known}", found.applied))
-            }
+            Some(known) if known != digest => Err(format!(
+                "a backup at entry {} has digest {digest:016x}, but the servers had {known:016x}",
+                found.applied
+            )),
             _ => Ok(()),
         }
     }
@@ -51,23 +52,23 @@ impl BackupChecker {
 mod tests {
     use super::*;
 
-    fn verify(cluster: &str, applied: u64, digest: u64) -> Result<(), String> {
+    fn verify(cluster: u128, applied: u64, digest: u64) -> Result<(), String> {
         let mut backups = BackupChecker::default();
-        backups.asked(1, &Newest { cluster: "1".into(), index: 7, host: "a".into() });
-        let found = Restored { cluster: cluster.into(), applied, digest, contents: Vec::new() };
-        backups.made(1, &found, |index| Some(format!("{index:016x}")))
+        backups.asked(1, &Newest { cluster: 1, index: 7, host: "a".into() });
+        let found = Restored { cluster, applied, digest, contents: Vec::new() };
+        backups.made(1, &found, Some)
     }
 
     #[test]
     fn backup_contains_everything_applied_before_the_request() {
-        assert_eq!(verify("1", 7, 7), Ok(()));
-        assert_eq!(verify("1", 9, 9), Ok(()));
-        assert!(verify("1", 6, 6).is_err_and(|why| why.contains("before it was requested")));
-        assert_eq!(verify("2", 1, 1), Ok(()), "a different cluster was bootstrapped in between");
+        assert_eq!(verify(1, 7, 7), Ok(()));
+        assert_eq!(verify(1, 9, 9), Ok(()));
+        assert!(verify(1, 6, 6).is_err_and(|why| why.contains("before it was requested")));
+        assert_eq!(verify(2, 1, 1), Ok(()), "a different cluster was bootstrapped in between");
     }
 
     #[test]
     fn backup_is_a_point_in_time_state() {
-        assert!(verify("1", 8, 7).is_err_and(|why| why.contains("but the servers had")));
+        assert!(verify(1, 8, 7).is_err_and(|why| why.contains("but the servers had")));
     }
 }

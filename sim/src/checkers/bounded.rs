@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use restante_runtime::Event;
+
 use super::names::NameHistory;
-use super::raft::number;
 use crate::history::{History, Observation};
+use crate::observed::Observed;
 
 pub(super) fn check(history: &History, inbox_quota: u64) -> Vec<String> {
     [check_prefetch(history), check_inbox_quota(history, inbox_quota)].concat()
@@ -119,58 +121,23 @@ fn check_inbox_quota(history: &History, quota: u64) -> Vec<String> {
 ///
 /// # Errors
 /// Fails if a resource exceeds its limit or is miscounted.
-pub(crate) fn read(host: &str, kind: &str, detail: &str) -> Result<(), String> {
-    match kind {
-        "sizes" => sizes(host, detail),
-        "connections" => connections(host, detail),
-        "visits" => http_resources(host, detail),
+pub(crate) fn read(observed: &Observed) -> Result<(), String> {
+    let Observed { host, event, open_connections: open, .. } = observed;
+    match *event {
+        Event::PendingBytes { bytes, limit } if bytes > limit => {
+            Err(format!("{host} holds {bytes} bytes of pending commands, but the limit is {limit}"))
+        }
+        // Admission uses these counters, so a leak would eventually make the server reject everything.
+        Event::ConnectionAccepted { counted } if counted > *open => {
+            Err(format!("{host} counts {counted} connections, but only {open} are open"))
+        }
+        Event::ConnectionClosed { connections, http, push, body_bytes }
+            if http > connections || push > http || (http == 0 && body_bytes > 0) =>
+        {
+            Err(format!("{host} leaks resources of closed HTTP connections: {event}"))
+        }
         _ => Ok(()),
     }
-}
-
-/// Checks a server's resource usage against its limits.
-///
-/// # Errors
-/// Fails if a resource exceeds its limit.
-fn sizes(host: &str, detail: &str) -> Result<(), String> {
-    for size in detail.split_whitespace() {
-        let numbers = size.split_once('=').and_then(|(what, rest)| {
-            let (held, limit) = rest.split_once('/')?;
-            Some((what, held.parse::<u64>().ok()?, limit.parse::<u64>().ok()?))
-        });
-        let Some((what, held, limit)) = numbers else {
-            return Err(format!("{host} reported the malformed size {size:?}"));
-        };
-        if held > limit {
-            return Err(format!("{host} holds {held} of {what}, but the limit is {limit}"));
-        }
-    }
-    Ok(())
-}
-
-/// Compares the connection count that a server uses for admission with the connections that are really open.
-///
-/// # Errors
-/// Fails if the server still counts closed connections.
-fn connections(host: &str, detail: &str) -> Result<(), String> {
-    let (counted, open) = (number(detail, "counted")?, number(detail, "open")?);
-    match counted > open {
-        true => Err(format!("{host} counts {counted} connections, but only {open} are open")),
-        false => Ok(()),
-    }
-}
-
-/// Checks a server's HTTP resource counters after a connection has closed.
-///
-/// # Errors
-/// Fails on a leak, which would eventually make the server reject all requests.
-fn http_resources(host: &str, detail: &str) -> Result<(), String> {
-    let count = |name| number(detail, name);
-    let (connections, http, feeds, bodies) = (count("connections")?, count("http")?, count("feeds")?, count("bodies")?);
-    if http > connections || feeds > http || (http == 0 && bodies > 0) {
-        return Err(format!("{host} leaks resources of closed HTTP connections: {detail}"));
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -225,14 +192,15 @@ mod tests {
 
     #[test]
     fn a_server_holds_no_more_than_its_limits() {
-        assert_eq!(sizes("a", "sessions=2/4 pending=4/4"), Ok(()));
-        assert_eq!(sizes("a", "sessions=2/4 pending=5/4").unwrap_err(), "a holds 5 of pending, but the limit is 4");
-        assert!(sizes("a", "sessions").is_err());
-        assert_eq!(connections("a", "counted=2 open=2"), Ok(()));
-        assert!(connections("a", "counted=3 open=2").is_err());
-        assert_eq!(http_resources("a", "connections=2 http=1 feeds=1 bodies=7"), Ok(()));
-        assert!(http_resources("a", "connections=2 http=3 feeds=0 bodies=0").is_err());
-        assert!(http_resources("a", "connections=2 http=1 feeds=2 bodies=0").is_err());
-        assert!(http_resources("a", "connections=2 http=0 feeds=0 bodies=1").is_err());
+        let accepts = |event| read(&observed(event)).is_ok();
+        assert!(accepts(Event::PendingBytes { bytes: 4, limit: 4 }));
+        assert!(!accepts(Event::PendingBytes { bytes: 5, limit: 4 }));
+        assert!(accepts(Event::ConnectionAccepted { counted: 2 }));
+        assert!(!accepts(Event::ConnectionAccepted { counted: 3 }));
+        let closed = |http, push, body_bytes| Event::ConnectionClosed { connections: 2, http, push, body_bytes };
+        assert!(accepts(closed(1, 1, 7)));
+        assert!(!accepts(closed(3, 0, 0)));
+        assert!(!accepts(closed(1, 2, 0)));
+        assert!(!accepts(closed(0, 0, 1)));
     }
 }

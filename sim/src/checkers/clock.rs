@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::raft::number;
+use restante_runtime::Event;
 
 /// Tolerance between stamps of the same leader, for rounding to whole milliseconds.
 const EXACT_TOLERANCE_MS: u64 = 2;
@@ -43,35 +43,30 @@ struct Clock {
 #[derive(Debug, Clone, Copy)]
 struct Reference {
     time: u64,
-    own: u64,
+    local_ms: u64,
     /// How far the next stamp may lag. `ahead` is how far it may lead.
     behind: u64,
     ahead: u64,
 }
 
 impl ClockChecker {
-    /// Checks one event from a host. `local_ms` returns the host's local time.
+    /// Checks one event from a host. `local_ms` is the host's local time.
     ///
     /// # Errors
     /// Fails if cluster time drifts from the leader's local time or jumps at a leader change.
-    pub(crate) fn read(
-        &mut self,
-        host: &str,
-        kind: &str,
-        detail: &str,
-        local_ms: impl FnOnce() -> u64,
-    ) -> Result<(), String> {
-        match kind {
-            "node" => drop(self.servers.insert(host.to_owned(), Clock { started: local_ms(), ..Clock::default() })),
-            "entry" => drop(self.times.insert(number(detail, "index")?, number(detail, "time")?)),
-            "apply" => {
-                let known = self.times.range(..=number(detail, "index")?).next_back();
+    pub(crate) fn read(&mut self, host: &str, event: &Event, local_ms: u64) -> Result<(), String> {
+        match *event {
+            Event::ReplicaStarted { .. } => {
+                self.servers.insert(host.to_owned(), Clock { started: local_ms, ..Clock::default() });
+            }
+            Event::EntryEffects(ref entry) => drop(self.times.insert(entry.index, entry.time_ms)),
+            Event::Applied { index, term, .. } => {
+                let known = self.times.range(..=index).next_back();
                 if let (Some((_, time)), Some(clock)) = (known, self.servers.get_mut(host)) {
-                    clock.applied(*time, number(detail, "term")?, local_ms());
+                    clock.applied(*time, term, local_ms);
                 }
             }
-            "stamped" => {
-                let (time, term, local_ms) = (number(detail, "time")?, number(detail, "term")?, number(detail, "own")?);
+            Event::EntryStamped { time_ms: time, term } => {
                 let clock = self.servers.entry(host.to_owned()).or_default();
                 return clock.stamp(time, term, local_ms).map_err(|expected| {
                     format!(
@@ -98,21 +93,17 @@ impl Clock {
         }
         // The server may have loaded this time from its checkpoint at startup.
         let since_start = if is_first { local_ms.saturating_sub(self.started) } else { 0 };
-        self.reference = Some(Reference {
-            time,
-            own: local_ms,
-            behind: APPLY_TOLERANCE_MS,
-            ahead: APPLY_TOLERANCE_MS + since_start,
-        });
+        self.reference =
+            Some(Reference { time, local_ms, behind: APPLY_TOLERANCE_MS, ahead: APPLY_TOLERANCE_MS + since_start });
         self.stamped = time;
     }
 
     /// Checks a stamp made as leader of `term`. On a mismatch, returns the expected time.
     fn stamp(&mut self, time: u64, term: u64, local_ms: u64) -> Result<(), u64> {
         (self.stamped, self.term) = (self.stamped.max(time), term);
-        let exactly = Reference { time, own: local_ms, behind: EXACT_TOLERANCE_MS, ahead: EXACT_TOLERANCE_MS };
+        let exactly = Reference { time, local_ms, behind: EXACT_TOLERANCE_MS, ahead: EXACT_TOLERANCE_MS };
         let set = *self.reference.get_or_insert(exactly);
-        let expected = set.time + local_ms.saturating_sub(set.own);
+        let expected = set.time + local_ms.saturating_sub(set.local_ms);
         if time + set.behind < expected || time > expected + set.ahead {
             return Err(expected);
         }
@@ -126,6 +117,8 @@ impl Clock {
 
 #[cfg(test)]
 mod tests {
+    use restante_runtime::event::EntryEffects;
+
     use super::*;
 
     /// One step of a server.
@@ -143,18 +136,22 @@ mod tests {
     fn read(done: &[(&str, u64, Action)]) -> Result<(), String> {
         let (mut clocks, mut leader, mut terms) = (ClockChecker::default(), ("", 0), BTreeMap::new());
         done.iter().try_for_each(|&(host, local_ms, action)| {
-            let mut tell = |kind: &str, detail: String| clocks.read(host, kind, &detail, || local_ms);
+            let mut feed = |event| clocks.read(host, &event, local_ms);
             match action {
-                Starts => tell("node", String::new()),
+                Starts => feed(Event::ReplicaStarted { replica_id: 1, boot: 1, cluster: 1 }),
                 Stamps(time) => {
                     leader = if leader.0 == host { leader } else { (host, leader.1 + 1) };
                     terms.entry(time).or_insert(leader.1);
-                    tell("stamped", format!("time={time} term={} own={local_ms}", leader.1))
+                    feed(Event::EntryStamped { time_ms: time, term: leader.1 })
                 }
                 // The index equals the time. Entries that no step stamped belong to term 0.
                 Applies(time) => {
-                    tell("entry", format!("index={time} time={time}"))?;
-                    tell("apply", format!("index={time} term={}", terms.get(&time).unwrap_or(&0)))
+                    feed(Event::EntryEffects(Box::new(EntryEffects {
+                        index: time,
+                        time_ms: time,
+                        ..EntryEffects::default()
+                    })))?;
+                    feed(Event::Applied { index: time, term: terms.get(&time).copied().unwrap_or(0), digest: 0 })
                 }
             }
         })

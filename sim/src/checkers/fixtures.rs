@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use restante_runtime::event::{EntryRun, Event, LogState, ServerSet, Vote};
+
 use crate::history::{Entry, Exchange, History, Observation, Process, SendKey};
+use crate::observed::Observed;
 
 pub(super) fn complete(ops: Vec<Observation>) -> History {
     let entries = ops.into_iter().enumerate().map(|(n, what)| {
@@ -145,4 +148,71 @@ pub(super) fn acked_one(session: u64, offset: u64) -> Observation {
 
 pub(super) fn confirmed(session: u64, to: u64) -> Observation {
     Observation::Confirmed { session, inbox: "client2".into(), to }
+}
+
+/// A server event in a hand-written test, with the name of its host.
+pub(super) type Step = (&'static str, Op);
+
+/// A compact, copyable notation for [`Event`].
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Op {
+    /// Replica id and cluster id.
+    Started(u64, u128),
+    /// Last index, last term, term of the vote and candidate.
+    Opened(u64, u64, u64, u64),
+    /// First index, last index and term.
+    Appended(u64, u64, u64),
+    /// Index, term and voter sets of a membership entry.
+    Voters(u64, u64, &'static [&'static [u64]]),
+    Synced(u64),
+    Truncating(u64),
+    Truncated(u64),
+    Purged(u64),
+    /// Term and candidate.
+    VotedFor(u64, u64),
+    /// Term and elected leader.
+    Follows(u64, u64),
+    /// Index, term and digest.
+    Applied(u64, u64, u64),
+    Installed(u64),
+    /// Index, voters, learners and listed servers. Each letter is a server.
+    Servers(u64, &'static str, &'static str, &'static str),
+    BarrierStarted,
+    BarrierPassed,
+}
+
+impl Op {
+    pub(super) fn event(self) -> Event {
+        match self {
+            Self::Started(replica_id, cluster) => Event::ReplicaStarted { replica_id, boot: 1, cluster },
+            Self::Opened(last_index, last_term, term, candidate) => {
+                let vote = Vote { term, candidate, elected: false };
+                Event::LogOpened(LogState { last_index, last_term, purged: 0, vote })
+            }
+            Self::Appended(first, last, term) => Event::LogAppended(vec![EntryRun { first, last, term }]),
+            Self::Voters(index, term, sets) => {
+                Event::MembershipAppended { index, term, voters: sets.iter().map(|set| set.to_vec()).collect() }
+            }
+            Self::Synced(last) => Event::LogSynced { last },
+            Self::Truncating(after) => Event::LogTruncating { after },
+            Self::Truncated(after) => Event::LogTruncated { after },
+            Self::Purged(up_to) => Event::LogPurged { up_to },
+            Self::VotedFor(term, candidate) => Event::Voted(Vote { term, candidate, elected: false }),
+            Self::Follows(term, candidate) => Event::Voted(Vote { term, candidate, elected: true }),
+            Self::Applied(index, term, digest) => Event::Applied { index, term, digest },
+            Self::Installed(index) => Event::SnapshotInstalled { index, term: 1 },
+            Self::Servers(index, voters, learners, listed) => {
+                let [voters, learners, listed] =
+                    [voters, learners, listed].map(|names| names.chars().map(String::from).collect());
+                Event::Servers { index, servers: ServerSet { voters, learners, listed, joint: false } }
+            }
+            Self::BarrierStarted => Event::ReadBarrierStarted { id: 0 },
+            Self::BarrierPassed => Event::ReadBarrierPassed { id: 0 },
+        }
+    }
+}
+
+/// An event from host `a`, which has a fast disk and two open connections.
+pub(super) fn observed(event: Event) -> Observed {
+    Observed { host: "a".into(), event, local_ms: 0, slow_disk: false, open_connections: 2 }
 }

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use super::raft::field;
+use restante_runtime::Event;
 
 /// The newest entry that any server has applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Newest {
     /// The id of the cluster that the entry belongs to.
-    pub cluster: String,
+    pub cluster: u128,
     /// The entry's index, or 0 if there is none.
     pub index: u64,
     /// The server that applied it first.
@@ -26,7 +26,7 @@ pub(crate) struct LinearizabilityChecker {
     /// The last index that each server's current process has applied.
     applied: BTreeMap<String, u64>,
     /// The newest entry at the start of each read barrier, by server and barrier id.
-    asked: BTreeMap<(String, String), Newest>,
+    asked: BTreeMap<(String, u64), Newest>,
 }
 
 impl LinearizabilityChecker {
@@ -34,21 +34,20 @@ impl LinearizabilityChecker {
     ///
     /// # Errors
     /// Fails if a server serves a read from a stale state.
-    pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), String> {
-        match kind {
-            "node" => self.started(host, field(detail, "cluster").unwrap_or_default()),
-            "apply" => {
-                let index = field(detail, "index").and_then(|index| index.parse().ok()).unwrap_or(0);
+    pub(crate) fn read(&mut self, host: &str, event: &Event) -> Result<(), String> {
+        match *event {
+            Event::ReplicaStarted { cluster, .. } => self.started(host, cluster),
+            Event::Applied { index, .. } => {
                 self.applied.insert(host.to_owned(), index);
                 if index > self.newest.index {
                     (self.newest.index, self.newest.host) = (index, host.to_owned());
                 }
             }
-            "look.asked" => {
-                self.asked.insert((host.to_owned(), detail.to_owned()), self.newest.clone());
+            Event::ReadBarrierStarted { id } => {
+                self.asked.insert((host.to_owned(), id), self.newest.clone());
             }
-            "look.ready" => {
-                let asked = self.asked.remove(&(host.to_owned(), detail.to_owned()));
+            Event::ReadBarrierPassed { id } => {
+                let asked = self.asked.remove(&(host.to_owned(), id));
                 let here = self.applied.get(host).copied().unwrap_or(0);
                 if let Some(Newest { index, host: other, .. }) = asked.filter(|newest| here < newest.index) {
                     return Err(format!(
@@ -67,11 +66,11 @@ impl LinearizabilityChecker {
         &self.newest
     }
 
-    fn started(&mut self, host: &str, cluster: &str) {
+    fn started(&mut self, host: &str, cluster: u128) {
         // If an initial server loses its disk before the first commit, a different cluster is bootstrapped.
         if self.newest.cluster != cluster {
             *self = Self::default();
-            self.newest.cluster = cluster.to_owned();
+            self.newest.cluster = cluster;
         }
         self.applied.remove(host);
         self.asked.retain(|(of, _), _| of != host);
@@ -80,46 +79,44 @@ impl LinearizabilityChecker {
 
 #[cfg(test)]
 mod tests {
+    use super::super::fixtures::Op::*;
+    use super::super::fixtures::Step;
     use super::*;
 
     /// Feeds events to a new checker.
-    fn read(lines: &[&str]) -> Result<(), String> {
+    fn read(steps: &[Step]) -> Result<(), String> {
         let mut checker = LinearizabilityChecker::default();
-        lines.iter().try_for_each(|line| {
-            let (host, rest) = line.split_once(' ').unwrap();
-            let (kind, detail) = rest.split_once(' ').unwrap();
-            checker.read(host, kind, detail)
-        })
+        steps.iter().try_for_each(|(host, op)| checker.read(host, &op.event()))
     }
 
-    const SETUP: [&str; 4] =
-        ["a node cluster=1", "b node cluster=1", "a apply index=7 term=1 digest=0", "b apply index=5 term=1 digest=0"];
+    const SETUP: [Step; 4] =
+        [("a", Started(1, 1)), ("b", Started(1, 1)), ("a", Applied(7, 1, 0)), ("b", Applied(5, 1, 0))];
 
-    fn rejects(lines: &[&str]) {
-        let error = read(&[&SETUP, lines].concat()).expect_err("it is stale");
+    fn rejects(steps: &[Step]) {
+        let error = read(&[&SETUP, steps].concat()).expect_err("it is stale");
         assert!(error.contains("before the read arrived"), "{error}");
     }
 
     #[test]
     fn stale_read_is_rejected() {
-        rejects(&["b look.asked 0", "b look.ready 0"]);
-        rejects(&["b look.asked 0", "b apply index=6 term=1 digest=0", "b look.ready 0"]);
+        rejects(&[("b", BarrierStarted), ("b", BarrierPassed)]);
+        rejects(&[("b", BarrierStarted), ("b", Applied(6, 1, 0)), ("b", BarrierPassed)]);
         // A restart resets the applied index.
-        rejects(&["b apply index=7 term=1 digest=0", "b node cluster=1", "b look.asked 0", "b look.ready 0"]);
+        rejects(&[("b", Applied(7, 1, 0)), ("b", Started(1, 1)), ("b", BarrierStarted), ("b", BarrierPassed)]);
     }
 
     #[test]
     fn up_to_date_read_is_accepted() {
-        let good: [&[&str]; 4] = [
-            &["a look.asked 0", "a look.ready 0"],
-            &["b look.asked 0", "b apply index=7 term=1 digest=0", "b look.ready 0"],
+        let good: [&[Step]; 4] = [
+            &[("a", BarrierStarted), ("a", BarrierPassed)],
+            &[("b", BarrierStarted), ("b", Applied(7, 1, 0)), ("b", BarrierPassed)],
             // Entries applied after the read arrived are not required.
-            &["a look.asked 0", "b apply index=8 term=1 digest=0", "a look.ready 0"],
+            &[("a", BarrierStarted), ("b", Applied(8, 1, 0)), ("a", BarrierPassed)],
             // Entries of a different cluster are not required.
-            &["b node cluster=2", "b look.asked 0", "b look.ready 0"],
+            &[("b", Started(1, 2)), ("b", BarrierStarted), ("b", BarrierPassed)],
         ];
-        for lines in good {
-            assert_eq!(read(&[&SETUP, lines].concat()), Ok(()));
+        for steps in good {
+            assert_eq!(read(&[&SETUP, steps].concat()), Ok(()));
         }
     }
 }

@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::raft::number;
+use restante_runtime::event::{Event, ServerSet};
 
 /// Tracks the membership that servers report.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChecker {
     /// For each index that changed the membership: the first server to report it, and the result.
-    changes: BTreeMap<u64, (String, String)>,
+    changes: BTreeMap<u64, (String, ServerSet)>,
     /// Hosts that have installed a snapshot but not yet reported its membership.
     installed: BTreeSet<String>,
     /// The highest index that any server has applied. All changes up to it have been reported.
@@ -25,20 +25,20 @@ impl MembershipChecker {
     ///
     /// # Errors
     /// Fails if two servers disagree.
-    pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), String> {
-        match kind {
-            "snapshot.installed" => {
+    pub(crate) fn read(&mut self, host: &str, event: &Event) -> Result<(), String> {
+        match *event {
+            Event::SnapshotInstalled { .. } => {
                 self.installed.insert(host.to_owned());
                 Ok(())
             }
             // A process can crash between installing a snapshot and reporting its membership.
-            "node" => {
+            Event::ReplicaStarted { .. } => {
                 self.installed.remove(host);
                 Ok(())
             }
-            "servers" => self.servers(host, detail),
-            "apply" => {
-                self.applied = self.applied.max(Some(number(detail, "index")?));
+            Event::Servers { index, ref servers } => self.servers(host, index, servers),
+            Event::Applied { index, .. } => {
+                self.applied = self.applied.max(Some(index));
                 Ok(())
             }
             _ => Ok(()),
@@ -46,13 +46,7 @@ impl MembershipChecker {
     }
 
     /// Checks a reported membership.
-    fn servers(&mut self, host: &str, detail: &str) -> Result<(), String> {
-        let read = detail
-            .split_once(' ')
-            .and_then(|(index, membership)| Some((index.strip_prefix("index=")?.parse().ok()?, membership)));
-        let Some((index, membership)) = read else {
-            return Err(format!("{host} reported a malformed membership: {detail}"));
-        };
+    fn servers(&mut self, host: &str, index: u64, membership: &ServerSet) -> Result<(), String> {
         let installed = self.installed.remove(host);
         let is_known = installed || self.applied >= Some(index) || self.changes.range(index + 1..).next().is_some();
         let known =
@@ -66,7 +60,7 @@ impl MembershipChecker {
                 ))
             }
             None if !installed => {
-                self.changes.insert(index, (host.to_owned(), membership.to_owned()));
+                self.changes.insert(index, (host.to_owned(), membership.clone()));
                 Ok(())
             }
             _ => Ok(()),
@@ -76,71 +70,61 @@ impl MembershipChecker {
 
 #[cfg(test)]
 mod tests {
+    use super::super::fixtures::Op::*;
+    use super::super::fixtures::Step;
     use super::*;
 
     /// Feeds events to a new checker.
-    fn read(lines: &[&str]) -> Result<(), String> {
+    fn read(steps: &[Step]) -> Result<(), String> {
         let mut members = MembershipChecker::default();
-        lines.iter().try_for_each(|line| {
-            let (host, rest) = line.split_once(' ').unwrap();
-            let (kind, detail) = rest.split_once(' ').unwrap();
-            members.read(host, kind, detail)
-        })
+        steps.iter().try_for_each(|(host, op)| members.read(host, &op.event()))
     }
 
-    fn assert_violation(lines: &[&str], expected: &str) {
-        let error = read(lines).expect_err(expected);
+    fn assert_violation(steps: &[Step], expected: &str) {
+        let error = read(steps).expect_err(expected);
         assert!(error.contains(expected), "{error}");
     }
 
-    const CHANGES: [&str; 3] = [
-        "a servers index=0 voters=a,b learners= listed=a,b",
-        "a servers index=5 voters=a,b learners=c listed=a,b,c",
-        "a servers index=9 voters=a,b,c learners= listed=a,b,c",
-    ];
+    const CHANGES: [Step; 3] =
+        [("a", Servers(0, "ab", "", "ab")), ("a", Servers(5, "ab", "c", "abc")), ("a", Servers(9, "abc", "", "abc"))];
 
     #[test]
     fn repeated_report_is_accepted() {
-        assert_eq!(read(&[&CHANGES[..], &[CHANGES[1], "b node incarnation=2", CHANGES[2]]].concat()), Ok(()));
-        let later = "b servers index=5 voters=a,b learners=c listed=a,b,c";
+        assert_eq!(read(&[&CHANGES[..], &[CHANGES[1], ("b", Started(2, 1)), CHANGES[2]]].concat()), Ok(()));
+        let later = ("b", Servers(5, "ab", "c", "abc"));
         assert_eq!(read(&[&CHANGES[..], &[later]].concat()), Ok(()));
     }
 
     #[test]
     fn snapshot_carries_the_membership_at_its_index() {
-        let installed = "c snapshot.installed index=7";
-        let right = "c servers index=7 voters=a,b learners=c listed=a,b,c";
+        let installed = ("c", Installed(7));
+        let right = ("c", Servers(7, "ab", "c", "abc"));
         assert_eq!(read(&[&CHANGES[..], &[installed, right]].concat()), Ok(()));
-        let late = "c servers index=12 voters=a,b,c learners= listed=a,b,c";
-        assert_eq!(read(&[&CHANGES[..], &["c snapshot.installed index=12", late]].concat()), Ok(()));
-        let wrong = "c servers index=7 voters=a,b learners= listed=a,b";
+        let late = ("c", Servers(12, "abc", "", "abc"));
+        assert_eq!(read(&[&CHANGES[..], &[("c", Installed(12)), late]].concat()), Ok(()));
+        let wrong = ("c", Servers(7, "ab", "", "ab"));
         assert_violation(&[&CHANGES[..], &[installed, wrong]].concat(), "c reports for its snapshot at entry 7");
-        let late = "c servers index=12 voters=a,b learners=c listed=a,b,c";
-        assert_violation(&[&CHANGES[..], &["c snapshot.installed index=12", late]].concat(), "at entry 9, a reports");
+        let late = ("c", Servers(12, "ab", "c", "abc"));
+        assert_violation(&[&CHANGES[..], &[("c", Installed(12)), late]].concat(), "at entry 9, a reports");
     }
 
     #[test]
     fn conflicting_membership_is_rejected() {
-        let other = "b servers index=5 voters=a,b learners= listed=a,b,c";
+        let other = ("b", Servers(5, "ab", "", "abc"));
         assert_violation(&[&CHANGES[..], &[other]].concat(), "at entry 5, a reports");
     }
 
     #[test]
     fn a_change_that_the_first_did_not_see_is_rejected() {
-        let unseen = "b servers index=7 voters=a,b,d learners= listed=a,b,c";
+        let unseen = ("b", Servers(7, "abd", "", "abc"));
         assert_violation(&[&CHANGES[..], &[unseen]].concat(), "b reports at entry 7");
         // An unreported change is also detected if it is the last one.
-        let last = "b servers index=12 voters=a,b,d learners= listed=a,b,c";
+        let last = ("b", Servers(12, "abd", "", "abc"));
         assert_eq!(
-            read(&[&CHANGES[..], &["a apply index=11 term=1", last]].concat()),
+            read(&[&CHANGES[..], &[("a", Applied(11, 1, 0)), last]].concat()),
             Ok(()),
             "b is the first to apply entry 12"
         );
-        assert_violation(&[&CHANGES[..], &["a apply index=12 term=1", last]].concat(), "b reports at entry 12");
-    }
-
-    #[test]
-    fn malformed_event_is_reported() {
-        assert_violation(&["a servers voters=a"], "malformed membership");
+        assert_violation(&[&CHANGES[..], &[("a", Applied(12, 1, 0)), last]].concat(), "b reports at entry 12");
     }
 }

@@ -29,42 +29,11 @@ mod request_reply;
 pub(crate) mod state_model;
 mod timing;
 
-use std::fmt;
-
+pub use crate::guarantee::{Guarantee, Violation};
 use crate::history::History;
 use crate::plan::Plan;
 
-/// A guarantee that the oracle checks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Guarantee {
-    /// P1: every accepted message is delivered.
-    Durable,
-    /// P2: a message is stored at most once, and a redelivery is flagged.
-    Deduplicated,
-    /// P3: a producer's messages keep their order, and all consumers of an inbox see the same order.
-    Ordered,
-    /// P4: attaching a consumer fences the previous one.
-    Exclusive,
-    /// P5: responses are accurate, and only messages that were sent are delivered.
-    Honest,
-    /// P6: operations finish in time while a quorum is reachable.
-    Available,
-    /// P7: no resource exceeds its limit.
-    Bounded,
-}
-
 impl Guarantee {
-    /// All guarantees, in order.
-    pub const ALL: [Self; 7] = [
-        Self::Durable,
-        Self::Deduplicated,
-        Self::Ordered,
-        Self::Exclusive,
-        Self::Honest,
-        Self::Available,
-        Self::Bounded,
-    ];
-
     /// Returns the violations of this guarantee in the history of a run of `plan`.
     pub fn check(self, history: &History, plan: &Plan) -> Vec<Violation> {
         let mut texts = match self {
@@ -83,63 +52,8 @@ impl Guarantee {
     }
 }
 
-impl fmt::Display for Guarantee {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Durable => "durable",
-            Self::Deduplicated => "deduplicated",
-            Self::Ordered => "ordered",
-            Self::Exclusive => "exclusive",
-            Self::Honest => "honest",
-            Self::Available => "available",
-            Self::Bounded => "bounded",
-        })
-    }
-}
-
-/// A violated guarantee.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
-    /// The guarantee that was violated.
-    pub guarantee: Guarantee,
-    /// A one-sentence description of the violation.
-    pub text: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.guarantee, self.text)
-    }
-}
-
-/// Handles the events of workloads that keep no journal and report violations themselves.
-///
-/// # Errors
-/// Returns the reported violation.
-pub(crate) fn read(kind: &str, detail: &str) -> Result<(), Violation> {
-    let parse = |guarantee: Guarantee| {
-        let text = detail.strip_prefix(&guarantee.to_string())?.strip_prefix(": ")?.to_owned();
-        Some(Violation { guarantee, text })
-    };
-    Guarantee::ALL.into_iter().filter(|_| kind == "broken").find_map(parse).map_or(Ok(()), Err)
-}
-
 /// Returns the violations of all safety guarantees, that is, all but [`Guarantee::Available`].
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     let safety = Guarantee::ALL.into_iter().filter(|guarantee| *guarantee != Guarantee::Available);
     safety.flat_map(|guarantee| guarantee.check(history, plan)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reported_violation_is_parsed() {
-        for guarantee in Guarantee::ALL {
-            let broken = Violation { guarantee, text: "text: with a colon".to_owned() };
-            assert_eq!(read("broken", &broken.to_string()), Err(broken.clone()));
-            assert_eq!(read("let_go", &broken.to_string()), Ok(()));
-        }
-    }
 }

@@ -15,6 +15,8 @@ mod expected_disk;
 
 use std::collections::BTreeMap;
 
+use restante_runtime::event::{EntryRun, Event, LogState, Vote};
+
 pub(crate) use self::expected_disk::ExpectedDisk;
 
 /// One replica's disk, across all restarts of its server.
@@ -51,10 +53,9 @@ impl Disk {
     }
 
     /// Checks the log and vote that a starting process found.
-    fn opened(&mut self, detail: &str) -> Result<(), String> {
-        let (last, term) = (number(detail, "last")?, number(detail, "term")?);
-        let vote = (number(detail, "vote")?, number(detail, "for")?);
-        let purged = number(detail, "purged")?;
+    fn opened(&mut self, log: &LogState) -> Result<(), String> {
+        let LogState { last_index: last, last_term: term, purged, .. } = *log;
+        let (vote, leads) = ((log.vote.term, log.vote.candidate), log.vote.elected);
         if std::mem::take(&mut self.rolled_back) {
             (self.vote, self.durable, self.truncating) = ((0, 0, false), 0, None);
         }
@@ -71,7 +72,6 @@ impl Disk {
         }
         let (voted, candidate, led) = self.vote;
         // The vote may have been replaced by one for the term's elected leader just before the crash, without an event.
-        let leads = field(detail, "committed") == Some("true");
         let elected = leads && !led;
         if vote.0 < voted || (vote.0 == voted && vote.1 != candidate && voted > 0 && !elected) {
             let (now, candidate_now) = vote;
@@ -105,7 +105,7 @@ struct Committed {
     /// in between need not have the entry, and may learn of its election late.
     by: u64,
     /// The state digest after the entry.
-    digest: String,
+    digest: u64,
     host: String,
 }
 
@@ -113,7 +113,7 @@ struct Committed {
 #[derive(Debug, Default)]
 pub(crate) struct RaftChecker {
     /// The id of the cluster being checked.
-    cluster: Option<String>,
+    cluster: Option<u128>,
     disks: BTreeMap<u64, Disk>,
     /// The replica id that each host currently runs.
     running: BTreeMap<String, u64>,
@@ -122,66 +122,54 @@ pub(crate) struct RaftChecker {
     committed: BTreeMap<u64, Committed>,
 }
 
-/// Returns the value of a `name=value` field.
-pub(super) fn field<'a>(detail: &'a str, name: &str) -> Option<&'a str> {
-    detail.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
-}
-
-pub(super) fn number(detail: &str, name: &str) -> Result<u64, String> {
-    field(detail, name)
-        .and_then(|value| value.parse().ok())
-        .ok_or_else(|| format!("no numeric field {name} in {detail:?}"))
-}
-
 impl RaftChecker {
     /// Checks one event from a host.
     ///
     /// # Errors
     /// Describes the violated invariant.
-    pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), String> {
-        match kind {
-            "node" => return self.started(host, number(detail, "incarnation")?, field(detail, "cluster")),
-            "log.opened" | "log.append" | "log.membership" | "log.durable" | "log.truncating" | "log.truncated"
-            | "log.purged" | "vote" | "apply" | "install" => {}
-            _ => return Ok(()),
-        }
-        let Some(id) = self.running.get(host).copied() else {
-            return Err(format!("{host} reported {kind} before its replica id"));
-        };
-        match kind {
-            "log.opened" => self.disk(id).opened(detail),
-            "log.append" => self.append(id, detail),
-            "log.membership" => self.membership(detail),
-            "log.durable" => {
-                let last = number(detail, "last")?;
-                let disk = self.disk(id);
-                disk.durable = disk.durable.max(last);
-                Ok(())
+    pub(crate) fn read(&mut self, host: &str, event: &Event) -> Result<(), String> {
+        let running = self.running.get(host).copied();
+        let id = || running.ok_or_else(|| format!("{host} reported {} before its replica id", event.kind()));
+        match *event {
+            Event::ReplicaStarted { replica_id, cluster, .. } => self.started(host, replica_id, cluster)?,
+            Event::LogOpened(ref log) => self.disk(id()?).opened(log)?,
+            Event::LogAppended(ref runs) => {
+                let log = &mut self.disk(id()?).log;
+                for &EntryRun { first, last, term } in runs {
+                    log.split_off(&first);
+                    log.extend((first..=last).map(|index| (index, term)));
+                }
             }
-            "log.truncating" => {
-                let (after, disk) = (number(detail, "after")?, self.disk(id));
+            Event::MembershipAppended { index, term, ref voters }
+                if !self.memberships.iter().any(|known| known.index == index && known.term == term) =>
+            {
+                self.memberships.push(Membership { index, term, voters: voters.clone() });
+            }
+            Event::LogSynced { last } => {
+                let disk = self.disk(id()?);
+                disk.durable = disk.durable.max(last);
+            }
+            Event::LogTruncating { after } => {
+                let disk = self.disk(id()?);
                 disk.truncating = Some(after);
                 disk.truncations.push(after);
-                Ok(())
             }
-            "log.truncated" => self.truncated(id, number(detail, "after")?),
+            Event::LogTruncated { after } => self.truncated(id()?, after)?,
             // A purge is covered by a checkpoint, which may be ahead of the synced log.
-            "log.purged" => {
-                let up_to = number(detail, "up_to")?;
-                let disk = self.disk(id);
+            Event::LogPurged { up_to } => {
+                let disk = self.disk(id()?);
                 disk.compacted = disk.compacted.max(up_to);
-                Ok(())
             }
-            "vote" => self.voted(id, detail),
-            "install" => {
-                let index = number(detail, "index")?;
-                let disk = self.disk(id);
+            Event::Voted(vote) => self.voted(id()?, vote)?,
+            Event::SnapshotInstalled { index, .. } => {
+                let disk = self.disk(id()?);
                 disk.compacted = disk.compacted.max(index);
                 disk.installed = true;
-                Ok(())
             }
-            _ => self.applied(id, detail),
+            Event::Applied { index, term, digest } => self.applied(id()?, index, term, digest)?,
+            _ => {}
         }
+        Ok(())
     }
 
     /// Returns what a restart of `host` must find now, or `None` if it is not a member.
@@ -196,8 +184,8 @@ impl RaftChecker {
     }
 
     /// The state digest after entry `index`, if any server has applied it.
-    pub(crate) fn digest_at(&self, index: u64) -> Option<String> {
-        self.committed.get(&index).map(|known| known.digest.clone())
+    pub(crate) fn digest_at(&self, index: u64) -> Option<u64> {
+        self.committed.get(&index).map(|known| known.digest)
     }
 
     /// Whether any server has applied the entry with this index and term.
@@ -209,17 +197,17 @@ impl RaftChecker {
         self.disks.entry(id).or_default()
     }
 
-    fn started(&mut self, host: &str, id: u64, cluster: Option<&str>) -> Result<(), String> {
+    fn started(&mut self, host: &str, id: u64, cluster: u128) -> Result<(), String> {
         // If an initial server loses its disk before the others learn of the cluster, a new cluster with the same
         // replica ids is bootstrapped.
-        if let Some(cluster) = cluster.filter(|cluster| self.cluster.as_deref() != Some(*cluster)) {
+        if self.cluster != Some(cluster) {
             if let Some((index, one)) = self.committed.first_key_value() {
                 return Err(format!(
                     "{host} belongs to a different cluster than {}, which has applied entry {index}",
                     one.host
                 ));
             }
-            *self = Self { cluster: Some(cluster.to_owned()), ..Self::default() };
+            *self = Self { cluster: Some(cluster), ..Self::default() };
         }
         self.running.insert(host.to_owned(), id);
         let disk = self.disk(id);
@@ -229,32 +217,6 @@ impl RaftChecker {
             return Err(format!("both {} and {host} run replica {id}", disk.host));
         }
         disk.applied = None;
-        Ok(())
-    }
-
-    /// Records appended entries, given as runs with the same term.
-    fn append(&mut self, id: u64, detail: &str) -> Result<(), String> {
-        for run in detail.split(' ') {
-            let parts = run.split_once('@').and_then(|(range, term)| {
-                let (first, last) = range.split_once("..")?;
-                Some((first.parse::<u64>().ok()?, last.parse::<u64>().ok()?, term.parse::<u64>().ok()?))
-            });
-            let Some((first, last, term)) = parts else { return Err(format!("no entries in {detail:?}")) };
-            let log = &mut self.disk(id).log;
-            log.split_off(&first);
-            log.extend((first..=last).map(|index| (index, term)));
-        }
-        Ok(())
-    }
-
-    /// Records a membership entry.
-    fn membership(&mut self, detail: &str) -> Result<(), String> {
-        let (index, term) = (number(detail, "index")?, number(detail, "term")?);
-        let lists = field(detail, "voters").unwrap_or_default().split(';');
-        let voters = lists.map(|list| list.split(',').filter_map(|id| id.parse().ok()).collect()).collect();
-        if !self.memberships.iter().any(|known| known.index == index && known.term == term) {
-            self.memberships.push(Membership { index, term, voters });
-        }
         Ok(())
     }
 
@@ -271,9 +233,8 @@ impl RaftChecker {
         }
     }
 
-    fn voted(&mut self, id: u64, detail: &str) -> Result<(), String> {
-        let (term, candidate) = (number(detail, "term")?, number(detail, "for")?);
-        let leads = field(detail, "committed") == Some("true");
+    fn voted(&mut self, id: u64, vote: Vote) -> Result<(), String> {
+        let Vote { term, candidate, elected: leads } = vote;
         let disk = self.disk(id);
         let before = std::mem::replace(&mut disk.vote, (term, candidate, leads));
         let host = disk.host.clone();
@@ -304,9 +265,7 @@ impl RaftChecker {
         Ok(())
     }
 
-    fn applied(&mut self, id: u64, detail: &str) -> Result<(), String> {
-        let (index, term) = (number(detail, "index")?, number(detail, "term")?);
-        let digest = field(detail, "digest").unwrap_or_default();
+    fn applied(&mut self, id: u64, index: u64, term: u64, digest: u64) -> Result<(), String> {
         let disk = self.disk(id);
         let host = disk.host.clone();
         let installed = std::mem::take(&mut disk.installed);
@@ -322,8 +281,8 @@ impl RaftChecker {
         if let Some(known) = self.committed.get(&index) {
             if known.term != term || known.digest != digest {
                 return Err(format!(
-                    "entry {index} has term {} and digest {} on {}, but term {term} and digest \
-                         {digest} on {host}",
+                    "entry {index} has term {} and digest {:016x} on {}, but term {term} and digest \
+                         {digest:016x} on {host}",
                     known.term, known.digest, known.host
                 ));
             }
@@ -335,7 +294,7 @@ impl RaftChecker {
             return Err(format!("{host} applies entry {index} of term {term}, which only {} synced", have.join(", ")));
         }
         let by = term.max(self.disk(id).vote.0);
-        self.committed.insert(index, Committed { term, by, digest: digest.to_owned(), host });
+        self.committed.insert(index, Committed { term, by, digest, host });
         Ok(())
     }
 
@@ -357,42 +316,42 @@ impl RaftChecker {
 
 #[cfg(test)]
 mod tests {
+    use super::super::fixtures::Op::*;
+    use super::super::fixtures::Step;
     use super::*;
     use crate::scenario::{Recovery, StateDigest};
 
     /// Feeds one event to the checker.
-    fn feed(raft: &mut RaftChecker, line: &str) -> Result<(), String> {
-        let (host, rest) = line.split_once(' ').unwrap();
-        let (kind, detail) = rest.split_once(' ').unwrap();
-        raft.read(host, kind, detail)
+    fn feed(raft: &mut RaftChecker, (host, op): &Step) -> Result<(), String> {
+        raft.read(host, &op.event())
     }
 
-    fn read(lines: &[&str]) -> Result<(), String> {
+    fn read(steps: &[Step]) -> Result<(), String> {
         let mut raft = RaftChecker::default();
-        lines.iter().try_for_each(|line| feed(&mut raft, line))
+        steps.iter().try_for_each(|line| feed(&mut raft, line))
     }
 
-    const BOOTSTRAPPED: [&str; 12] = [
-        "a node incarnation=1",
-        "b node incarnation=2",
-        "c node incarnation=3",
-        "a log.append 0..0@0",
-        "a log.membership index=0 term=0 voters=1,2,3",
-        "a log.durable last=0",
-        "b log.append 0..0@0",
-        "b log.durable last=0",
-        "a vote term=1 for=1 committed=false",
-        "b vote term=1 for=1 committed=false",
-        "a vote term=1 for=1 committed=true",
-        "b vote term=1 for=1 committed=true",
+    const BOOTSTRAPPED: [Step; 12] = [
+        ("a", Started(1, 1)),
+        ("b", Started(2, 1)),
+        ("c", Started(3, 1)),
+        ("a", Appended(0, 0, 0)),
+        ("a", Voters(0, 0, &[&[1, 2, 3]])),
+        ("a", Synced(0)),
+        ("b", Appended(0, 0, 0)),
+        ("b", Synced(0)),
+        ("a", VotedFor(1, 1)),
+        ("b", VotedFor(1, 1)),
+        ("a", Follows(1, 1)),
+        ("b", Follows(1, 1)),
     ];
 
-    fn after_bootstrap(lines: &[&str]) -> Result<(), String> {
-        read(&[&BOOTSTRAPPED, lines].concat())
+    fn after_bootstrap(steps: &[Step]) -> Result<(), String> {
+        read(&[&BOOTSTRAPPED, steps].concat())
     }
 
-    fn assert_violation(lines: &[&str], expected: &str) {
-        let error = after_bootstrap(lines).expect_err(expected);
+    fn assert_violation(steps: &[Step], expected: &str) {
+        let error = after_bootstrap(steps).expect_err(expected);
         assert!(error.contains(expected), "{error}");
     }
 
@@ -401,9 +360,7 @@ mod tests {
         let mut raft = RaftChecker::default();
         BOOTSTRAPPED.iter().for_each(|line| feed(&mut raft, line).unwrap());
         raft.mark_rolled_back("b");
-        let mut starts = |host: &str| {
-            feed(&mut raft, &format!("{host} log.opened last=0 term=0 vote=0 for=0 committed=false purged=0"))
-        };
+        let mut starts = |host| feed(&mut raft, &(host, Opened(0, 0, 0, 0)));
         assert_eq!(starts("b"), Ok(()));
         assert!(starts("a").unwrap_err().contains("had voted for 1 in term 1"));
     }
@@ -412,26 +369,25 @@ mod tests {
     fn restart_preserves_reported_state() {
         let mut raft = RaftChecker::default();
         let events = [
-            "a log.append 1..3@1",
-            "b log.append 1..2@1",
-            "a log.durable last=3",
-            "b log.durable last=2",
-            "a apply index=0 term=0 digest=0",
-            "a apply index=1 term=1 digest=000000000000000a",
+            ("a", Appended(1, 3, 1)),
+            ("b", Appended(1, 2, 1)),
+            ("a", Synced(3)),
+            ("b", Synced(2)),
+            ("a", Applied(0, 0, 0)),
+            ("a", Applied(1, 1, 10)),
         ];
         for line in BOOTSTRAPPED.iter().chain(&events) {
-            let mut words = line.splitn(3, ' ');
-            let [host, kind, detail] = [(); 3].map(|()| words.next().unwrap());
-            raft.read(host, kind, detail).unwrap();
+            feed(&mut raft, line).unwrap();
         }
         let started = |found: &Recovery| raft.known("a").unwrap().check_restart(&raft, found);
-        let member = |replica_id, log: &str, (index, digest)| Recovery::Member {
+        let member = |replica_id, log, (index, digest)| Recovery::Member {
             replica_id,
-            log: log.to_owned(),
+            log,
             states: vec![StateDigest { index, term: 1, digest }],
             contents: Vec::new(),
         };
-        let log = "last=3 term=1 vote=1 for=1 committed=true purged=0";
+        let vote = Vote { term: 1, candidate: 1, elected: true };
+        let log = LogState { last_index: 3, last_term: 1, purged: 0, vote };
         assert_eq!(started(&member(1, log, (1, 10))), Ok(()));
         // Committed, but not yet applied by any server.
         assert_eq!(started(&member(1, log, (2, 99))), Ok(()));
@@ -441,8 +397,8 @@ mod tests {
             (member(2, log, (1, 10)), "is 2 now"),
             (member(1, log, (1, 11)), "digest 000000000000000b on a"),
             (member(1, log, (3, 10)), "no majority has synced"),
-            (member(1, "last=2 term=1 vote=1 for=1 purged=0", (1, 10)), "ends at 2 after a restart"),
-            (member(1, "last=3 term=1 vote=0 for=0 purged=0", (1, 10)), "had voted for 1 in term 1"),
+            (member(1, LogState { last_index: 2, ..log }, (1, 10)), "ends at 2 after a restart"),
+            (member(1, LogState { vote: Vote::default(), ..log }, (1, 10)), "had voted for 1 in term 1"),
         ] {
             let error = started(&found).expect_err(expected);
             assert!(error.contains(expected), "{error}");
@@ -450,8 +406,8 @@ mod tests {
         // A truncation races with the disk copy, which may show any stage of it. Later restarts must keep what the
         // first one found.
         let mut known = raft.known("a").unwrap();
-        raft.read("a", "log.truncating", "after=1").unwrap();
-        let shorter = |last| member(1, &format!("last={last} term=1 vote=1 for=1 committed=true purged=0"), (1, 10));
+        feed(&mut raft, &("a", Truncating(1))).unwrap();
+        let shorter = |last_index| member(1, LogState { last_index, ..log }, (1, 10));
         assert_eq!(known.check_restart(&raft, &shorter(2)), Ok(()));
         let error = known.check_restart(&raft, &shorter(1)).unwrap_err();
         assert!(error.contains("up to 2, but it ends at 1"), "{error}");
@@ -459,82 +415,72 @@ mod tests {
 
     #[test]
     fn normal_run_is_accepted() {
-        let lines = [
-            "a log.append 1..2@1",
-            "b log.append 1..2@1",
-            "b log.durable last=2",
-            "a log.durable last=2",
-            "a apply index=0 term=0 digest=0",
-            "a apply index=1 term=1 digest=x",
-            "b apply index=0 term=0 digest=0",
-            "b apply index=1 term=1 digest=x",
+        let steps = [
+            ("a", Appended(1, 2, 1)),
+            ("b", Appended(1, 2, 1)),
+            ("b", Synced(2)),
+            ("a", Synced(2)),
+            ("a", Applied(0, 0, 0)),
+            ("a", Applied(1, 1, 1)),
+            ("b", Applied(0, 0, 0)),
+            ("b", Applied(1, 1, 1)),
             // After a restart the server reapplies the entries that its checkpoint lacks.
-            "b node incarnation=2",
-            "b log.opened last=2 term=1 vote=1 for=1 purged=0",
-            "b apply index=1 term=1 digest=x",
-            "b apply index=2 term=1 digest=y",
+            ("b", Started(2, 1)),
+            ("b", Opened(2, 1, 1, 1)),
+            ("b", Applied(1, 1, 1)),
+            ("b", Applied(2, 1, 2)),
             // A new leader truncates the old leader's uncommitted entry.
-            "a log.append 3..3@1",
-            "b vote term=2 for=2 committed=false",
-            "b vote term=2 for=2 committed=true",
-            "a vote term=2 for=2 committed=true",
-            "a log.truncated after=2",
+            ("a", Appended(3, 3, 1)),
+            ("b", VotedFor(2, 2)),
+            ("b", Follows(2, 2)),
+            ("a", Follows(2, 2)),
+            ("a", Truncated(2)),
             // After a snapshot the applied index may jump.
-            "c install index=2 term=1",
-            "c apply index=2 term=1 digest=y",
-            "c something else",
+            ("c", Installed(2)),
+            ("c", Applied(2, 1, 2)),
+            ("c", BarrierStarted),
         ];
-        assert_eq!(after_bootstrap(&lines), Ok(()));
+        assert_eq!(after_bootstrap(&steps), Ok(()));
     }
 
     #[test]
     fn a_term_has_one_leader_and_a_disk_one_vote_in_it() {
-        assert_violation(&["c vote term=1 for=3 committed=true"], "the leader of term 1 is 1, but c follows 3");
-        assert_violation(
-            &["c vote term=2 for=3 committed=false", "c vote term=2 for=2 committed=false"],
-            "had voted for 3",
-        );
-        assert_violation(&["b vote term=2 for=3 committed=false", "b vote term=1 for=1 committed=false"], "went back");
-        assert_violation(&["b vote term=1 for=2 committed=false"], "had voted for 1");
+        assert_violation(&[("c", Follows(1, 3))], "the leader of term 1 is 1, but c follows 3");
+        assert_violation(&[("c", VotedFor(2, 3)), ("c", VotedFor(2, 2))], "had voted for 3");
+        assert_violation(&[("b", VotedFor(2, 3)), ("b", VotedFor(1, 1))], "went back");
+        assert_violation(&[("b", VotedFor(1, 2))], "had voted for 1");
     }
 
     #[test]
     fn synced_state_survives_a_restart() {
-        let restart = |opened| ["b log.append 1..2@1", "b log.durable last=2", "b node incarnation=2", opened];
-        assert_eq!(after_bootstrap(&restart("b log.opened last=2 term=1 vote=1 for=1 purged=0")), Ok(()));
-        assert_eq!(
-            after_bootstrap(&restart("b log.opened last=3 term=1 vote=2 for=3 purged=0")),
-            Ok(()),
-            "a longer log is allowed"
-        );
-        assert_violation(&restart("b log.opened last=1 term=1 vote=1 for=1 purged=0"), "it ends at 1 after a restart");
-        assert_violation(&restart("b log.opened last=2 term=9 vote=1 for=1 purged=0"), "it has term 9");
-        assert_violation(&restart("b log.opened last=2 term=1 vote=0 for=0 purged=0"), "its vote is for 0 in term 0");
-        assert_violation(&restart("b log.opened last=2 term=1 vote=1 for=3 purged=0"), "its vote is for 3 in term 1");
+        let restart = |opened| [("b", Appended(1, 2, 1)), ("b", Synced(2)), ("b", Started(2, 1)), opened];
+        assert_eq!(after_bootstrap(&restart(("b", Opened(2, 1, 1, 1)))), Ok(()));
+        assert_eq!(after_bootstrap(&restart(("b", Opened(3, 1, 2, 3)))), Ok(()), "a longer log is allowed");
+        assert_violation(&restart(("b", Opened(1, 1, 1, 1))), "it ends at 1 after a restart");
+        assert_violation(&restart(("b", Opened(2, 9, 1, 1))), "it has term 9");
+        assert_violation(&restart(("b", Opened(2, 1, 0, 0))), "its vote is for 0 in term 0");
+        assert_violation(&restart(("b", Opened(2, 1, 1, 3))), "its vote is for 3 in term 1");
         // An emptied disk is a new replica.
-        let other = ["b log.append 1..2@1", "b log.durable last=2", "b node incarnation=77"];
-        let fresh = "b log.opened last=0 term=0 vote=0 for=0 purged=0";
+        let other = [("b", Appended(1, 2, 1)), ("b", Synced(2)), ("b", Started(77, 1))];
+        let fresh = ("b", Opened(0, 0, 0, 0));
         assert_eq!(after_bootstrap(&[&other[..], &[fresh]].concat()), Ok(()));
-        assert_violation(&["c node incarnation=2"], "both b and c run replica 2");
+        assert_violation(&[("c", Started(2, 1))], "both b and c run replica 2");
     }
 
     #[test]
     fn apply_requires_a_synced_quorum() {
-        assert_violation(
-            &["a log.append 1..1@1", "a log.durable last=1", "a apply index=1 term=1 digest=x"],
-            "which only a synced",
-        );
-        let unsynced = ["a log.append 1..1@1", "a log.durable last=1", "b log.append 1..1@1"];
-        assert_violation(&[&unsynced[..], &["a apply index=1 term=1 digest=x"]].concat(), "which only a synced");
+        assert_violation(&[("a", Appended(1, 1, 1)), ("a", Synced(1)), ("a", Applied(1, 1, 1))], "which only a synced");
+        let unsynced = [("a", Appended(1, 1, 1)), ("a", Synced(1)), ("b", Appended(1, 1, 1))];
+        assert_violation(&[&unsynced[..], &[("a", Applied(1, 1, 1))]].concat(), "which only a synced");
         // A joint configuration needs a majority of each voter set.
         let joint = [
-            "a log.append 1..1@1",
-            "a log.membership index=1 term=1 voters=1,2,3;1,4,5",
-            "a log.durable last=1",
-            "b log.append 1..1@1",
-            "b log.durable last=1",
-            "a apply index=0 term=0 digest=0",
-            "a apply index=1 term=1 digest=x",
+            ("a", Appended(1, 1, 1)),
+            ("a", Voters(1, 1, &[&[1, 2, 3], &[1, 4, 5]])),
+            ("a", Synced(1)),
+            ("b", Appended(1, 1, 1)),
+            ("b", Synced(1)),
+            ("a", Applied(0, 0, 0)),
+            ("a", Applied(1, 1, 1)),
         ];
         // The previous membership does not count for the joint entry itself.
         assert_violation(&joint, "which only a, b synced");
@@ -543,47 +489,45 @@ mod tests {
     #[test]
     fn committed_entries_are_stable_and_identical() {
         let committed = [
-            "a log.append 1..1@1",
-            "a log.durable last=1",
-            "b log.append 1..1@1",
-            "b log.durable last=1",
-            "a apply index=1 term=1 digest=x",
+            ("a", Appended(1, 1, 1)),
+            ("a", Synced(1)),
+            ("b", Appended(1, 1, 1)),
+            ("b", Synced(1)),
+            ("a", Applied(1, 1, 1)),
         ];
-        let then = |lines: &[&'static str]| [&committed[..], lines].concat();
-        assert_violation(&then(&["b log.truncated after=0"]), "which was committed");
-        assert_violation(&then(&["b apply index=1 term=1 digest=z"]), "digest z on b");
-        assert_violation(&then(&["b apply index=1 term=2 digest=x"]), "but term 2");
-        assert_violation(&then(&["c vote term=2 for=3 committed=true"]), "leads in term 2 without entry 1");
-        assert_eq!(after_bootstrap(&then(&["b vote term=2 for=2 committed=true"])), Ok(()));
+        let then = |steps: &[Step]| [&committed[..], steps].concat();
+        assert_violation(&then(&[("b", Truncated(0))]), "which was committed");
+        assert_violation(&then(&[("b", Applied(1, 1, 3))]), "digest 0000000000000003 on b");
+        assert_violation(&then(&[("b", Applied(1, 2, 1))]), "but term 2");
+        assert_violation(&then(&[("c", Follows(2, 3))]), "leads in term 2 without entry 1");
+        assert_eq!(after_bootstrap(&then(&[("b", Follows(2, 2))])), Ok(()));
         // An entry committed in term 3 may be missing on a leader of term 2 that learns of its election late.
-        let (append, vote) = (&committed[..4], ["a vote term=3 for=1 committed=true"]);
-        let later = [append, &vote, &committed[4..], &["c vote term=2 for=3 committed=true"]].concat();
+        let (append, vote) = (&committed[..4], [("a", Follows(3, 1))]);
+        let later = [append, &vote, &committed[4..], &[("c", Follows(2, 3))]].concat();
         assert_eq!(after_bootstrap(&later), Ok(()));
-        assert_eq!(after_bootstrap(&then(&["c log.purged up_to=1", "c vote term=2 for=3 committed=true"])), Ok(()));
+        assert_eq!(after_bootstrap(&then(&[("c", Purged(1)), ("c", Follows(2, 3))])), Ok(()));
     }
 
     #[test]
     fn process_applies_each_index_once_and_in_order() {
-        let all = ["a log.append 1..3@1", "a log.durable last=3", "b log.append 1..3@1", "b log.durable last=3"];
-        let then = |lines: &[&'static str]| [&all[..], lines].concat();
-        let once = "a apply index=1 term=1 digest=x";
+        let all = [("a", Appended(1, 3, 1)), ("a", Synced(3)), ("b", Appended(1, 3, 1)), ("b", Synced(3))];
+        let then = |steps: &[Step]| [&all[..], steps].concat();
+        let once = ("a", Applied(1, 1, 1));
         assert_violation(&then(&[once, once]), "applies entry 1 again after entry 1");
-        assert_violation(&then(&[once, "a apply index=3 term=1 digest=z"]), "applies entry 3 right after 1");
+        assert_violation(&then(&[once, ("a", Applied(3, 1, 3))]), "applies entry 3 right after 1");
     }
 
     #[test]
     fn second_bootstrap_is_allowed_only_before_any_commit() {
-        let lost = ["a node incarnation=1 cluster=x", "a vote term=1 for=1 committed=false"];
-        let again = ["a node incarnation=1 cluster=y", "a log.opened last=0 term=0 vote=0 for=0 purged=0"];
+        let lost = [("a", Started(1, 1)), ("a", VotedFor(1, 1))];
+        let again = [("a", Started(1, 2)), ("a", Opened(0, 0, 0, 0))];
         assert_eq!(read(&[lost, again].concat()), Ok(()));
-        let other = "c node incarnation=3 cluster=y";
-        assert_violation(&["a apply index=0 term=0 digest=0", other], "belongs to a different cluster than a");
+        let other = ("c", Started(3, 2));
+        assert_violation(&[("a", Applied(0, 0, 0)), other], "belongs to a different cluster than a");
     }
 
     #[test]
-    fn malformed_event_is_reported() {
-        assert_violation(&["a apply index=x"], "no numeric field index");
-        assert_violation(&["d apply index=1 term=1 digest=x"], "before its replica id");
-        assert_violation(&["a log.append nothing"], "no entries");
+    fn event_before_the_replica_id_is_rejected() {
+        assert_violation(&[("d", Applied(1, 1, 1))], "before its replica id");
     }
 }

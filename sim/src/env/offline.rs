@@ -6,7 +6,7 @@ use std::future::Future;
 
 use rand::{Rng as _, SeedableRng};
 use restante_runtime as runtime;
-use restante_runtime::{AnyOutput, BlockingWork, BoxFuture, Event};
+use restante_runtime::{AnyOutput, BlockingWork, BoxFuture, Event, Probe};
 
 use crate::env::context;
 use crate::env::disk::ambush;
@@ -102,13 +102,13 @@ impl runtime::Runtime for OfflineWorld {
         }
         let event = event();
         with(|state| {
-            if state.awaited_kind == Some(event.kind) {
+            if state.awaited_kind == Some(event.kind()) {
                 (state.awaited_kind, state.captured) = (None, Some(event));
             }
         });
     }
 
-    fn probe(&self, _: &'static str) {
+    fn probe(&self, _: Probe) {
         ambush::on_probe();
     }
 }

@@ -94,31 +94,13 @@ impl runtime::Runtime for SimRuntime {
     }
 
     fn observe(&self, event: &mut dyn FnMut() -> Observed) {
-        context::with(|run| {
-            let Observed { kind, who, mut detail } = event();
-            if kind == "disk" {
-                detail.push_str(if run.is_disk_slow() { " slow=true" } else { " slow=false" });
-            }
-            // These events are large or frequent, so they go to the checkers but not into the trace.
-            if matches!(kind, "entry" | "founded" | "sizes" | "visits" | "own-streams") {
-                return run.notify_runner(kind, detail.into());
-            }
-            if kind == "connections" {
-                return run.notify_runner(kind, format!("{detail} open={}", run.accepted_connections()).into());
-            }
-            // Only the final value is checked.
-            if kind == "under-way" {
-                return run.store_observed(kind, detail);
-            }
-            if kind == "stamped" {
-                let (ahead, _) = run.clock_drift();
-                let own = run.elapsed().as_secs_f64() + ahead;
-                return run.notify_runner(kind, format!("{detail} own={:.0}", own * 1000.0).into());
-            }
-            run.trace(&Event { kind, subject: who.as_deref().unwrap_or(""), fields: &[], text: &detail });
-            run.store_observed(kind, detail);
-        });
+        context::with(|run| run.observe(event()));
     }
+}
+
+/// Adds a line to the current run's trace, attributed to the current host. For scenarios with events of their own.
+pub fn trace(kind: &str, text: &str) {
+    context::with(|run| run.trace(&Event { kind, subject: "", fields: &[], text }));
 }
 
 /// Converts a duration on the current host's clock to simulated time.

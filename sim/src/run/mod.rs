@@ -218,9 +218,13 @@ fn final_verdict(
     }
 }
 
-/// Whether an event shows that a scrub found damage or that the server quarantined its data.
-fn reports_damage(kind: &str, detail: &str) -> bool {
-    kind == "damage" || (kind == "standing" && detail.starts_with("incarnation=none"))
+/// The reason, if an event shows that a server found damage or quarantined its data.
+fn reported_damage(event: &restante_runtime::Event) -> Option<&str> {
+    use restante_runtime::Event::{DamageFound, Quarantining};
+    match event {
+        DamageFound { reason } | Quarantining { reason } => Some(reason),
+        _ => None,
+    }
 }
 
 fn build<'a>(plan: &Plan) -> turmoil::Sim<'a> {
@@ -336,33 +340,36 @@ impl Runner<'_> {
 
     fn check_events(&mut self) -> Result<(), Verdict> {
         let violation = |guarantee, text| Verdict::Safety(vec![Violation { guarantee, text }]);
-        for (host, kind, detail) in self.context.take_unread_events() {
+        for observed in self.context.take_unread_events() {
+            let (host, event) = (&*observed.host, &observed.event);
             if self.scenario.is_replicated() {
-                self.raft.read(&host, kind, &detail).map_err(Verdict::Disagreement)?;
-                self.faults.on_event(kind);
-                if let Some(at) = self.hosts.find(&host) {
-                    self.restarts.on_event(at, kind, &detail);
+                self.raft.read(host, event).map_err(Verdict::Disagreement)?;
+                self.faults.on_event(event);
+                if let Some(at) = self.hosts.find(host) {
+                    self.restarts.on_event(at, event);
                     let drive = self.hosts.at(at).drive.as_ref();
-                    if drive.is_some_and(Drive::is_undamaged) && reports_damage(kind, &detail) {
-                        let text = format!("{host} reports damage on an undamaged disk: {detail}");
+                    if drive.is_some_and(Drive::is_undamaged)
+                        && let Some(reason) = reported_damage(event)
+                    {
+                        let text = format!("{host} reports damage on an undamaged disk: {reason}");
                         return Err(violation(Guarantee::Available, text));
                     }
                 }
-                self.members.read(&host, kind, &detail).map_err(Verdict::Disagreement)?;
-                self.model.read(&host, kind, &detail).map_err(|violation| Verdict::Safety(vec![violation]))?;
-                self.fresh.read(&host, kind, &detail).map_err(|text| violation(Guarantee::Honest, text))?;
-                let own = || self.context.local_time_ms(&host);
-                self.clocks.read(&host, kind, &detail, own).map_err(|text| violation(Guarantee::Available, text))?;
+                self.members.read(host, event).map_err(Verdict::Disagreement)?;
+                self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
+                self.fresh.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
+                self.clocks
+                    .read(host, event, observed.local_ms)
+                    .map_err(|text| violation(Guarantee::Available, text))?;
             }
             if let Some(idle) = &mut self.idle_checker {
                 let has_http = self.plan.mix.http > 0;
-                idle.read(&host, kind, &detail, has_http).map_err(|text| violation(Guarantee::Available, text))?;
+                idle.read(host, event, has_http).map_err(|text| violation(Guarantee::Available, text))?;
             }
-            checkers::read(kind, &detail).map_err(|violation| Verdict::Safety(vec![violation]))?;
-            checkers::available::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Available, text))?;
-            checkers::bounded::read(&host, kind, &detail).map_err(|text| violation(Guarantee::Bounded, text))?;
+            checkers::available::read(&observed).map_err(|text| violation(Guarantee::Available, text))?;
+            checkers::bounded::read(&observed).map_err(|text| violation(Guarantee::Bounded, text))?;
         }
-        Ok(())
+        self.context.take_violation().map_or(Ok(()), |violation| Err(Verdict::Safety(vec![violation])))
     }
 
     /// Checks new journal entries against the model: a result must be true by the time a client records it.

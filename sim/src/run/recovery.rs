@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::{Rng as _, RngExt};
+use restante_runtime::{Event as ServerEvent, Probe};
 
 use super::{Runner, Verdict};
 use crate::checkers::raft::ExpectedDisk;
@@ -79,21 +80,22 @@ impl Restarts {
     }
 
     /// Possibly triggers a copy in response to a server event.
-    pub(super) fn on_event(&mut self, at: usize, kind: &str, detail: &str) {
-        let chance = match kind {
-            "log.truncating" => {
+    pub(super) fn on_event(&mut self, at: usize, event: &ServerEvent) {
+        let chance = match event {
+            ServerEvent::LogTruncating { .. } => {
                 self.purges_to_copy.insert(at, PURGES_COPIED_AFTER_TRUNCATION);
                 COPY_CHANCE_AFTER_TRUNCATION
             }
-            "log.purged" => match self.purges_to_copy.get_mut(&at).filter(|left| **left > 0) {
+            ServerEvent::LogPurged { .. } => match self.purges_to_copy.get_mut(&at).filter(|left| **left > 0) {
                 Some(left) => {
                     *left -= 1;
                     1.0
                 }
                 None => COPY_CHANCE_AFTER_PURGE,
             },
-            "log.opened" | "install" => COPY_CHANCE_AFTER_RARE_EVENT,
-            "place" if detail == "a checkpoint taken" => COPY_CHANCE_AFTER_RARE_EVENT,
+            ServerEvent::LogOpened(_)
+            | ServerEvent::SnapshotInstalled { .. }
+            | ServerEvent::Probe(Probe::CheckpointWritten) => COPY_CHANCE_AFTER_RARE_EVENT,
             _ => return,
         };
         if self.rng.random_bool(chance) {
@@ -161,8 +163,8 @@ impl Runner<'_> {
 
     /// Whether a server has finished starting on an intact disk, and has neither quarantined its data nor exited.
     fn is_operational(&mut self, at: usize) -> bool {
-        let status = self.context.last_observed(self.hosts.at(at).index, "standing");
-        self.is_up(at) && status.is_some_and(|detail| !detail.starts_with("incarnation=none"))
+        let is_member = self.context.server_state(self.hosts.at(at).index, |state| state.is_member);
+        self.is_up(at) && is_member
     }
 
     /// Whether a server is running on an intact disk.
@@ -238,7 +240,7 @@ impl Runner<'_> {
             let describe = |reason: String| format!("{steps}, and {bit} had flipped: {reason}");
             return match start().map_err(describe)? {
                 None => Ok("the scenario has no recovery check"),
-                Some(Recovery::Quarantined(_)) => Ok("a flipped bit noticed"),
+                Some(Recovery::Quarantined(_)) => Ok("bit flip detected"),
                 Some(recovered) => {
                     check(&mut known, &recovered).map_err(describe).map(|()| "a flipped bit had no effect")
                 }
@@ -269,7 +271,7 @@ impl Runner<'_> {
         if let Some(recovered) = start().map_err(describe)? {
             check(&mut known, &recovered).map_err(describe)?;
         }
-        Ok(if interruptions > 0 { "all there after an interrupted start" } else { "all there after two ends" })
+        Ok(if interruptions > 0 { "recovered after an interrupted recovery" } else { "recovered after two power cuts" })
     }
 }
 

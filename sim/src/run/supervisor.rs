@@ -26,8 +26,7 @@ impl Runner<'_> {
             }
             let blames_disk = matches!(*host.ended.borrow(), Some(Err(ExitError::Disk(_))));
             // A server reports its member status after startup, and again after a quarantine.
-            let status = self.context.last_observed(host.index, "standing");
-            let is_voter = status.is_some_and(|detail| detail.ends_with(" votes=true"));
+            let is_voter = self.context.server_state(host.index, |state| state.is_voter);
             let disk_at_fault =
                 host.drive.as_ref().is_some_and(|drive| drive.has_failed() || (drive.has_been_full() && !is_voter));
             if blames_disk && disk_at_fault && host.down == 0 {

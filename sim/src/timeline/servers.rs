@@ -43,7 +43,7 @@ pub struct Leadership {
     pub leader: Option<usize>,
 }
 
-/// A parsed vote event: `term=… for=… committed=…`.
+/// A parsed vote event: `term=… for=… elected=…`.
 struct Vote {
     term: u64,
     leader: u64,
@@ -59,7 +59,7 @@ fn vote_of(event: &RecordedEvent) -> Option<Vote> {
     Some(Vote {
         term: value("term")?.parse().ok()?,
         leader: value("for")?.parse().ok()?,
-        committed: value("committed")? == "true",
+        committed: value("elected")? == "true",
     })
 }
 
@@ -113,8 +113,8 @@ fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option
                 (false, false) => (Kind::Follows, format!("votes for {leader} in term {term}")),
             }
         }
-        "client_attached" if *event.text == *"nowhere" => (Kind::Connected, "has lost its server".to_owned()),
-        "client_attached" => (Kind::Connected, format!("is connected to {}", event.text)),
+        "client_connection" if *event.text == *"(none)" => (Kind::Connected, "has lost its server".to_owned()),
+        "client_connection" => (Kind::Connected, format!("is connected to {}", event.text)),
         kind if kind.contains('.') || kind.starts_with("client_") || ["apply", "draw", "role"].contains(&kind) => {
             return None;
         }

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rand::RngExt;
 use restante_proto::frame;
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Disk, Event, File, Listener, OpenMode};
+use restante_runtime::{BoxFuture, Disk, File, Listener, OpenMode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
@@ -67,11 +67,7 @@ async fn run(toy: Toy, context: ServerContext) -> Result<(), ExitError> {
             assert!(!(toy.has(Flaw::Panics) && answered.is_multiple_of(97)), "the toy panics, on purpose");
             let (record, answer) = state.answer(toy, request);
             if let Some(record) = record {
-                runtime::observe(|| Event {
-                    kind: "apply",
-                    who: None,
-                    detail: format!("{}", xxh3_64(&encode(&record))),
-                });
+                crate::env::runtime::trace("apply", &xxh3_64(&encode(&record)).to_string());
                 put_record(&mut written, &record);
             }
             replies.push((reply, answer));

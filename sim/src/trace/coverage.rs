@@ -10,6 +10,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use restante_runtime::Probe as Explicit;
 use rustc_hash::FxHashMap;
 
 use crate::trace::Event;
@@ -17,7 +18,7 @@ use crate::trace::Event;
 /// A situation whose occurrences are counted.
 #[derive(Debug, Clone, Copy)]
 pub struct Probe {
-    /// A short description, unique among probes.
+    /// A unique name, as used in the `# Reaches:` lines of plans.
     pub name: &'static str,
     kind: &'static str,
     /// Text that the event's subject or text must contain.
@@ -26,11 +27,12 @@ pub struct Probe {
     pub required: bool,
 }
 
-/// The kind of the events that [`restante_runtime::runtime::probe`] makes.
-const PROBE_KIND: &str = "place";
+/// The kind of the events that [`restante_runtime::probe()`] makes.
+const PROBE_KIND: &str = "probe";
 
 /// A probe that the product code reports itself.
-const fn explicit(name: &'static str) -> Probe {
+const fn explicit(probe: Explicit) -> Probe {
+    let name = probe.name();
     Probe { name, kind: PROBE_KIND, pattern: name, required: true }
 }
 
@@ -46,11 +48,6 @@ impl Probe {
         Self { required: false, ..self }
     }
 
-    /// Whether the product code reports this probe itself.
-    pub fn is_explicit(&self) -> bool {
-        self.kind == PROBE_KIND
-    }
-
     fn matches(&self, event: &Event<'_>) -> bool {
         match self.kind {
             PROBE_KIND => event.text == self.pattern,
@@ -62,113 +59,113 @@ impl Probe {
 /// All coverage probes.
 pub const PROBES: &[Probe] = &[
     // Bootstrap, joins and elections.
-    explicit("a cluster founded"),
-    explicit("a cluster founded with a backup's state").rare(),
-    explicit("a backup made").rare(),
-    explicit("a backup that was too slow").rare(),
-    explicit("a cluster joined with a new disk"),
-    explicit("an incarnation given"),
-    explicit("a leader elected"),
-    explicit("a leader that is back asked for votes"),
-    explicit("a leader stepped down"),
-    inferred("a vote asked for or given", "vote", "committed=false"),
-    inferred("a disk taken in as a learner", "membership", "TakeIn"),
-    inferred("a learner made a voter", "membership", "Vote {"),
-    inferred("a server removed from the voters", "membership", "Remove {").rare(),
-    inferred("a membership change finished that was left half-way", "membership", "Settle").rare(),
-    inferred("learners dropped", "membership", "Drop {").rare(),
-    inferred("a leader that was removed handed over", "membership", "HandOver").rare(),
-    explicit("two memberships at once"),
+    explicit(Explicit::ClusterBootstrapped),
+    explicit(Explicit::ClusterRestored).rare(),
+    explicit(Explicit::BackupCompleted).rare(),
+    explicit(Explicit::BackupTooSlow).rare(),
+    explicit(Explicit::ReplicaJoined),
+    explicit(Explicit::ReplicaIdAssigned),
+    explicit(Explicit::LeaderElected),
+    explicit(Explicit::FormerLeaderCampaigned),
+    explicit(Explicit::LeaderSteppedDown),
+    inferred("VoteCast", "vote", "elected=false"),
+    inferred("LearnerAdded", "membership", "AddLearner"),
+    inferred("LearnerPromoted", "membership", "Promote"),
+    inferred("VoterRemoved", "membership", "RemoveVoter").rare(),
+    inferred("JointMembershipFinished", "membership", "FinishJoint").rare(),
+    inferred("LearnersRemoved", "membership", "RemoveLearners").rare(),
+    inferred("RemovedLeaderTransferred", "membership", "TransferLeadership").rare(),
+    explicit(Explicit::JointMembership),
     // The log, the checkpoint and snapshots.
-    explicit("entries that were not committed cut off").rare(),
-    explicit("a torn tail cut").rare(),
-    explicit("a checkpoint taken"),
-    explicit("a checkpoint for a quick start"),
-    explicit("a checkpoint compacted").rare(),
-    explicit("the log purged"),
-    explicit("a snapshot sent"),
-    explicit("a snapshot installed"),
-    explicit("a snapshot found no room").rare(),
-    explicit("bodies read back from the checkpoint"),
-    explicit("what was read back waited no more").rare(),
+    explicit(Explicit::LogTruncated).rare(),
+    explicit(Explicit::TornTailTruncated).rare(),
+    explicit(Explicit::CheckpointWritten),
+    explicit(Explicit::CheckpointForFastRestart),
+    explicit(Explicit::CheckpointCompacted).rare(),
+    explicit(Explicit::LogPurged),
+    explicit(Explicit::SnapshotSent),
+    explicit(Explicit::SnapshotInstalled),
+    explicit(Explicit::SnapshotOutOfSpace).rare(),
+    explicit(Explicit::PayloadsLoaded),
+    explicit(Explicit::LoadedPayloadObsolete).rare(),
     // Disks.
-    explicit("a write of the log failed").rare(),
-    explicit("the disk is full").rare(),
-    explicit("a full disk refused a send").rare(),
-    explicit("a full disk held an entry back").rare(),
-    explicit("leadership handed over for a full disk").rare(),
-    explicit("a checkpoint put off").rare(),
-    explicit("damaged data set aside").rare(),
-    explicit("a damaged directory set aside").rare(),
-    explicit("a damaged checkpoint when it was needed").rare(),
-    explicit("a snapshot asked of a checkpoint that cannot be read").rare(),
+    explicit(Explicit::WalWriteFailed).rare(),
+    explicit(Explicit::DiskFull).rare(),
+    explicit(Explicit::DiskFullRejectedSend).rare(),
+    explicit(Explicit::DiskFullDelayedEntry).rare(),
+    explicit(Explicit::DiskFullLeadershipTransfer).rare(),
+    explicit(Explicit::CheckpointDeferred).rare(),
+    explicit(Explicit::DataQuarantined).rare(),
+    explicit(Explicit::DirectoryQuarantined).rare(),
+    explicit(Explicit::CheckpointDamageFoundOnRead).rare(),
+    explicit(Explicit::SnapshotOfUnreadableCheckpoint).rare(),
     // Recovery checks on disk copies.
-    inferred("a restart tried on a copy", "restart", "all there after two ends"),
-    inferred("a restart tried after an interrupted one", "restart", "all there after an interrupted start"),
-    inferred("a flipped bit noticed at a restart", "restart", "a flipped bit noticed"),
-    explicit("the log kept for a server that catches up").rare(),
-    explicit("a server without a vote heard that it was removed").rare(),
+    inferred("RecoveryChecked", "restart", "recovered after two power cuts"),
+    inferred("InterruptedRecoveryChecked", "restart", "recovered after an interrupted recovery"),
+    inferred("RecoveryDetectedBitFlip", "restart", "bit flip detected"),
+    explicit(Explicit::LogRetainedForLaggingReplica).rare(),
+    explicit(Explicit::NonVoterLearnedOfRemoval).rare(),
     // Batch forwarding.
-    explicit("a batch that was known already left out"),
-    explicit("a batch repeated").rare(),
-    explicit("a batch after a gap"),
-    explicit("batches forwarded again to a new leader"),
-    explicit("batches forwarded again for lack of news"),
+    explicit(Explicit::DuplicateBatchNotProposed),
+    explicit(Explicit::DuplicateBatchApplied).rare(),
+    explicit(Explicit::BatchGap),
+    explicit(Explicit::BatchesResentToNewLeader),
+    explicit(Explicit::BatchesResentAfterTimeout),
     // Sends.
-    explicit("a repeated send got its first outcome"),
-    explicit("a send to nobody refused"),
-    explicit("a send after a gap").rare(),
-    explicit("a send on a closed stream").rare(),
-    explicit("a send whose answer was confirmed").rare(),
-    explicit("a full window refused a send").rare(),
-    explicit("a full inbox refused a send").rare(),
-    explicit("a request refused"),
-    inferred("an outcome unknown to its sender", "client.unknown", "").rare(),
+    explicit(Explicit::SendDeduplicated),
+    explicit(Explicit::SendToUnknownClient),
+    explicit(Explicit::SendSequenceGap).rare(),
+    explicit(Explicit::SendOnClosedProducer).rare(),
+    explicit(Explicit::SendAlreadyConfirmed).rare(),
+    explicit(Explicit::SendOverInFlightLimit).rare(),
+    explicit(Explicit::SendToFullInbox).rare(),
+    explicit(Explicit::RequestRejected),
+    inferred("SendOutcomeUnknown", "client.unknown", "").rare(),
     // Fan-out, TTL and delay.
-    explicit("a message went to many"),
-    explicit("a full inbox was passed over").rare(),
-    explicit("a recipient was missing").rare(),
-    explicit("a delivered receipt told"),
-    explicit("a message expired"),
-    explicit("a message was accepted for later"),
-    explicit("a message made room for a later one").rare(),
+    explicit(Explicit::FanoutAccepted),
+    explicit(Explicit::FanoutSkippedFullInbox).rare(),
+    explicit(Explicit::FanoutRecipientsRejected).rare(),
+    explicit(Explicit::DeliveryReceiptIssued),
+    explicit(Explicit::MessageExpired),
+    explicit(Explicit::MessageDelayed),
+    explicit(Explicit::OldestMessageDropped).rare(),
     // Requests and replies.
-    inferred("a request replied to", "client.replied", ""),
-    inferred("a request without a reply in time", "client.not_replied", ""),
-    inferred("a reply refused", "client.reply_refused", "").rare(),
-    explicit("a reply to an earlier request passed over"),
-    explicit("a forgotten client for replies ended").rare(),
+    inferred("RequestReplied", "client.replied", ""),
+    inferred("RequestTimedOut", "client.not_replied", ""),
+    inferred("ReplyRejected", "client.reply_refused", "").rare(),
+    explicit(Explicit::StaleReplySkipped),
+    explicit(Explicit::AbandonedReplyInboxRemoved).rare(),
     // Producers and consumers.
-    explicit("a stream closed"),
-    explicit("a reader fenced"),
-    explicit("a reader detached"),
-    explicit("a reader's registration ended").rare(),
-    explicit("a reader gone that nobody knew of").rare(),
-    inferred("a delivery marked as repeated", "client.delivered", "redelivered: true"),
-    inferred("a client found a server", "client_attached", ""),
+    explicit(Explicit::ProducerClosed),
+    explicit(Explicit::ConsumerFenced),
+    explicit(Explicit::ConsumerDetached),
+    explicit(Explicit::ConsumerDeregistered).rare(),
+    explicit(Explicit::StaleConsumerDetached).rare(),
+    inferred("Redelivered", "client.delivered", "redelivered: true"),
+    inferred("ClientConnected", "client_connection", ""),
     // Assigned servers.
-    explicit("a home out of touch"),
-    explicit("a home in touch again"),
-    explicit("clients moved away from a home that is down"),
-    explicit("clients moved away from a home that is drained").rare(),
+    explicit(Explicit::LeaderContactLost),
+    explicit(Explicit::ServiceResumed),
+    explicit(Explicit::ClientsReassignedFromDownServer),
+    explicit(Explicit::ClientsReassignedFromDrainedServer).rare(),
     // HTTP requests.
-    explicit("a stream of the server's own opened again").rare(),
-    explicit("a client was told to wait for room").rare(),
-    explicit("sends let in slowly").rare(),
-    explicit("a full disk refused a send by HTTP").rare(),
-    explicit("an inbox read over a WebSocket").rare(),
-    explicit("an inbox read as events").rare(),
-    explicit("there was no room for the rest of a batch").rare(),
-    explicit("the rest of a batch sent again").rare(),
-    explicit("a home drained"),
-    explicit("a drained leader serves, since nobody else could").rare(),
+    explicit(Explicit::PooledProducerReopened).rare(),
+    explicit(Explicit::ClientBackpressured).rare(),
+    explicit(Explicit::SendsThrottled).rare(),
+    explicit(Explicit::DiskFullRejectedHttpSend).rare(),
+    explicit(Explicit::InboxWebSocketOpened).rare(),
+    explicit(Explicit::InboxEventStreamOpened).rare(),
+    explicit(Explicit::HttpBatchOutOfCapacity).rare(),
+    explicit(Explicit::HttpBatchRemainderResent).rare(),
+    explicit(Explicit::ServerDrained),
+    explicit(Explicit::DrainedLeaderServes).rare(),
     // Environment faults.
-    inferred("a process killed", "host.killed", ""),
-    inferred("a machine without power", "host.power_cut", ""),
-    inferred("a client's process gone", "client.died", ""),
-    inferred("a connection refused", "net.refused", ""),
-    inferred("a connection reset", "net.reset", ""),
-    inferred("a connection that was closed read to its end", "net.end", ""),
+    inferred("ProcessKilled", "host.killed", ""),
+    inferred("PowerCut", "host.power_cut", ""),
+    inferred("ClientDied", "client.died", ""),
+    inferred("ConnectionRefused", "net.refused", ""),
+    inferred("ConnectionReset", "net.reset", ""),
+    inferred("ConnectionReadToEnd", "net.end", ""),
 ];
 
 /// Indexes into [`PROBES`], by event kind.
@@ -261,23 +258,30 @@ mod tests {
     #[test]
     fn counts_hits_and_runs() {
         let mut one = Coverage::default();
-        one.record(&event("place", "a batch repeated"));
-        one.record(&event("place", "a batch repeated"));
-        one.record(&event("place", "a batch repeated twice"));
-        one.record(&event("vote", "term=1 for=2 committed=true"));
+        one.record(&event("probe", "DuplicateBatchApplied"));
+        one.record(&event("probe", "DuplicateBatchApplied"));
+        one.record(&event("probe", "DuplicateBatchAppliedTwice"));
+        one.record(&event("vote", "term=1 for=2 elected=true"));
         one.record(&event("client.delivered", "Delivered { redelivered: true }"));
-        assert_eq!(one.hits("a batch repeated"), 2);
-        assert_eq!(one.hits("a vote asked for or given"), 0);
-        assert_eq!(one.hits("a delivery marked as repeated"), 1);
+        assert_eq!(one.hits("DuplicateBatchApplied"), 2);
+        assert_eq!(one.hits("VoteCast"), 0);
+        assert_eq!(one.hits("Redelivered"), 1);
         let mut both = one.clone();
         both.merge(&one);
         assert_eq!(
-            both.counts[PROBES.iter().position(|probe| probe.name == "a batch repeated").unwrap()],
+            both.counts[PROBES.iter().position(|probe| probe.name == "DuplicateBatchApplied").unwrap()],
             Count { hits: 4, runs: 2 }
         );
-        assert!(!both.missed().contains(&"a batch repeated"));
-        assert!(both.missed().contains(&"a snapshot sent"));
-        assert!(both.to_string().contains("a torn tail cut"));
+        assert!(!both.missed().contains(&"DuplicateBatchApplied"));
+        assert!(both.missed().contains(&"SnapshotSent"));
+        assert!(both.to_string().contains("TornTailTruncated"));
+    }
+
+    #[test]
+    fn every_probe_of_the_product_is_listed() {
+        for explicit in Explicit::ALL {
+            assert!(PROBES.iter().any(|probe| probe.name == explicit.name()), "{explicit:?} is missing from PROBES");
+        }
     }
 
     #[test]

@@ -448,7 +448,7 @@ async fn report_if_overdue<T>(what: &'static str, asked: impl Future<Output = T>
             return answer;
         }
     }
-    runtime::observe(|| restante_runtime::Event { kind: "overdue", who: None, detail: what.to_owned() });
+    super::violation::report_overdue(what);
     asked.await
 }
 

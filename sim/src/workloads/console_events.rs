@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::address;
 use super::http::{HttpClient, REQUEST_TIMEOUT};
-use super::read_your_writes::report_violation;
 use super::sse::EventSource;
+use super::violation::report_violation;
 use crate::checkers::Guarantee;
 use restante_runtime as runtime;
 

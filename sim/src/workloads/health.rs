@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures::future::select;
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Event};
+use restante_runtime::BoxFuture;
 
 use super::address;
 use super::client::{IdleTracker, Profile, SERVICE_STAGES, fork_context};
 use super::http::{REQUEST_TIMEOUT, get, get_json};
-use super::read_your_writes::report_violation;
+use super::violation::{report_overdue, report_violation};
 use crate::checkers::Guarantee;
 use crate::scenario::{ClientContext, Stage};
 
@@ -95,5 +95,5 @@ async fn check_responds(ctx: ClientContext, server: String, name: String) {
         }
     }
     let detail = format!("a client lookup at {server} after all faults had ended");
-    runtime::observe(|| Event { kind: "overdue", who: None, detail });
+    report_overdue(&detail);
 }

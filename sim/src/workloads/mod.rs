@@ -28,6 +28,7 @@ mod request_reply;
 mod reregister;
 mod restore;
 mod sse;
+mod violation;
 mod websocket;
 mod websocket_consumer;
 
@@ -38,6 +39,7 @@ use futures::future::{Either, select};
 use rand::Rng as _;
 use restante_broker::{BatchLimits, ServerError, Settings};
 use restante_proto::{Name, Quotas, ServerAddress};
+use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
 use restante_storage::OpenError;
 
@@ -90,11 +92,8 @@ impl Scenario for Cluster {
 
     /// Returns the server that currently claims leadership in the highest term.
     fn leader(&self, view: &ClusterView) -> Option<String> {
-        let leads = |((host, kind), detail): (&(String, &'static str), &String)| {
-            let term = detail.strip_prefix("term=")?.strip_suffix(" role=leader")?.parse::<u64>().ok()?;
-            (*kind == "role").then(|| (term, host.clone()))
-        };
-        view.observed.iter().filter_map(leads).max().map(|(_, host)| host)
+        let leaders = view.observed.iter().filter_map(|(host, state)| Some((state.leads?, host)));
+        leaders.max().map(|(_, host)| host.clone())
     }
 
     fn operator(&self, ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
@@ -103,63 +102,41 @@ impl Scenario for Cluster {
 
     /// Bootstrap needs all initial servers. Once any entry is applied, a majority has joined and can bring in the rest.
     fn is_bootstrapped(&self, view: &ClusterView) -> bool {
-        view.observed.keys().any(|(_, kind)| *kind == "apply")
+        view.observed.values().any(|state| state.applied.is_some())
     }
 
     fn is_member(&self, view: &ClusterView, server: &str) -> bool {
-        let lists =
-            |detail: &String| field(detail, "listed").is_some_and(|names| names.split(',').any(|n| n == server));
-        most_advanced_server(view)
-            .and_then(|(_, host)| view.observed.get(&(host.clone(), "servers")))
-            .is_some_and(lists)
+        latest_servers(view).is_some_and(|servers| servers.listed.iter().any(|name| name == server))
     }
 
     /// Checks that the Raft membership matches the server list and that all healthy voters have applied the same
     /// entries, which implies equal states.
     fn check_converged(&self, view: &ClusterView) -> Result<(), String> {
-        let applied = |server: &str| view.observed.get(&(server.to_owned(), "apply"));
-        let Some((_, reference)) = most_advanced_server(view) else { return Ok(()) };
-        let Some(servers) = view.observed.get(&(reference.clone(), "servers")) else {
-            return Err(format!("{reference} has applied nothing"));
-        };
-        let names = |what: &str| -> Vec<&str> {
-            field(servers, what)
-                .into_iter()
-                .flat_map(|names| names.split(','))
-                .filter(|name| !name.is_empty())
-                .collect()
-        };
-        let voters = names("voters");
+        let Some(reference) = most_advanced_server(view) else { return Ok(()) };
+        let Some(servers) = latest_servers(view) else { return Err(format!("{reference} has applied nothing")) };
         // A membership change does not have to finish while some servers are unhealthy.
-        let all = view.healthy.len() == view.plan.server_hosts().len();
-        let done = sorted(names("listed")) == sorted(voters.clone()) && names("learners").is_empty();
-        if all && (!done || field(servers, "joint") == Some("true")) {
+        let all_healthy = view.healthy.len() == view.plan.server_hosts().len();
+        let done = sorted(&servers.listed) == sorted(&servers.voters) && servers.learners.is_empty() && !servers.joint;
+        if all_healthy && !done {
             return Err(format!("the requested membership change did not finish: {servers}"));
         }
-        for server in voters.iter().filter(|voter| view.healthy.iter().any(|name| name == *voter)) {
-            let member_status =
-                view.observed.get(&((*server).to_owned(), "standing")).map_or("not a member", String::as_str);
-            if !member_status.ends_with(" votes=true") {
-                return Err(format!("{server} is not a voter: {member_status}"));
-            }
-            let in_flight = view.observed.get(&((*server).to_owned(), "under-way"));
-            let left =
-                |what: &str| in_flight.and_then(|detail| field(detail, what)).filter(|count| all && *count != "0");
-            if let Some(strays) = left("strays") {
-                return Err(format!("clients are assigned to {strays} servers that are not in the cluster"));
-            }
-            // By now every backup has been completed or abandoned.
-            if let Some(backups) = left("backups") {
-                return Err(format!("{server} still holds {backups} abandoned backups"));
-            }
-            match applied(server) {
-                None => return Err(format!("{server} has applied nothing")),
-                here if here != applied(reference) => {
-                    let [here, there] =
-                        [here, applied(reference)].map(|applied| applied.map_or("nothing", String::as_str));
-                    return Err(format!("{server} has applied {here}, but {reference} has applied {there}"));
+        let expected = view.observed.get(reference).and_then(|state| state.applied);
+        for server in servers.voters.iter().filter(|voter| view.healthy.contains(voter)) {
+            let Some(state) = view.observed.get(server).filter(|state| state.is_voter) else {
+                return Err(format!("{server} is not a voter"));
+            };
+            if all_healthy && let Some(resources) = &state.resources {
+                if let count @ 1.. = resources.removed_servers_with_clients {
+                    return Err(format!("clients are assigned to {count} servers that are not in the cluster"));
                 }
-                Some(_) => {}
+                // By now every backup has been completed or abandoned.
+                if let count @ 1.. = resources.backups {
+                    return Err(format!("{server} still holds {count} abandoned backups"));
+                }
+            }
+            let Some(applied) = state.applied else { return Err(format!("{server} has applied nothing")) };
+            if Some(applied) != expected {
+                return Err(format!("{server} has applied {applied:?}, but {reference} has applied {expected:?}"));
             }
         }
         Ok(())
@@ -168,44 +145,45 @@ impl Scenario for Cluster {
     /// Checks that healthy voters hold no leaked resources. Removed servers are skipped because their state may be
     /// arbitrarily stale.
     fn check_released(&self, view: &ClusterView) -> Result<(), String> {
-        let servers =
-            most_advanced_server(view).and_then(|(_, reference)| view.observed.get(&(reference.clone(), "servers")));
-        let voters = servers.and_then(|servers| field(servers, "voters")).unwrap_or_default();
-        for server in view.healthy.iter().filter(|server| voters.split(',').any(|voter| voter == *server)) {
-            let in_flight = view.observed.get(&(server.clone(), "under-way"));
+        let voters = latest_servers(view).map_or(&[][..], |servers| &servers.voters);
+        for server in view.healthy.iter().filter(|server| voters.contains(server)) {
+            let Some(resources) = view.observed.get(server).and_then(|state| state.resources.as_ref()) else {
+                continue;
+            };
             // Clients would not reveal this, because they fail over to another server.
-            if in_flight.is_some_and(|detail| field(detail, "out-of-touch") == Some("1")) {
+            if resources.lost_leader_contact {
                 return Err(format!("{server} still has no contact with the leader and cannot serve clients"));
             }
-            if let Some((left, all)) = in_flight.and_then(|all| Some((leaked_resource(all)?, all))) {
-                return Err(format!("{server} has no clients but still holds {left} ({all})"));
+            if let Some((name, count)) = leaked_resource(resources) {
+                return Err(format!("{server} has no clients but still holds {name}={count} ({resources:?})"));
             }
         }
         Ok(())
     }
 }
 
-/// Returns the first non-zero resource counter of a server that has no clients. While a session or consumer is attached
-/// nothing counts as leaked, because its connection may be half open.
-fn leaked_resource(in_flight: &str) -> Option<&str> {
-    let is_zero = |word: &str| word.ends_with("=0");
-    let mut words = in_flight.split(' ');
-    let attached = words.by_ref().take(2).any(|word| !is_zero(word));
-    words.find(|word| !attached && !is_zero(word))
+/// Returns the first non-zero resource counter of a server that has no clients. While it has a session or a request,
+/// nothing counts as leaked, because that connection may be half open.
+fn leaked_resource(resources: &Resources) -> Option<(&'static str, u64)> {
+    let named = [
+        ("backups", resources.backups as u64),
+        ("removed_servers_with_clients", resources.removed_servers_with_clients as u64),
+    ];
+    resources.others.iter().copied().chain(named).find(|(_, count)| resources.clients == 0 && *count > 0)
 }
 
-/// Returns the applied index and name of the healthy server that has applied the most. Its membership is the most
-/// recent.
-fn most_advanced_server(view: &ClusterView) -> Option<(Option<u64>, &String)> {
-    let index = |host: &String| field(view.observed.get(&(host.clone(), "apply"))?, "index")?.parse::<u64>().ok();
-    view.healthy.iter().map(|host| (index(host), host)).max_by_key(|(index, _)| *index)
+/// Returns the healthy server that has applied the most.
+fn most_advanced_server(view: &ClusterView) -> Option<&String> {
+    view.healthy.iter().max_by_key(|host| view.observed.get(*host)?.applied.map(|applied| applied.index))
 }
 
-fn field<'a>(detail: &'a str, name: &str) -> Option<&'a str> {
-    detail.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+/// Returns the most recent membership that a healthy server knows.
+fn latest_servers(view: &ClusterView) -> Option<&ServerSet> {
+    view.observed.get(most_advanced_server(view)?)?.servers.as_ref()
 }
 
-fn sorted(mut names: Vec<&str>) -> Vec<&str> {
+fn sorted(names: &[String]) -> Vec<&String> {
+    let mut names: Vec<_> = names.iter().collect();
     names.sort_unstable();
     names
 }
@@ -278,20 +256,4 @@ fn addresses(plan: &Plan, server: &str) -> Vec<String> {
 /// A server's current address.
 fn address(server: &str) -> String {
     format!("{server}:{}", PORT + context::with(|run| run.port_offset(server)).unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn voters_must_regain_leader_contact() {
-        let verify = |in_flight: &str| {
-            let told = [("apply", "index=3"), ("servers", "voters=a"), ("under-way", in_flight)];
-            let observed = told.map(|(kind, detail)| (("a".to_owned(), kind), detail.to_owned())).into();
-            Cluster.check_released(&ClusterView { observed, plan: Arc::default(), healthy: vec!["a".to_owned()] })
-        };
-        assert_eq!(verify("sessions=1 requests=0 out-of-touch=0"), Ok(()));
-        assert!(verify("sessions=1 requests=0 out-of-touch=1").is_err());
-    }
 }

@@ -13,13 +13,14 @@ use rand::RngExt;
 use restante_client::{Client, Error, InboxSettings};
 use restante_proto::{ErrorCode, Name, Offset};
 use restante_runtime as runtime;
-use restante_runtime::{Connection, Event};
+use restante_runtime::Connection;
 use serde_json::{Value, json};
 
 use super::address;
 use super::client::{IdleTracker, Profile, SERVICE_STAGES, backoff_or_fail, fork_context, sleep_in_faults};
 use super::http::{HttpClient, REQUEST_TIMEOUT, SINGLE_ATTEMPT_TIMEOUT, get, next_request_id};
 use super::sse::EventSource;
+use super::violation::{report_overdue, report_violation};
 use super::websocket::{Incoming, WebSocket};
 use crate::checkers::Guarantee;
 use crate::scenario::{ClientContext, Stage};
@@ -187,7 +188,7 @@ impl PrivateInbox {
         // Any response counts. Only a timeout is a failure.
         if polled.is_err() || streamed.is_err() {
             let detail = format!("a delayed message that it is waiting for at {server}");
-            runtime::observe(|| Event { kind: "overdue", who: None, detail });
+            report_overdue(&detail);
         }
     }
 
@@ -245,9 +246,4 @@ async fn try_ack(connection: Connection, host: String, target: String) -> io::Re
             Incoming::Closed => return Ok(false),
         }
     }
-}
-
-/// Reports a violation that a workload detected itself.
-pub(super) fn report_violation(guarantee: Guarantee, what: &str) {
-    runtime::observe(|| Event { kind: "broken", who: None, detail: format!("{guarantee}: {what}") });
 }

@@ -13,6 +13,7 @@ use restante_broker::{self as broker, ServerError, Settings, StartError};
 use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
+use restante_runtime::event::{Event, LogState};
 use restante_state::{Content, Effect, StateMachine, content_key, content_of};
 use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
@@ -99,7 +100,7 @@ async fn recover(
     settings: &Settings,
     replica_id: u64,
     is_committed: &dyn Fn(u64, u64) -> bool,
-) -> Result<(String, Vec<StateDigest>, Vec<StoredMessage>), StartError> {
+) -> Result<(LogState, Vec<StateDigest>, Vec<StoredMessage>), StartError> {
     let broker::RecoveredState { log, checkpoint, state_machine: post_office, .. } = stored;
     let contents = contents(&post_office, &checkpoint)?;
     let store = StateStore::open(checkpoint, post_office, disk, Arc::new(NoopListener), settings.payload_cache_bytes)?;
@@ -113,7 +114,7 @@ async fn recover(
     let (mut log, mut state_machine) = (LogStore::new(log, store.failure.clone())?, StateMachineHandle(store.clone()));
     // Initialize storage the same way openraft does.
     let mut helper = StorageHelper::new(&mut log, &mut state_machine).with_id(replica_id);
-    let (initial, told) = OfflineWorld::capture_event("log.opened", helper.get_initial_state()).await;
+    let (initial, event) = OfflineWorld::capture_event("log.opened", helper.get_initial_state()).await;
     initial.map_err(|error| match store.failure.cause() {
         Some(FailureCause::Damage(reason)) => StartError::Damaged(reason),
         _ => StartError::Other(ServerError::Stopped(error.to_string())),
@@ -124,7 +125,8 @@ async fn recover(
         entries.into_iter().take_while(|entry| is_committed(entry.log_id.index, entry.log_id.leader_id.term)).collect();
     state_machine.apply(stream::iter(committed.into_iter().map(|entry| Ok((entry, None))))).await?;
     states.extend(state(&store));
-    Ok((told.map(|event| event.detail).unwrap_or_default(), states, contents))
+    let Some(Event::LogOpened(opened)) = event else { unreachable!("opening the log emits an event") };
+    Ok((opened, states, contents))
 }
 
 /// Transfers the checkpoint as a snapshot with a random chunk size and returns the receiver's state digest.

@@ -47,7 +47,7 @@ pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Res
     // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
     drop(stored);
     quarantine(directory, disk, "simulated corruption")?;
-    Ok(Restored { cluster: header.cluster.to_string(), applied: header.applied, digest: before.digest(), contents })
+    Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents })
 }
 
 fn to_message(error: impl std::fmt::Display) -> String {

@@ -133,7 +133,7 @@ impl SocketConsumer {
                 }
                 Ok(Ok(Incoming::Heartbeat)) => {}
                 Ok(Ok(Incoming::Closed) | Err(_)) => {
-                    runtime::observe(|| Event { kind: "let_go", who: None, detail: "WebSocket".to_owned() });
+                    runtime::observe(|| Event::ClientConnection { server: None });
                     return Ok(if replaced { Exit::Done } else { Exit::Reattach });
                 }
                 Err(_) => {

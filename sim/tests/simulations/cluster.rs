@@ -3,9 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use restante_runtime::event::{Resources, ServerSet};
 use restante_sim::history::Observation;
+use restante_sim::observed::ServerState;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
+use restante_sim::scenario::{ClusterView, Scenario};
 use restante_sim::search::parallel::{all_cores, map_ordered};
 use restante_sim::trace::TraceOutput;
 use restante_sim::workloads::Cluster;
@@ -141,4 +144,24 @@ fn large_messages_get_through_slow_links() {
             count(&outcome, |what| matches!(what, Observation::Accepted { .. })) as u32 >= plan.clients * plan.messages
         );
     }
+}
+
+fn check_released(resources: Resources) -> Result<(), String> {
+    let servers = Some(ServerSet { voters: vec!["a".to_owned()], ..ServerSet::default() });
+    let state = ServerState { servers, resources: Some(resources), ..ServerState::default() };
+    let observed = [("a".to_owned(), state)].into();
+    Cluster.check_released(&ClusterView { observed, plan: Default::default(), healthy: vec!["a".to_owned()] })
+}
+
+#[test]
+fn voters_must_regain_leader_contact() {
+    assert_eq!(check_released(Resources { clients: 1, ..Resources::default() }), Ok(()));
+    assert!(check_released(Resources { clients: 1, lost_leader_contact: true, ..Resources::default() }).is_err());
+}
+
+#[test]
+fn resources_count_as_leaked_only_without_clients() {
+    let holding = |clients| Resources { clients, others: vec![("barriers", 1)], ..Resources::default() };
+    assert_eq!(check_released(holding(1)), Ok(()));
+    assert!(check_released(holding(0)).is_err());
 }

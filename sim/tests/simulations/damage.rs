@@ -146,10 +146,9 @@ fn damage_that_is_found_while_another_disk_is_replaced_stops_nothing() {
         );
         passes(&text)
     });
-    let found: u64 = runs.iter().map(|run| run.coverage.hits("a damaged checkpoint when it was needed")).sum();
+    let found: u64 = runs.iter().map(|run| run.coverage.hits("CheckpointDamageFoundOnRead")).sum();
     assert!(found > 0, "the damaged checkpoint was never read");
-    let asked: u64 =
-        runs.iter().map(|run| run.coverage.hits("a snapshot asked of a checkpoint that cannot be read")).sum();
+    let asked: u64 = runs.iter().map(|run| run.coverage.hits("SnapshotOfUnreadableCheckpoint")).sum();
     println!("damage was found {found} times, {asked} of them by a snapshot request");
 }
 
@@ -195,7 +194,7 @@ fn leader_of(servers: &str) -> String {
 
 /// A server's final replica id, or 0 if it has none.
 fn replica_id_of(outcome: &Outcome, server: &str) -> u64 {
-    let member_status = events(outcome, "standing").filter(|(host, _)| *host == server).last();
+    let member_status = events(outcome, "member_status").filter(|(host, _)| *host == server).last();
     let replica_id = member_status.and_then(|(_, detail)| detail.split(['=', ' ']).nth(1)?.parse().ok());
     replica_id.unwrap_or(0)
 }

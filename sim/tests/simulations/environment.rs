@@ -295,7 +295,7 @@ fn clocks_jump_and_drift_and_are_right_again() {
                 runtime::sleep_until(start + std::time::Duration::from_millis(250) * n).await;
                 let (wall, own) = (runtime::unix_millis() as i64 - 1_767_225_600_000, runtime::now() - start);
                 let detail = format!("wall={wall} own={}", own.as_millis());
-                runtime::observe(|| restante_runtime::Event { kind: "clock", who: None, detail });
+                restante_sim::env::runtime::trace("clock", &detail);
             }
             drop(ctx);
             std::future::pending().await

@@ -116,7 +116,7 @@ fn draining_does_not_interrupt_service() {
          at 9s for 1s bounce a",
     );
     assert_eq!(done(&outcome), 6, "all drains and undrains should complete");
-    assert!(outcome.coverage.hits("a home drained") >= 3);
+    assert!(outcome.coverage.hits("ServerDrained") >= 3);
 }
 
 /// When only drained servers are left but they form a majority, they must keep serving.
@@ -127,7 +127,7 @@ fn drained_servers_serve_if_no_other_server_can() {
          at 1s for 12s drain a\nat 2s for 11s drain b\nat 4s for 6s crash c",
     );
     assert_eq!(done(&outcome), 4);
-    assert!(outcome.coverage.hits("a drained leader serves, since nobody else could") > 0);
+    assert!(outcome.coverage.hits("DrainedLeaderServes") > 0);
 }
 
 /// The snapshot transfer outlasts the normal log retention while writes continue, so the leader must keep the log for
@@ -140,5 +140,5 @@ fn a_server_that_joins_under_a_steady_load_catches_up() {
     );
     assert_eq!(voters(&outcome), "a,b,c,d");
     assert!(snapshots(&outcome) <= 2, "the snapshot was sent {} times", snapshots(&outcome));
-    assert!(outcome.coverage.hits("the log kept for a server that catches up") > 0);
+    assert!(outcome.coverage.hits("LogRetainedForLaggingReplica") > 0);
 }

@@ -1,7 +1,6 @@
 //! Runs the fixed seeds. All must pass, and together they must hit every required coverage probe.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use restante_sim::plan::Plan;
 use restante_sim::run::{Verdict, run};
@@ -20,12 +19,12 @@ const MAX_SEEDS_PER_PLAN: u64 = 60;
 
 /// Probes that no plan hits, each with the reason.
 const UNREACHABLE_PROBES: &[(&str, &str)] = &[
-    ("a cluster founded with a backup's state", "restores are checked outside the run, where probes are not counted"),
-    ("a backup that was too slow", "hit by one seed in 2,000"),
-    ("a snapshot asked of a checkpoint that cannot be read", "hit by no seed in 2,000"),
-    ("a forgotten client for replies ended", "needs a day of cluster time"),
-    ("there was no room for the rest of a batch", "capacity has to run out mid-batch and stay exhausted"),
-    ("the rest of a batch sent again", "needs more inboxes than one entry may reach"),
+    ("ClusterRestored", "restores are checked outside the run, where probes are not counted"),
+    ("BackupTooSlow", "hit by one seed in 2,000"),
+    ("SnapshotOfUnreadableCheckpoint", "hit by no seed in 2,000"),
+    ("AbandonedReplyInboxRemoved", "needs a day of cluster time"),
+    ("HttpBatchOutOfCapacity", "capacity has to run out mid-batch and stay exhausted"),
+    ("HttpBatchRemainderResent", "needs more inboxes than one entry may reach"),
 ];
 
 #[test]
@@ -71,31 +70,4 @@ fn rare_probes_are_hit_by_their_plans() {
         }
         assert!(missed.is_empty(), "{} never hit {missed:?}", path.display());
     });
-}
-
-/// The probes in the source code must match the simulator's list.
-#[test]
-fn places_that_the_code_tells_of_are_listed() {
-    let mut told = BTreeSet::new();
-    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../src"), &mut told);
-    let listed: BTreeSet<String> =
-        PROBES.iter().filter(|probe| probe.is_explicit()).map(|probe| probe.name.to_owned()).collect();
-    assert_eq!(told, listed);
-}
-
-/// Collects the probe names in the source files below `directory`.
-#[expect(clippy::disallowed_methods, reason = "a test reads the files of its repository")]
-fn collect(directory: &Path, told: &mut BTreeSet<String>) {
-    for entry in directory.read_dir().expect("a directory") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() {
-            collect(&path, told);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = std::fs::read_to_string(&path).expect("a source file");
-            let quoted = |text: &str| text.split('"').next().unwrap_or_default().to_owned();
-            told.extend(text.split("reached(\"").skip(1).map(quoted));
-            let of_effects = text.split("fn place_of(").nth(1).and_then(|rest| rest.split("\n}\n").next());
-            told.extend(of_effects.unwrap_or_default().split("=> \"").skip(1).map(quoted));
-        }
-    }
 }

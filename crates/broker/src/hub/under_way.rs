@@ -4,38 +4,40 @@ use super::{RegistryState, SessionRegistry};
 use restante_proto::client::ClientInfo;
 use restante_proto::command::Command;
 use restante_proto::{Epoch, RegistrationId};
+use restante_runtime::event::Resources;
 use restante_state::StateMachine;
 
 impl SessionRegistry {
-    /// Formats the resource counts as space-separated `kind=count` pairs.
-    pub fn resource_counts(&self, state: &StateMachine) -> String {
+    /// Counts what the registry holds, for the simulator's leak checks.
+    pub fn resources(&self, state: &StateMachine) -> Resources {
         let registry = self.lock();
         let is_idle = registry.sessions.is_empty() && registry.sessionless.requests == 0;
         let unanswered: usize =
             registry.sessionless.producers.unanswered().iter().map(|(_, sequences)| sequences.len()).sum();
         let counts = [
-            ("sessions", registry.sessions.len()),
-            ("requests", registry.sessionless.requests),
             ("routes", registry.producers.len()),
-            ("closed", registry.closed.len()),
-            ("questions", registry.waiters.len() + registry.sessionless.abandoned.len()),
-            ("readers", registry.consumers.len()),
+            ("closed_producers", registry.closed.len()),
+            ("waiters", registry.waiters.len() + registry.sessionless.abandoned.len()),
+            ("consumers", registry.consumers.len()),
             ("barriers", registry.barriers.len()),
             ("sends", registry.sessionless.pending_sends()),
             ("watched", registry.sessionless.watched()),
             ("opening", registry.sessionless.producers.opening().len()),
             ("unanswered", unanswered),
-            ("ghosts", if is_idle { registry.stale_consumers(state) } else { 0 }),
-            // Clients assigned to a server that is not in the cluster.
-            ("strays", state.assigned_servers().filter(|home| state.server(home).is_none()).count()),
+            ("stale_consumers", if is_idle { registry.stale_consumers(state) } else { 0 }),
         ];
-        counts.map(|(kind, count)| format!("{kind}={count}")).join(" ")
+        Resources {
+            clients: registry.sessions.len() + registry.sessionless.requests,
+            backups: 0,
+            removed_servers_with_clients: state.assigned_servers().filter(|name| state.server(name).is_none()).count(),
+            lost_leader_contact: registry.unavailable == Some(restante_proto::ErrorCode::NoLeader),
+            others: counts.map(|(name, count)| (name, count as u64)).to_vec(),
+        }
     }
 
-    /// Formats the ids of the pooled producers, separated by spaces.
-    pub fn pooled_producer_ids(&self) -> String {
-        let ids: Vec<String> = self.lock().sessionless.producers.ids().map(|id| id.0.to_string()).collect();
-        ids.join(" ")
+    /// Returns the ids of the pooled producers.
+    pub fn pooled_producer_ids(&self) -> Vec<u64> {
+        self.lock().sessionless.producers.ids().map(|id| id.0).collect()
     }
 
     /// Reports as lost those of `attached` that have no session here, and returns whether there were any. `last` works

@@ -14,7 +14,7 @@ use openraft::RaftSnapshotBuilder;
 use super::state_machine::{AppliedState, CheckpointMeta, SnapshotData, StateStore};
 use super::types::{Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 use restante_state::Change;
 use restante_storage::{StorageError, is_full};
 
@@ -40,7 +40,7 @@ impl StateStore {
     /// checked before collecting again.
     pub(super) async fn take_delta_if_space(self: &Arc<Self>) -> Option<CheckpointBuilder> {
         if self.still_lacks_space().await {
-            runtime::probe("a checkpoint put off");
+            runtime::probe(Probe::CheckpointDeferred);
             self.skipped_deltas.fetch_add(1, Ordering::Relaxed);
             return None;
         }
@@ -132,7 +132,7 @@ impl StateStore {
         };
         match compacted {
             Ok((true, now)) => {
-                runtime::probe("a checkpoint compacted");
+                runtime::probe(Probe::CheckpointCompacted);
                 tracing::info!(before = bytes, now, "compacted the checkpoint file");
                 *self.compaction.lock() =
                     CompactionState { bytes: now, state_bytes, attempted_at_index: stored, not_before: None };
@@ -218,7 +218,7 @@ impl CheckpointBuilder {
 
     /// Returns the changes to the state machine, to be included in the next delta.
     fn postpone(&self) {
-        runtime::probe("a checkpoint put off");
+        runtime::probe(Probe::CheckpointDeferred);
         let mut state_machine = self.store.state_machine.lock();
         if self.is_latest() {
             state_machine.changes_lost();
@@ -262,7 +262,7 @@ impl CheckpointBuilder {
         }
         match flushed {
             Ok(()) => {
-                runtime::probe("a checkpoint taken");
+                runtime::probe(Probe::CheckpointWritten);
                 state_machine.changes_durable();
                 state_machine.release_contents(self.store.payload_cache_bytes);
                 Ok(())

@@ -15,7 +15,8 @@ use super::types::{Entry, LogId, TypeConfig, Vote};
 use restante_proto::frame::encode;
 use restante_proto::limits;
 use restante_runtime as runtime;
-use restante_runtime::Event;
+use restante_runtime::Probe;
+use restante_runtime::event::{self, EntryRun, Event};
 use restante_storage::{MetaKey, Wal};
 
 /// Implements openraft's log storage over the WAL. Clones share the same WAL.
@@ -53,17 +54,16 @@ impl LogStore {
     fn observe_opened(&self, state: &LogState<TypeConfig>) {
         let vote = *self.vote.lock();
         runtime::observe(|| {
-            let last = state.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
-            let (term, voted_for) = vote.map_or((0, 0), |vote| (vote.leader_id.term, vote.leader_id.voted_for));
-            let leads = vote.is_some_and(|vote| vote.committed);
+            let (last_index, last_term) = state.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
             let purged = state.last_purged_log_id.map_or(0, |id| id.index);
-            let detail = format!(
-                "last={} term={} vote={term} for={voted_for} committed={leads} purged={purged}",
-                last.0, last.1
-            );
-            Event { kind: "log.opened", who: None, detail }
+            let vote = vote.as_ref().map(vote_event).unwrap_or_default();
+            Event::LogOpened(event::LogState { last_index, last_term, purged, vote })
         });
     }
+}
+
+fn vote_event(vote: &Vote) -> event::Vote {
+    event::Vote { term: vote.leader_id.term, candidate: vote.leader_id.voted_for, elected: vote.committed }
 }
 
 /// Emits events for an append: one with the index range of each term, and one per membership entry.
@@ -73,22 +73,17 @@ fn observe_append(entries: &[Entry]) {
     }
     runtime::observe(|| {
         let runs = entries.chunk_by(|one, next| one.log_id.leader_id == next.log_id.leader_id);
-        let runs: Vec<String> = runs
+        let runs = runs
             .filter_map(|run| Some((run.first()?.log_id, run.last()?.log_id)))
-            .map(|(first, last)| format!("{}..{}@{}", first.index, last.index, first.leader_id.term))
+            .map(|(first, last)| EntryRun { first: first.index, last: last.index, term: first.leader_id.term })
             .collect();
-        Event { kind: "log.append", who: None, detail: runs.join(" ") }
+        Event::LogAppended(runs)
     });
     for entry in entries {
         let EntryPayload::Membership(membership) = &entry.payload else { continue };
         runtime::observe(|| {
-            let list = |voters: &std::collections::BTreeSet<_>| {
-                voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-            };
-            let voters: Vec<String> = membership.get_joint_config().iter().map(list).collect();
-            let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
-            let detail = format!("index={index} term={term} voters={}", voters.join(";"));
-            Event { kind: "log.membership", who: None, detail }
+            let voters = membership.get_joint_config().iter().map(|voters| voters.iter().copied().collect()).collect();
+            Event::MembershipAppended { index: entry.log_id.index, term: entry.log_id.leader_id.term, voters }
         });
     }
 }
@@ -147,12 +142,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.failure.track(self.log.put(MetaKey::Vote, encode(vote)).await)?;
         *self.vote.lock() = Some(*vote);
-        let (term, node, committed) = (vote.leader_id.term, vote.leader_id.voted_for, vote.committed);
-        runtime::observe(|| Event {
-            kind: "vote",
-            who: None,
-            detail: format!("term={term} for={node} committed={committed}"),
-        });
+        runtime::observe(|| Event::Voted(vote_event(vote)));
         Ok(())
     }
 
@@ -184,7 +174,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failure = self.failure.clone();
         let done = move |result: io::Result<()>| {
             if let (Ok(()), Some(last)) = (&result, last) {
-                runtime::observe(|| Event { kind: "log.durable", who: None, detail: format!("last={last}") });
+                runtime::observe(|| Event::LogSynced { last });
             }
             callback.io_completed(failure.track(result));
         };
@@ -193,21 +183,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        runtime::probe("entries that were not committed cut off");
+        runtime::probe(Probe::LogTruncated);
         let after = last.map(|id| id.index);
-        let observe =
-            |kind| runtime::observe(|| Event { kind, who: None, detail: format!("after={}", after.unwrap_or(0)) });
-        observe("log.truncating");
+        runtime::observe(|| Event::LogTruncating { after: after.unwrap_or(0) });
         self.failure.track(self.log.truncate_after(after).await)?;
-        observe("log.truncated");
+        runtime::observe(|| Event::LogTruncated { after: after.unwrap_or(0) });
         Ok(())
     }
 
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
         // Persist the marker before deleting segments, so that a restart knows they were purged.
         self.failure.track(self.log.put(MetaKey::Purged, encode(&up_to)).await)?;
-        runtime::probe("the log purged");
-        runtime::observe(|| Event { kind: "log.purged", who: None, detail: format!("up_to={}", up_to.index) });
+        runtime::probe(Probe::LogPurged);
+        runtime::observe(|| Event::LogPurged { up_to: up_to.index });
         self.failure.track(self.log.purge(up_to.index).await)
     }
 }

@@ -248,11 +248,7 @@ async fn receive_and_install(
 ) -> io::Result<Vote> {
     store.wait_for_space().await?;
     let _receiving = store.receiving.lock().await;
-    runtime::observe(|| Event {
-        kind: "snapshot.receiving",
-        who: None,
-        detail: format!("index={}", meta.last_log_id.map_or(0, |id| id.index)),
-    });
+    runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
     let sealed = match receive_snapshot(store, reader, contact, &meta).await {
         Err(error) if is_full(&error) => {
             tracing::warn!(

@@ -9,8 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -24,8 +22,9 @@ use super::types::{EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredM
 use restante_proto::client::SendFailure;
 use restante_proto::{Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
-use restante_runtime::{Disk, Event, Instant};
-use restante_state::{BatchOutcome, Effect, Response, StateMachine, Totals};
+use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
+use restante_runtime::{Disk, Event, Instant, Probe};
+use restante_state::{BatchOutcome, Effect, Response, StateMachine};
 use restante_storage::{Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full};
 
 /// After a snapshot ran out of space, reject new ones for this long, unless free space grows by [`MIN_FREED_BYTES`].
@@ -161,23 +160,24 @@ impl StateStore {
     }
 
     /// Describes the applied index and state digest for the simulator. Scans the whole state.
-    fn describe(&self, id: LogId) -> String {
+    fn describe(&self, id: LogId) -> Event {
         let digest = self.state_machine.lock().digest();
-        format!("index={} term={} digest={digest:016x}", id.index, id.leader_id)
+        Event::Applied { index: id.index, term: id.leader_id.term, digest }
     }
 
     /// Builds an event listing the voters, learners and known servers, and whether the membership is joint.
     fn describe_servers(&self, state: &StateMachine, id: LogId) -> Event {
         let membership = self.applied_state.lock().membership.membership().clone();
-        let list = |names: Vec<&Name>| names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
         let names = |votes: bool| {
             let of = |id: &ReplicaId| membership.voter_ids().any(|voter| voter == *id) == votes;
-            list(membership.nodes().filter(|(id, _)| of(id)).map(|(_, member)| &member.name).collect())
+            membership.nodes().filter(|(id, _)| of(id)).map(|(_, member)| member.name.to_string()).collect()
         };
-        let (voters, learners, listed) = (names(true), names(false), list(state.servers().map(|s| s.0).collect()));
+        let listed = state.servers().map(|server| server.0.to_string()).collect();
         let joint = membership.get_joint_config().len() > 1;
-        let detail = format!("index={} voters={voters} learners={learners} listed={listed} joint={joint}", id.index);
-        Event { kind: "servers", who: None, detail }
+        Event::Servers {
+            index: id.index,
+            servers: ServerSet { voters: names(true), learners: names(false), listed, joint },
+        }
     }
 
     /// Returns the last log index in the checkpoint, or 0.
@@ -251,7 +251,7 @@ impl StateStore {
 
     /// Removes a snapshot that ran out of space and starts the backoff.
     pub(super) async fn give_up_receiving(&self) {
-        runtime::probe("a snapshot found no room");
+        runtime::probe(Probe::SnapshotOutOfSpace);
         self.remove_received().await;
         let disk = self.disk.clone();
         let free = runtime::blocking(move || disk.free_bytes()).await;
@@ -300,10 +300,10 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
                     EntryPayload::Blank => {}
                     EntryPayload::Normal(EntryBody(body)) => {
                         let repeats = state_machine.duplicates();
-                        let mut effect_log = runtime::wants_entry(id.index).then(String::new);
+                        let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
                         let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
                             if let Some(effect_log) = &mut effect_log {
-                                effect_log.push_str(&format!("\n{effect:?}"));
+                                effect_log.push(format!("{effect:?}"));
                             }
                             servers_changed |= effect.changes_servers();
                             probe_of(&effect).into_iter().for_each(runtime::probe);
@@ -313,15 +313,15 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
                             io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {e}", id.index))
                         })?;
                         if let Some(effect_log) = effect_log {
-                            runtime::observe(|| describe_entry(&state_machine, &body, &effect_log));
+                            runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
                         }
                         if state_machine.duplicates() > repeats {
-                            runtime::probe("a repeated send got its first outcome");
+                            runtime::probe(Probe::SendDeduplicated);
                         }
                     }
                     EntryPayload::Membership(membership) => {
                         if membership.get_joint_config().len() > 1 {
-                            runtime::probe("two memberships at once");
+                            runtime::probe(Probe::JointMembership);
                         }
                         let quotas = membership.nodes().find_map(|(_, member)| member.quotas);
                         runtime::observe(|| describe_bootstrap(state_machine.applied(), quotas, &membership));
@@ -336,7 +336,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
                     runtime::observe(|| state.describe_servers(&state_machine, id));
                 }
             }
-            runtime::observe(|| Event { kind: "apply", who: None, detail: state.describe(id) });
+            runtime::observe(|| state.describe(id));
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -381,15 +381,13 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         drop(applied_state);
         state.listener.installed(&current, meta_id);
         if let Some(id) = meta_id {
-            runtime::observe(|| Event { kind: "snapshot.installed", who: None, detail: format!("index={}", id.index) });
+            runtime::observe(|| Event::SnapshotInstalled { index: id.index, term: id.leader_id.term });
             runtime::observe(|| state.describe_servers(&current, id));
         }
         drop(current);
-        runtime::probe("a snapshot installed");
+        runtime::probe(Probe::SnapshotInstalled);
         if let Some(id) = meta_id {
-            let detail = format!("index={} term={}", id.index, id.leader_id);
-            runtime::observe(|| Event { kind: "install", who: None, detail });
-            runtime::observe(|| Event { kind: "apply", who: None, detail: state.describe(id) });
+            runtime::observe(|| state.describe(id));
         }
         Ok(())
     }
@@ -402,7 +400,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         };
         match current {
             Err(error) if is_detached(&error) || self.0.damage().is_some() => {
-                runtime::probe("a snapshot asked of a checkpoint that cannot be read");
+                runtime::probe(Probe::SnapshotOfUnreadableCheckpoint);
                 Ok(Some(self.0.missing_snapshot()))
             }
             current => current,
@@ -432,75 +430,67 @@ pub fn load(checkpoint: &Checkpoint) -> io::Result<StateMachine> {
 }
 
 /// Returns the coverage probe for a rare effect.
-fn probe_of(effect: &Effect<'_>) -> Option<&'static str> {
+fn probe_of(effect: &Effect<'_>) -> Option<Probe> {
     Some(match effect {
-        Effect::Batch { outcome: BatchOutcome::Duplicate, .. } => "a batch repeated",
-        Effect::Batch { outcome: BatchOutcome::Gap { .. }, .. } => "a batch after a gap",
+        Effect::Batch { outcome: BatchOutcome::Duplicate, .. } => Probe::DuplicateBatchApplied,
+        Effect::Batch { outcome: BatchOutcome::Gap { .. }, .. } => Probe::BatchGap,
         Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::NoSuchClient)), .. } => {
-            "a send to nobody refused"
+            Probe::SendToUnknownClient
         }
-        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::InboxFull)), .. } => {
-            "a full inbox refused a send"
-        }
-        Effect::Sent { result: Err(SendFailure::Gap { .. }), .. } => "a send after a gap",
-        Effect::Sent { result: Err(SendFailure::ProducerClosed), .. } => "a send on a closed stream",
-        Effect::Sent { result: Err(SendFailure::AlreadyConfirmed), .. } => "a send whose answer was confirmed",
-        Effect::Sent { result: Err(SendFailure::TooManyInFlight { .. }), .. } => "a full window refused a send",
-        Effect::Responded { response: Response::Rejected(_), .. } => "a request refused",
-        Effect::Responded { response: Response::Joined { .. }, .. } => "an incarnation given",
-        Effect::Responded { response: Response::Detached, .. } => "a reader detached",
-        Effect::Fenced { by: Some(_), .. } => "a reader fenced",
-        Effect::Fenced { by: None, .. } => "a reader's registration ended",
-        Effect::ProducerClosed { .. } => "a stream closed",
-        Effect::Sent { result: Ok(SendOutcome::Reached { full: 1.., .. }), .. } => "a full inbox was passed over",
-        Effect::Sent { result: Ok(SendOutcome::Reached { .. }), .. } => "a message went to many",
+        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::InboxFull)), .. } => Probe::SendToFullInbox,
+        Effect::Sent { result: Err(SendFailure::Gap { .. }), .. } => Probe::SendSequenceGap,
+        Effect::Sent { result: Err(SendFailure::ProducerClosed), .. } => Probe::SendOnClosedProducer,
+        Effect::Sent { result: Err(SendFailure::AlreadyConfirmed), .. } => Probe::SendAlreadyConfirmed,
+        Effect::Sent { result: Err(SendFailure::TooManyInFlight { .. }), .. } => Probe::SendOverInFlightLimit,
+        Effect::Responded { response: Response::Rejected(_), .. } => Probe::RequestRejected,
+        Effect::Responded { response: Response::Joined { .. }, .. } => Probe::ReplicaIdAssigned,
+        Effect::Responded { response: Response::Detached, .. } => Probe::ConsumerDetached,
+        Effect::Fenced { by: Some(_), .. } => Probe::ConsumerFenced,
+        Effect::Fenced { by: None, .. } => Probe::ConsumerDeregistered,
+        Effect::ProducerClosed { .. } => Probe::ProducerClosed,
+        Effect::Sent { result: Ok(SendOutcome::Reached { full: 1.., .. }), .. } => Probe::FanoutSkippedFullInbox,
+        Effect::Sent { result: Ok(SendOutcome::Reached { .. }), .. } => Probe::FanoutAccepted,
         Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::Recipients(_))), .. } => {
-            "a recipient was missing"
+            Probe::FanoutRecipientsRejected
         }
-        Effect::DeliveryReceipt { .. } => "a delivered receipt told",
-        Effect::Withdrawn { dropped: true, .. } => "a message made room for a later one",
-        Effect::Withdrawn { .. } => "a message expired",
-        Effect::Sent { result: Ok(SendOutcome::Scheduled(_)), .. } => "a message was accepted for later",
+        Effect::DeliveryReceipt { .. } => Probe::DeliveryReceiptIssued,
+        Effect::Withdrawn { dropped: true, .. } => Probe::OldestMessageDropped,
+        Effect::Withdrawn { .. } => Probe::MessageExpired,
+        Effect::Sent { result: Ok(SendOutcome::Scheduled(_)), .. } => Probe::MessageDelayed,
         _ => return None,
     })
 }
 
-/// Builds an event with the last entry, one line per effect, and the resulting object counts.
-fn describe_entry(state: &StateMachine, entry: &Bytes, effect_log: &str) -> Event {
-    let (index, time, counts) = (state.applied(), state.time().0, describe_counts(state));
-    let detail = format!("index={index} time={time} entry={} {counts}{effect_log}", STANDARD.encode(entry));
-    Event { kind: "entry", who: None, detail }
-}
-
-/// Describes the object counts that must eventually drain, and the next timer deadline.
-fn describe_counts(state: &StateMachine) -> String {
-    let due = state.next_due().map_or(u64::MAX, |due| due.0);
-    let Totals {
-        clients,
-        producers: streams,
-        topics: channels,
-        backlog: waiting,
-        backlog_bytes: waiting_bytes,
-        messages,
-        ..
-    } = state.totals();
-    let Totals { tracked, scheduled, expiring, retained_with_ttl: keeping, .. } = state.totals();
-    format!(
-        "clients={clients} streams={streams} channels={channels} waiting={waiting} bytes={waiting_bytes} \
-         messages={messages} tracked={tracked} scheduled={scheduled} expiring={expiring} keeping={keeping} due={due}"
-    )
+/// Builds an event with the last entry, its effects, and the resulting object counts.
+fn describe_entry(state: &StateMachine, entry: &Bytes, effects: Vec<String>) -> Event {
+    let totals = state.totals();
+    let counters = StateCounters {
+        clients: totals.clients,
+        producers: totals.producers,
+        topics: totals.topics,
+        backlog: totals.backlog,
+        backlog_bytes: totals.backlog_bytes,
+        messages: totals.messages,
+        tracked: totals.tracked,
+        delayed: totals.scheduled,
+        ttl_timers: totals.expiring,
+        retention_timers: totals.retained_with_ttl,
+    };
+    Event::EntryEffects(Box::new(EntryEffects {
+        index: state.applied(),
+        time_ms: state.time().0,
+        entry: entry.to_vec(),
+        effects,
+        counters,
+        next_timer_ms: state.next_due().map(|due| due.0),
+    }))
 }
 
 /// Builds an event with a membership's servers and quotas. `applied` is the state's last applied index.
 fn describe_bootstrap(applied: u64, quotas: Option<Quotas>, membership: &Membership) -> Event {
-    let mut detail = format!("applied={applied}");
-    if let Some(quotas) = quotas {
-        detail.push_str(&format!(" quotas={}", STANDARD.encode(frame::encode(&quotas))));
-    }
-    for (replica_id, name, address) in members_of(membership) {
-        detail.push_str(&format!("\n{replica_id} {name} {address}"));
-    }
-    Event { kind: "founded", who: None, detail }
+    let quotas = quotas.map(|quotas| frame::encode(&quotas).to_vec());
+    let members = members_of(membership).map(|(id, name, address)| (id, name.to_string(), address)).collect();
+    Event::MembershipApplying { applied, quotas, members }
 }
 
 fn members_of(membership: &Membership) -> impl Iterator<Item = (ReplicaId, Name, String)> {

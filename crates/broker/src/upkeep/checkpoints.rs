@@ -12,7 +12,7 @@ use crate::raft::PURGE_BATCH_ENTRIES;
 use crate::{AbortOnDrop, random_fraction};
 use restante_proto::ReplicaId;
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 
 /// Approximate checkpoint size of one inbox slot.
 const INBOX_SLOT_BYTES: u64 = 100;
@@ -76,7 +76,7 @@ impl LogTruncation {
         let left_over = self.checkpoints.is_due() && has_large_leftover(node);
         let truncate = !busy && (disk_full || since >= max || memory_pressure || left_over);
         if truncate && !disk_full && is_log_needed_by_follower(node).await {
-            runtime::probe("the log kept for a server that catches up");
+            runtime::probe(Probe::LogRetainedForLaggingReplica);
             self.checkpoints.take_if_due(node, written, memory_pressure);
         } else if truncate {
             self.last_request = runtime::now();
@@ -148,7 +148,7 @@ impl Checkpoints {
         let is_writing = self.is_writing() || node.store.is_writing();
         if enough && (urgent || self.is_due()) && !is_writing {
             self.taken(log_bytes);
-            runtime::probe("a checkpoint for a quick start");
+            runtime::probe(Probe::CheckpointForFastRestart);
             // The store reports errors to the node.
             self.writing = Some(AbortOnDrop(runtime::spawn(node.store.clone().checkpoint())));
         }

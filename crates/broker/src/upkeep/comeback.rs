@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::node::Node;
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 /// Campaigns until a new term starts or the normal election timeout takes over. It retries because peers may start
 /// later or still honour the old lease.
@@ -25,7 +26,7 @@ pub(super) async fn campaign_after_restart(node: Arc<Node>) {
         && *first_term.get_or_insert(vote.term) == vote.term
         && runtime::now() < deadline
     {
-        runtime::probe("a leader that is back asked for votes");
+        runtime::probe(Probe::FormerLeaderCampaigned);
         let pre_vote = true;
         // An error means that Raft has stopped, which the node detects.
         let _ = node.raft.trigger().elect(pre_vote).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::disk_watch::StallDetector;
 use crate::node::Node;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Instant};
+use restante_runtime::{Event, Instant, Probe};
 
 /// A drained server campaigns only after this many maximum election timeouts. Other servers campaign after one or two.
 const LAST_RESORT_TIMEOUTS: u32 = 4;
@@ -36,7 +36,7 @@ impl StalledDisk {
             // Stop Raft's ticks during a stall. They queue up while Raft waits for the disk, and a full queue would
             // deadlock it even after the disk recovers.
             node.raft.runtime_config().tick(!stalled);
-            runtime::observe(|| Event { kind: "disk", who: None, detail: format!("hangs={stalled}") });
+            runtime::observe(|| Event::DiskStall { stalled });
         }
     }
 
@@ -69,7 +69,7 @@ impl FullDisk {
         let led_since = *node.led_since.lock();
         let settled = led_since.is_some_and(|since| runtime::now() > since + node.settings.election_timeout.1);
         if settled && self.backoff.should_retry(node.log.disk_full(), runtime::now()) {
-            runtime::probe("leadership handed over for a full disk");
+            runtime::probe(Probe::DiskFullLeadershipTransfer);
             tracing::warn!("disk full; transferring leadership");
             node.transfer_leadership().await;
         }
@@ -119,7 +119,7 @@ impl Drain {
             node.transfer_leadership().await;
         } else if !transfer_pending && !self.last_resort {
             self.last_resort = true;
-            runtime::probe("a drained leader serves, since nobody else could");
+            runtime::probe(Probe::DrainedLeaderServes);
             tracing::warn!(
                 "this server is drained or damaged, but keeps leading and serving because no other server can"
             );

@@ -8,7 +8,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use crate::node::Node;
 use restante_proto::ErrorCode;
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 
 /// A rejected append counts as current for this long. The leader retries within it.
 const APPEND_REJECTED_WINDOW: Duration = Duration::from_secs(2);
@@ -72,13 +72,13 @@ impl ContactMonitor {
         }
         match &reason {
             None if current == Some(ErrorCode::Drained) => tracing::info!("serving clients again"),
-            None => runtime::probe("a home in touch again"),
+            None => runtime::probe(Probe::ServiceResumed),
             Some(ErrorCode::Drained) => {
-                runtime::probe("a home drained");
+                runtime::probe(Probe::ServerDrained);
                 tracing::info!("this server is drained or damaged; redirecting clients");
             }
             Some(_) => {
-                runtime::probe("a home out of touch");
+                runtime::probe(Probe::LeaderContactLost);
                 tracing::warn!(
                     append_rejected,
                     late,

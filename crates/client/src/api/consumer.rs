@@ -104,13 +104,12 @@ impl Consumer {
         });
         match next {
             Next::Delivery(delivery) => {
-                runtime::observe(|| Event {
-                    kind: "client_delivered",
-                    who: Some(self.name.to_string()),
-                    detail: format!(
-                        "{} from {} {} {}",
-                        delivery.offset, delivery.from, delivery.producer, delivery.sequence
-                    ),
+                runtime::observe(|| Event::ClientDelivery {
+                    inbox: self.name.to_string(),
+                    offset: delivery.offset.0,
+                    from: delivery.from.to_string(),
+                    producer: delivery.producer.0,
+                    sequence: delivery.sequence.0,
                 });
                 Poll::Ready(Some(Ok(delivery)))
             }
@@ -123,22 +122,18 @@ impl Consumer {
     /// for durability.
     pub fn ack_up_to(&self, up_to: Offset) {
         self.client.handle.0.with_and_notify(|state, _| state.session.ack_up_to(self.key, up_to));
-        self.observe_ack("up to", up_to);
+        self.observe_ack(true, up_to);
     }
 
     /// Acks the single received message at `offset`. Returns immediately; use [`Consumer::flush`] to wait for
     /// durability.
     pub fn ack(&self, offset: Offset) {
         self.client.handle.0.with_and_notify(|state, _| state.session.ack_one(self.key, offset));
-        self.observe_ack("only", offset);
+        self.observe_ack(false, offset);
     }
 
-    fn observe_ack(&self, scope: &'static str, offset: Offset) {
-        runtime::observe(|| Event {
-            kind: "client_acknowledge",
-            who: Some(self.name.to_string()),
-            detail: format!("{scope} {offset}"),
-        });
+    fn observe_ack(&self, cumulative: bool, offset: Offset) {
+        runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: offset.0, cumulative });
     }
 
     /// Waits until all acks so far are durable.

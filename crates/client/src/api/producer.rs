@@ -102,10 +102,11 @@ impl Producer {
             })
         })
         .await?;
-        runtime::observe(|| Event {
-            kind: "client_send",
-            who: Some(self.name.to_string()),
-            detail: format!("{sequence} to {to}, {} bytes", message.payload().len()),
+        runtime::observe(|| Event::ClientSend {
+            client: self.name.to_string(),
+            sequence: sequence.0,
+            to: to.to_string(),
+            bytes: message.payload().len(),
         });
         Ok(PublishAckFuture { shared: Arc::clone(shared), token: Some(token), sequence })
     }
@@ -189,10 +190,11 @@ impl Producer {
             })
         });
         let (token, delivered, sequence) = enqueued.await?;
-        runtime::observe(|| Event {
-            kind: "client_send",
-            who: Some(self.name.to_string()),
-            detail: format!("{sequence} to {to:?}, {} bytes", message.payload().len()),
+        runtime::observe(|| Event::ClientSend {
+            client: self.name.to_string(),
+            sequence: sequence.0,
+            to: format!("{to:?}"),
+            bytes: message.payload().len(),
         });
         Ok((token, delivered, sequence))
     }

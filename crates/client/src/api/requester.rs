@@ -16,6 +16,7 @@ use restante_proto::Name;
 use restante_proto::command::reply_name;
 pub use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 /// Prefetch of the reply inbox.
 const REPLY_PREFETCH: u32 = 64;
@@ -109,7 +110,7 @@ impl Requester {
                 if reply.header(CORRELATION_ID) == Some(&id) {
                     return Ok(reply);
                 }
-                runtime::probe("a reply to an earlier request passed over");
+                runtime::probe(Probe::StaleReplySkipped);
             }
         };
         let result = runtime::timeout(deadline, exchange).await;

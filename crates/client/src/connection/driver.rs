@@ -257,17 +257,14 @@ impl Driver {
 }
 
 fn event(observation: Observation) -> Event {
-    let (kind, detail) = match observation {
-        Observation::PublishAck { sequence, accepted: Some(offset) } => {
-            ("client_receipt", format!("{sequence} at {offset}"))
+    match observation {
+        Observation::PublishAck { sequence, accepted } => {
+            Event::ClientPublishAck { sequence: sequence.0, offset: accepted }
         }
-        Observation::PublishAck { sequence, accepted: None } => ("client_receipt", format!("{sequence} none")),
-        Observation::Acked { consumer: inbox, up_to } => ("client_acknowledged", format!("{inbox} up to {up_to}")),
-    };
-    Event { kind, who: None, detail }
+        Observation::Acked { consumer, up_to } => Event::ClientAckConfirmed { consumer, up_to },
+    }
 }
 
 fn attached_event(server: Option<&ServerAddress>) -> Event {
-    let detail = server.map_or("nowhere".to_owned(), |server| server.name.to_string());
-    Event { kind: "client_attached", who: None, detail }
+    Event::ClientConnection { server: server.map(|server| server.name.to_string()) }
 }

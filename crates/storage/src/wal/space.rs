@@ -12,7 +12,7 @@ use super::segment::{self, Segment};
 use super::state::{Shared, is_full};
 use super::{WalSettings, writer};
 use restante_runtime as runtime;
-use restante_runtime::Disk;
+use restante_runtime::{Disk, Probe};
 
 /// How often to retry while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -133,7 +133,7 @@ async fn run_allocator(shared: Arc<Shared>) {
         let done = {
             let mut state = shared.state.lock();
             if (no_space || low) && !state.full {
-                runtime::probe("the disk is full");
+                runtime::probe(Probe::DiskFull);
             }
             (state.full, state.no_space) = (no_space || low, no_space);
             if let Ok(Some(segment)) = created {

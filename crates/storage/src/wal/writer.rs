@@ -21,7 +21,7 @@ use super::segment::{FIRST_BATCH, Segment};
 use super::state::{Failure, Item, Shared, State};
 use super::{Completion, MetaKey, WalError, WalSettings, recovery, space};
 use restante_runtime as runtime;
-use restante_runtime::Disk;
+use restante_runtime::{Disk, Probe};
 
 /// The target maximum size of a batch.
 const BATCH_BYTES: usize = 8 << 20;
@@ -52,7 +52,7 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
     })
     .await?;
     if let Some((segment, offset)) = recovered.torn_tail {
-        runtime::probe("a torn tail cut");
+        runtime::probe(Probe::TornTailTruncated);
         tracing::warn!(segment, offset, "discarded a partially written batch at the end of the WAL");
     }
     let bounds = recovered.index.bounds();
@@ -329,7 +329,7 @@ impl Writer {
         }
         let (items, lazy) = items;
         if let Err(error) = written {
-            runtime::probe("a write of the log failed");
+            runtime::probe(Probe::WalWriteFailed);
             // Fail this batch's callbacks before the queued ones, to keep their order.
             let callbacks = poison(&self.shared, &error);
             self.complete(items, &Err(&error));

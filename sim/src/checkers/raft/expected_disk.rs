@@ -33,13 +33,12 @@ impl ExpectedDisk {
             return Err(format!("the replica id of {host} was {}, but is {replica_id} now", self.replica_id));
         }
         for StateDigest { index, term, digest } in states {
-            let digest = format!("{digest:016x}");
             match raft.committed.get(index) {
-                Some(known) if known.term == *term && known.digest == digest => {}
+                Some(known) if known.term == *term && known.digest == *digest => {}
                 Some(known) => {
                     return Err(format!(
-                        "entry {index} has term {} and digest {}, but after a restart term {term} and \
-                             digest {digest} on {host}",
+                        "entry {index} has term {} and digest {:016x}, but after a restart term {term} and \
+                             digest {digest:016x} on {host}",
                         known.term, known.digest
                     ));
                 }

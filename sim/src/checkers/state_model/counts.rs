@@ -1,7 +1,8 @@
 //! Compares a server's state counters and next timer with the model. Clients notice neither a slow leak nor a timer
 //! that is missing but not yet due.
 
-use super::field;
+use restante_runtime::event::{EntryEffects, StateCounters};
+
 use super::model::Model;
 use crate::checkers::{Guarantee, Violation};
 
@@ -9,36 +10,49 @@ use crate::checkers::{Guarantee, Violation};
 ///
 /// # Errors
 /// Fails if a counter differs from the model, or the timer is later than the model's.
-pub(super) fn verify(host: &str, reported: &str, model: &Model) -> Result<(), Violation> {
-    let number = |name: &str| field(reported, name)?.parse::<u64>().ok();
-    for (name, expected) in counts(model) {
-        let Some(counted) = number(name).filter(|counted| *counted != expected) else { continue };
-        let guarantee = if counted > expected { Guarantee::Bounded } else { Guarantee::Honest };
-        let text = format!("{host} reports {name}={counted}, but the model has {expected}");
-        return Err(Violation { guarantee, text });
+pub(super) fn verify(host: &str, entry: &EntryEffects, model: &Model) -> Result<(), Violation> {
+    for ((name, counted), (_, expected)) in named(entry.counters).into_iter().zip(named(counters(model))) {
+        if counted != expected {
+            let guarantee = if counted > expected { Guarantee::Bounded } else { Guarantee::Honest };
+            let text = format!("{host} reports {name}={counted}, but the model has {expected}");
+            return Err(Violation { guarantee, text });
+        }
     }
-    let due = model.due().unwrap_or(u64::MAX);
-    if let Some(scheduled) = number("due").filter(|scheduled| *scheduled > due) {
-        let text = format!("a timer is due at {due}, but {host} has scheduled its next tick for {scheduled}");
+    if let Some(due) = model.due().filter(|due| entry.next_timer_ms.is_none_or(|next| next > *due)) {
+        let text = format!("a timer is due at {due}, but the next timer of {host} is {:?}", entry.next_timer_ms);
         return Err(Violation { guarantee: Guarantee::Available, text });
     }
     Ok(())
 }
 
-/// The model's values for the state machine's `Totals`.
-fn counts(model: &Model) -> [(&'static str, u64); 10] {
-    let (messages, expiring, keeping) = model.messages();
+fn counters(model: &Model) -> StateCounters {
+    let (messages, ttl_timers, retention_timers) = model.messages();
+    StateCounters {
+        clients: model.clients.len() as u64,
+        producers: model.producers.len() as u64,
+        topics: model.topics.len() as u64,
+        backlog: model.clients.iter().map(|client| client.backlog().len() as u64).sum(),
+        backlog_bytes: model.clients.iter().map(|client| client.backlog_bytes()).sum(),
+        messages,
+        tracked: model.tracked.len() as u64,
+        delayed: model.delayed.len() as u64,
+        ttl_timers,
+        retention_timers,
+    }
+}
+
+fn named(counters: StateCounters) -> [(&'static str, u64); 10] {
     [
-        ("clients", model.clients.len() as u64),
-        ("streams", model.producers.len() as u64),
-        ("channels", model.topics.len() as u64),
-        ("waiting", model.clients.iter().map(|client| client.backlog().len() as u64).sum()),
-        ("bytes", model.clients.iter().map(|client| client.backlog_bytes()).sum()),
-        ("messages", messages),
-        ("tracked", model.tracked.len() as u64),
-        ("scheduled", model.delayed.len() as u64),
-        ("expiring", expiring),
-        ("keeping", keeping),
+        ("clients", counters.clients),
+        ("producers", counters.producers),
+        ("topics", counters.topics),
+        ("backlog", counters.backlog),
+        ("backlog_bytes", counters.backlog_bytes),
+        ("messages", counters.messages),
+        ("tracked", counters.tracked),
+        ("delayed", counters.delayed),
+        ("ttl_timers", counters.ttl_timers),
+        ("retention_timers", counters.retention_timers),
     ]
 }
 
@@ -76,20 +90,27 @@ mod tests {
 
     #[test]
     fn counters_and_next_timer_must_match_the_model() {
-        let (model, right) = (model(), "index=4 clients=2 streams=1 waiting=1 bytes=5 messages=1 expiring=1 due=50");
-        let verify = |reported: &str| super::verify("a", reported, &model).map_err(|violation| violation.guarantee);
-        assert_eq!(verify(right), Ok(()));
-        assert_eq!(verify("index=4"), Ok(()));
-        assert_eq!(verify(&right.replace("due=50", "due=40")), Ok(()), "an early tick is allowed");
-        for (from, to, guarantee) in [
-            ("expiring=1", "expiring=2", Guarantee::Bounded),
-            ("streams=1", "streams=2", Guarantee::Bounded),
-            ("messages=1", "messages=0", Guarantee::Honest),
-            ("bytes=5", "bytes=4", Guarantee::Honest),
-            ("due=50", "due=51", Guarantee::Available),
-            ("due=50", "due=18446744073709551615", Guarantee::Available),
-        ] {
-            assert_eq!(verify(&right.replace(from, to)), Err(guarantee), "{to}");
-        }
+        let model = model();
+        let right = StateCounters {
+            clients: 2,
+            producers: 1,
+            backlog: 1,
+            backlog_bytes: 5,
+            messages: 1,
+            ttl_timers: 1,
+            ..StateCounters::default()
+        };
+        let check = |counters, next_timer_ms| {
+            let entry = EntryEffects { counters, next_timer_ms, ..EntryEffects::default() };
+            verify("a", &entry, &model).map_err(|violation| violation.guarantee)
+        };
+        assert_eq!(check(right, Some(50)), Ok(()));
+        assert_eq!(check(right, Some(40)), Ok(()), "an early tick is allowed");
+        assert_eq!(check(right, Some(51)), Err(Guarantee::Available));
+        assert_eq!(check(right, None), Err(Guarantee::Available));
+        assert_eq!(check(StateCounters { ttl_timers: 2, ..right }, Some(50)), Err(Guarantee::Bounded));
+        assert_eq!(check(StateCounters { producers: 2, ..right }, Some(50)), Err(Guarantee::Bounded));
+        assert_eq!(check(StateCounters { messages: 0, ..right }, Some(50)), Err(Guarantee::Honest));
+        assert_eq!(check(StateCounters { backlog_bytes: 4, ..right }, Some(50)), Err(Guarantee::Honest));
     }
 }

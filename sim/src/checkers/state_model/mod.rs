@@ -22,12 +22,11 @@ mod requests;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_proto::batch::{Batch, decode_entry};
 use restante_proto::command::Command;
 use restante_proto::{Id, Quotas, RegistrationId, frame};
+use restante_runtime::event::{EntryEffects, Event};
 use restante_state::{BatchOutcome, Effect, check_command};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -64,39 +63,23 @@ pub(crate) struct ModelChecker {
     unverified_claims: Vec<Claim>,
 }
 
-/// An applied entry as reported by a server: its index, its bytes and its effects.
-struct Applied<'a> {
-    index: u64,
-    entry: Bytes,
-    /// The server's state counters.
-    counts: &'a str,
-    effects: Vec<&'a str>,
-}
-
 impl ModelChecker {
     /// Checks one event from a host.
     ///
     /// # Errors
     /// Returns the guarantee that a wrong effect violates.
-    pub(crate) fn read(&mut self, host: &str, kind: &str, detail: &str) -> Result<(), Violation> {
-        let read = match kind {
-            "founded" => self.bootstrapped(detail),
-            "node" | "own-streams" => {
-                self.pooled.read(host, kind, detail);
-                Some(())
+    pub(crate) fn read(&mut self, host: &str, event: &Event) -> Result<(), Violation> {
+        self.pooled.read(host, event);
+        match event {
+            // A cluster that has applied nothing may be replaced by a second bootstrap.
+            Event::MembershipApplying { applied: 0, quotas, members } if self.last == 0 => {
+                self.bootstrap(quotas.as_deref(), members);
+                Ok(())
             }
-            "entry" if self.model.is_some() => match Applied::read(detail) {
-                // Another server applied this entry first. The Raft checker compares their digests.
-                Some(applied) if applied.index <= self.last => Some(()),
-                Some(applied) => return self.follow(host, &applied),
-                None => None,
-            },
-            _ => Some(()),
-        };
-        read.ok_or_else(|| Violation {
-            guarantee: Guarantee::Honest,
-            text: format!("{host} reported a malformed entry event: {detail}"),
-        })
+            // Only the first server to apply an entry is checked here. The Raft checker compares the others' digests.
+            Event::EntryEffects(entry) if self.model.is_some() && entry.index > self.last => self.follow(host, entry),
+            _ => Ok(()),
+        }
     }
 
     /// Checks one journal record: a confirmed ack must already be applied.
@@ -201,27 +184,16 @@ impl ModelChecker {
     }
 
     /// Initializes the model with the quotas and servers of a new cluster.
-    fn bootstrapped(&mut self, detail: &str) -> Option<()> {
-        let mut lines = detail.lines();
-        let first = lines.next()?;
-        // A cluster that has applied nothing may be replaced by a second bootstrap.
-        if self.last > 0 || field(first, "applied")? != "0" {
-            return Some(());
-        }
+    fn bootstrap(&mut self, quotas: Option<&[u8]>, members: &[(u64, String, String)]) {
         let mut model = Model::default();
-        if let Some(quotas) = field(first, "quotas") {
-            model.quotas = postcard::from_bytes::<Quotas>(&STANDARD.decode(quotas).ok()?).ok()?;
+        if let Some(quotas) = quotas {
+            model.quotas = postcard::from_bytes::<Quotas>(quotas).expect("the server has just encoded these quotas");
         }
-        for line in lines {
-            let mut words = line.split(' ');
-            let (replica_id, name, address) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
-            model.servers.push((name.to_owned(), address.to_owned(), Some(replica_id)));
-        }
+        model.servers.extend(members.iter().map(|(id, name, address)| (name.clone(), address.clone(), Some(*id))));
         (self.model, self.presence) = (Some(model), PresenceView::default());
-        Some(())
     }
 
-    fn follow(&mut self, host: &str, applied: &Applied<'_>) -> Result<(), Violation> {
+    fn follow(&mut self, host: &str, applied: &EntryEffects) -> Result<(), Violation> {
         self.last = applied.index;
         let Some(model) = &mut self.model else { return Ok(()) };
         let (mut claims, taken, unverified_claims) = (Ok(()), &self.taken, &mut self.unverified_claims);
@@ -233,22 +205,23 @@ impl ModelChecker {
             unverified_claims
                 .extend(Claim::from_command(command).filter(|claim| is_new(claim) && !claim.is_acked(model)));
         };
-        let Some(effects) = apply_to_model(model, applied.index, &applied.entry, &mut before) else {
+        let Some(effects) = apply_to_model(model, applied.index, &Bytes::copy_from_slice(&applied.entry), &mut before)
+        else {
             let text = format!("{host} applied entry {}, which cannot be decoded", applied.index);
             return Err(Violation { guarantee: Guarantee::Honest, text });
         };
         claims?;
-        self.presence.follow(applied.effects.iter().copied());
+        self.presence.follow(applied.effects.iter().map(String::as_str));
         if let Some(why) = self.presence.difference(model) {
             let text = format!("after entry {}, the presence events of {host} imply that {why}", applied.index);
             return Err(Violation { guarantee: Guarantee::Honest, text });
         }
         let expected: Vec<String> = effects.iter().map(|effect| format!("{effect:?}")).collect();
         let expected = comparable(expected.iter().map(String::as_str));
-        let seen = comparable(applied.effects.iter().copied());
+        let seen = comparable(applied.effects.iter().map(String::as_str));
         let Some(at) = (0..expected.len().max(seen.len())).find(|at| expected.get(*at) != seen.get(*at)) else {
             let checks_counters = applied.index.is_multiple_of(COUNTER_CHECK_INTERVAL);
-            return if checks_counters { counts::verify(host, applied.counts, model) } else { Ok(()) };
+            return if checks_counters { counts::verify(host, applied, model) } else { Ok(()) };
         };
         let (expected, seen) = (expected.get(at).map(String::as_str), seen.get(at).map(String::as_str));
         Err(Violation {
@@ -261,21 +234,6 @@ impl ModelChecker {
             ),
         })
     }
-}
-
-impl<'a> Applied<'a> {
-    fn read(detail: &'a str) -> Option<Self> {
-        let mut lines = detail.lines();
-        let first = lines.next()?;
-        let index = field(first, "index")?.parse().ok()?;
-        let entry = STANDARD.decode(field(first, "entry")?).ok()?.into();
-        Some(Self { index, entry, counts: first, effects: lines.collect() })
-    }
-}
-
-/// Returns the value of a `name=value` field.
-fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    line.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Applies an entry to the model and returns its effects, or `None` if it cannot be decoded. Calls `before` ahead of
@@ -379,22 +337,22 @@ mod tests {
     const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 
     /// Applies each command as one entry and returns the events that a server would report.
-    fn entry_events(commands: &[(Command<'_>, &[u8])]) -> Vec<String> {
-        let mut checker = StateMachine::default();
+    fn entry_events(commands: &[(Command<'_>, &[u8])]) -> Vec<EntryEffects> {
+        let mut state = StateMachine::default();
         let one = |(n, (command, content)): (u64, &(Command<'_>, &[u8]))| {
             let mut frames = BytesMut::new();
             command.put(&mut frames, content);
             let header = BatchHeader { origin: ORIGIN, sequence: n, bytes: frames.len() as u32, commands: 1 };
             let entry = encode_entry(Time(n), &[Batch { header, frames: frames.freeze() }]);
-            let mut text = format!("index={n} entry={}", STANDARD.encode(&entry));
-            checker.apply_entry(n, &entry, &mut |effect| text.push_str(&format!("\n{effect:?}"))).expect("an entry");
-            text
+            let mut effects = Vec::new();
+            state.apply_entry(n, &entry, &mut |effect| effects.push(format!("{effect:?}"))).expect("an entry");
+            EntryEffects { index: n, entry: entry.to_vec(), effects, ..EntryEffects::default() }
         };
         (1..).zip(commands).map(one).collect()
     }
 
     /// Two clients register, and one sends a message that the other acks.
-    fn history() -> Vec<String> {
+    fn history() -> Vec<EntryEffects> {
         let register = |request_id, name| (Command::Register { request_id, name, server: "a" }, &b""[..]);
         let producer = Id::at(3, 0);
         entry_events(&[
@@ -433,17 +391,32 @@ mod tests {
         ])
     }
 
-    fn verify(entries: &[String]) -> Result<(), Violation> {
+    fn bootstrap(applied: u64) -> Event {
+        Event::MembershipApplying { applied, quotas: None, members: vec![(1, "a".to_owned(), "a:1".to_owned())] }
+    }
+
+    fn applied(entry: &EntryEffects) -> Event {
+        Event::EntryEffects(Box::new(entry.clone()))
+    }
+
+    /// Replaces text in the effects of an entry.
+    fn falsify(entry: &mut EntryEffects, from: &str, to: &str) {
+        let changed: Vec<String> = entry.effects.iter().map(|effect| effect.replace(from, to)).collect();
+        assert_ne!(entry.effects, changed, "{from} should occur in the effects");
+        entry.effects = changed;
+    }
+
+    fn verify(entries: &[EntryEffects]) -> Result<(), Violation> {
         let mut checker = ModelChecker::default();
-        checker.read("a", "founded", "applied=0\n1 a a:1")?;
-        entries.iter().try_for_each(|entry| checker.read("a", "entry", entry))
+        checker.read("a", &bootstrap(0))?;
+        entries.iter().try_for_each(|entry| checker.read("a", &applied(entry)))
     }
 
     #[test]
     fn correct_entries_are_accepted_from_every_server() {
         let history = history();
         assert_eq!(verify(&history), Ok(()));
-        let thrice: Vec<String> = history.iter().flat_map(|entry| [entry, entry, entry]).cloned().collect();
+        let thrice: Vec<_> = history.iter().flat_map(|entry| [entry, entry, entry]).cloned().collect();
         assert_eq!(verify(&thrice), Ok(()));
     }
 
@@ -451,21 +424,19 @@ mod tests {
     fn wrong_missing_or_extra_effect_is_a_violation() {
         let history = history();
         for (at, from, to, guarantee) in [
-            (4, "\nAppended", "\nPresence", Guarantee::Durable),
+            (4, "Appended", "Presence", Guarantee::Durable),
             (4, "Accepted(Offset(1))", "Accepted(Offset(2))", Guarantee::Honest),
             (4, "outcome: Applied", "outcome: Duplicate", Guarantee::Deduplicated),
             (5, "up_to: Offset(1)", "up_to: Offset(0)", Guarantee::Exclusive),
             (3, "epoch: Epoch(1)", "epoch: Epoch(2)", Guarantee::Honest),
         ] {
             let mut history = history.clone();
-            let changed = history[at].replace(from, to);
-            assert_ne!(history[at], changed, "{from} should occur in the event");
-            history[at] = changed;
+            falsify(&mut history[at], from, to);
             assert_eq!(verify(&history).map_err(|violation| violation.guarantee), Err(guarantee), "{from}");
         }
         for (extra, guarantee) in [("Appended", Guarantee::Deduplicated), ("Acked", Guarantee::Exclusive)] {
             let mut more = history.clone();
-            more[4].push_str(&format!("\n{extra} {{ registration: Id(9), offset: Offset(1) }}"));
+            more[4].effects.push(format!("{extra} {{ registration: Id(9), offset: Offset(1) }}"));
             assert_eq!(verify(&more).map_err(|violation| violation.guarantee), Err(guarantee));
         }
     }
@@ -476,13 +447,11 @@ mod tests {
         for (at, from, to) in [
             (3, "change: Online", "change: Deregistered"),
             (3, "online: true", "online: false"),
-            (1, "\nPresence(", "\nNothing("),
+            (1, "Presence(", "Nothing("),
             (0, "server: \"a\"", "server: \"b\""),
         ] {
             let mut history = history.clone();
-            let changed = history[at].replace(from, to);
-            assert_ne!(history[at], changed, "{from} should occur in the event");
-            history[at] = changed;
+            falsify(&mut history[at], from, to);
             assert!(verify(&history).is_err_and(|violation| violation.text.contains("imply")), "{from}");
         }
     }
@@ -496,9 +465,9 @@ mod tests {
         let confirmed = |to| wrote(Observation::Confirmed { session: 1, inbox: "bob".to_owned(), to });
         let verify = |entries: usize, to| {
             let mut checker = ModelChecker::default();
-            checker.read("a", "founded", "applied=0\n1 a a:1")?;
+            checker.read("a", &bootstrap(0))?;
             checker.read_journal(&wrote(attached.clone()))?;
-            history[..entries].iter().try_for_each(|entry| checker.read("a", "entry", entry))?;
+            history[..entries].iter().try_for_each(|entry| checker.read("a", &applied(entry)))?;
             checker.read_journal(&confirmed(to))
         };
         assert_eq!(verify(6, 1), Ok(()));
@@ -508,9 +477,9 @@ mod tests {
         let single = Observation::Acked { session: 1, inbox: "bob".to_owned(), from: 1, to: 1 };
         let verify = |entries: usize| {
             let mut checker = ModelChecker::default();
-            checker.read("a", "founded", "applied=0\n1 a a:1")?;
+            checker.read("a", &bootstrap(0))?;
             [attached.clone(), single.clone()].into_iter().try_for_each(|what| checker.read_journal(&wrote(what)))?;
-            history[..entries].iter().try_for_each(|entry| checker.read("a", "entry", entry))?;
+            history[..entries].iter().try_for_each(|entry| checker.read("a", &applied(entry)))?;
             checker.read_journal(&confirmed(0))
         };
         assert_eq!(verify(6), Ok(()));
@@ -529,9 +498,9 @@ mod tests {
             (command, b""),
         ]);
         let mut checker = ModelChecker::default();
-        checker.read("a", "founded", "applied=0\n1 a a:1")?;
+        checker.read("a", &bootstrap(0))?;
         checker.read_journal(&journal_entry(fixtures::attached_to(1, Id::at(2, 0).0)))?;
-        entries.iter().try_for_each(|entry| checker.read("a", "entry", entry))?;
+        entries.iter().try_for_each(|entry| checker.read("a", &applied(entry)))?;
         Ok(checker)
     }
 
@@ -577,8 +546,8 @@ mod tests {
     #[test]
     fn restored_cluster_is_not_checked() {
         let mut checker = ModelChecker::default();
-        assert_eq!(checker.read("a", "founded", "applied=70\n1 a a:1"), Ok(()));
-        assert_eq!(checker.read("a", "entry", "index=71 entry="), Ok(()));
+        assert_eq!(checker.read("a", &bootstrap(70)), Ok(()));
+        assert_eq!(checker.read("a", &applied(&EntryEffects { index: 71, ..EntryEffects::default() })), Ok(()));
         assert!(checker.model.is_none());
     }
 }

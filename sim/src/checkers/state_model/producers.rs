@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use restante_runtime::Event;
+
 use super::model::Model;
 
 /// For each server process: the producers now in its pool, and all that ever were.
@@ -11,13 +13,15 @@ pub(super) struct PooledProducers(BTreeMap<String, [BTreeSet<u64>; 2]>);
 
 impl PooledProducers {
     /// Records one event from a host.
-    pub fn read(&mut self, host: &str, kind: &str, detail: &str) {
-        if kind == "node" {
+    pub fn read(&mut self, host: &str, event: &Event) {
+        if let Event::ReplicaStarted { .. } = event {
             // The producers of a previous process stay open until their idle timeout.
             self.0.remove(host);
-        } else if !detail.is_empty() || self.0.contains_key(host) {
+        } else if let Event::PooledProducers(ids) = event
+            && (!ids.is_empty() || self.0.contains_key(host))
+        {
             let [now, ever] = self.0.entry(host.to_owned()).or_default();
-            *now = detail.split(' ').filter_map(|id| id.parse().ok()).collect();
+            *now = ids.iter().copied().collect();
             ever.extend(now.iter());
         }
     }
@@ -48,19 +52,19 @@ mod tests {
         apply(&mut model, 1, Command::Register { request_id: 1, name: "alice", server: "a" });
         apply(&mut model, 2, Command::OpenProducer { request_id: 2, name: "alice" });
         let mut pooled = PooledProducers::default();
-        pooled.read("a", "own-streams", "");
-        pooled.read("a", "own-streams", &format!("{} 99", producer.0));
+        pooled.read("a", &Event::PooledProducers(Vec::new()));
+        pooled.read("a", &Event::PooledProducers(vec![producer.0, 99]));
         assert_eq!(pooled.leaked("a", &model), None);
-        pooled.read("a", "own-streams", "99");
+        pooled.read("a", &Event::PooledProducers(vec![99]));
         assert_eq!(pooled.leaked("a", &model), Some(producer.0));
         assert_eq!(pooled.leaked("b", &model), None);
         apply(&mut model, 3, Command::CloseProducer { request_id: 3, producer });
         assert_eq!(pooled.leaked("a", &model), None);
         // A restarted server is not responsible for its earlier producers.
         apply(&mut model, 4, Command::OpenProducer { request_id: 4, name: "alice" });
-        pooled.read("a", "own-streams", &Id::at(4, 0).0.to_string());
-        pooled.read("a", "node", "incarnation=1 boot=2");
-        pooled.read("a", "own-streams", "");
+        pooled.read("a", &Event::PooledProducers(vec![Id::at(4, 0).0]));
+        pooled.read("a", &Event::ReplicaStarted { replica_id: 1, boot: 2, cluster: 1 });
+        pooled.read("a", &Event::PooledProducers(Vec::new()));
         assert_eq!(pooled.leaked("a", &model), None);
     }
 }

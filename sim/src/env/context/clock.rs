@@ -42,13 +42,6 @@ impl Context {
         (drift_secs, clock.rate)
     }
 
-    /// Time since the start of the run by `host`'s monotonic clock.
-    pub(crate) fn local_time_ms(&self, host: &str) -> u64 {
-        let (now, hosts) = (self.elapsed(), self.hosts.borrow());
-        let drift_secs = hosts.iter().find(|known| *known.name == *host).map_or(0.0, |known| known.clock.drift_at(now));
-        ((now.as_secs_f64() + drift_secs) * 1000.0) as u64
-    }
-
     /// Sets a host's wall clock offset and clock rate from now on.
     pub(crate) fn set_clock(&self, host: HostIndex, ahead_ms: i64, rate: f64) {
         let since = self.elapsed();

@@ -18,6 +18,8 @@ use rand::RngExt;
 
 use self::clock::Clock;
 use crate::env::network::{Endpoint, SocketBuffers};
+use crate::guarantee::Violation;
+use crate::observed::{self, Observed, ServerState};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::scenario::Signal;
 use crate::trace::{Event, Trace};
@@ -117,16 +119,15 @@ pub(crate) struct Context {
     checkpoint_sync_ms: u64,
     /// The socket buffers of each connection, by label.
     buffers: RefCell<BTreeMap<String, Weak<SocketBuffers>>>,
-    /// The latest observed event per host and kind.
-    observed: RefCell<BTreeMap<(HostIndex, &'static str), Rc<str>>>,
+    /// What each host last reported about itself.
+    observed: RefCell<BTreeMap<HostIndex, ServerState>>,
+    /// The first violation that a workload detected itself.
+    violation: RefCell<Option<Violation>>,
     /// Index of the last log entry whose effects a server was asked to report.
     last_reported_entry: Cell<u64>,
     /// Observed events that the runner has not checked yet.
-    unread_events: RefCell<Vec<ObservedEvent>>,
+    unread_events: RefCell<Vec<Observed>>,
 }
-
-/// An observed event: host, kind and detail.
-pub(crate) type ObservedEvent = (Rc<str>, &'static str, Rc<str>);
 
 thread_local! {
     static CONTEXT: RefCell<Option<Rc<Context>>> = const { RefCell::new(None) };
@@ -200,6 +201,7 @@ impl Context {
             checkpoint_sync_ms,
             buffers: RefCell::default(),
             observed: RefCell::default(),
+            violation: RefCell::default(),
             last_reported_entry: Cell::new(0),
             unread_events: RefCell::default(),
         });
@@ -488,11 +490,32 @@ impl Context {
         self.panics.borrow_mut().push(Panicked { host, message });
     }
 
-    /// Passes an event of the current host to the runner and stores it as the latest of its kind.
-    pub(crate) fn store_observed(&self, kind: &'static str, detail: String) {
-        let detail: Rc<str> = detail.into();
-        self.notify_runner(kind, detail.clone());
-        self.observed.borrow_mut().insert((self.current.get(), kind), detail);
+    /// Traces an event of the current host and queues it for the checkers.
+    pub(crate) fn observe(&self, event: restante_runtime::Event) {
+        if observed::is_traced(&event) {
+            self.trace(&Event { kind: event.kind(), subject: "", fields: &[], text: &event.to_string() });
+        }
+        self.observed.borrow_mut().entry(self.current.get()).or_default().update(&event);
+        let is_accept = matches!(event, restante_runtime::Event::ConnectionAccepted { .. });
+        let (ahead, _) = self.clock_drift();
+        let observed = Observed {
+            host: self.current_name(),
+            event,
+            local_ms: ((self.elapsed().as_secs_f64() + ahead) * 1000.0).round() as u64,
+            slow_disk: self.is_disk_slow(),
+            open_connections: if is_accept { self.accepted_connections() } else { 0 },
+        };
+        self.unread_events.borrow_mut().push(observed);
+    }
+
+    /// Fails the run after the current step.
+    pub(crate) fn report_violation(&self, violation: Violation) {
+        self.trace(&Event { kind: "violation", subject: "", fields: &[], text: &violation.to_string() });
+        self.violation.borrow_mut().get_or_insert(violation);
+    }
+
+    pub(crate) fn take_violation(&self) -> Option<Violation> {
+        self.violation.take()
     }
 
     /// Returns true for the first server that asks about log entry `index`, so each entry is reported once.
@@ -504,33 +527,24 @@ impl Context {
         wanted
     }
 
-    /// Queues an event of the current host for the checkers.
-    pub(crate) fn notify_runner(&self, kind: &'static str, detail: Rc<str>) {
-        self.unread_events.borrow_mut().push((self.current_name(), kind, detail));
-    }
-
-    /// Clears a host's per-process events (member status and role) on restart. Events about durable state are kept.
+    /// Clears what a host reported about its previous process.
     pub(crate) fn forget_observed(&self, host: HostIndex) {
-        let is_per_process = |kind: &str| matches!(kind, "standing" | "role");
-        self.observed.borrow_mut().retain(|(of, kind), _| *of != host || !is_per_process(kind));
+        self.observed.borrow_mut().entry(host).or_default().restart();
     }
 
-    /// The detail of the latest event of `kind` from `host`.
-    pub(crate) fn last_observed(&self, host: HostIndex, kind: &'static str) -> Option<Rc<str>> {
-        self.observed.borrow().get(&(host, kind)).cloned()
+    /// Reads what `host` last reported about itself.
+    pub(crate) fn server_state<T>(&self, host: HostIndex, read: impl FnOnce(&ServerState) -> T) -> T {
+        read(self.observed.borrow_mut().entry(host).or_default())
     }
 
     /// Returns the events observed since the last call.
-    pub(crate) fn take_unread_events(&self) -> Vec<ObservedEvent> {
+    pub(crate) fn take_unread_events(&self) -> Vec<Observed> {
         self.unread_events.take()
     }
 
-    pub(crate) fn observed(&self) -> BTreeMap<(String, &'static str), String> {
+    pub(crate) fn observed(&self) -> BTreeMap<String, ServerState> {
         let (hosts, observed) = (self.hosts.borrow(), self.observed.borrow());
-        let named = |((host, kind), detail): (&(HostIndex, &'static str), &Rc<str>)| {
-            ((hosts[*host].name.to_string(), *kind), detail.to_string())
-        };
-        observed.iter().map(named).collect()
+        observed.iter().map(|(host, state)| (hosts[*host].name.to_string(), state.clone())).collect()
     }
 
     pub(crate) fn panics(&self) -> Vec<Panicked> {

@@ -74,10 +74,7 @@ impl Runner<'_> {
     /// Checks that every removed server has noticed and exited. Otherwise it would campaign forever and misdirect
     /// clients.
     pub(in crate::run) fn check_removed_servers_exited(&self, view: &ClusterView) -> Result<(), String> {
-        let is_member = |server: &str| {
-            let status = view.observed.get(&(server.to_owned(), "standing"));
-            status.is_some_and(|status| !status.starts_with("incarnation=none"))
-        };
+        let is_member = |server: &str| view.observed.get(server).is_some_and(|state| state.is_member);
         match self.hosts.running().find(|host| {
             host.should_leave
                 && !host.has_retired()

@@ -66,8 +66,9 @@ impl Faults {
     }
 
     /// Notes whether a server event triggers an ambush.
-    pub(super) fn on_event(&mut self, kind: &str) {
-        self.ambush_triggered |= matches!(kind, "snapshot.receiving" | "log.truncating" | "membership");
+    pub(super) fn on_event(&mut self, event: &restante_runtime::Event) {
+        use restante_runtime::Event::{LogTruncating, MembershipChange, SnapshotReceiving};
+        self.ambush_triggered |= matches!(event, SnapshotReceiving { .. } | LogTruncating { .. } | MembershipChange(_));
     }
 
     /// The active faults.

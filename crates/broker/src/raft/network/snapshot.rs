@@ -19,6 +19,7 @@ use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use restante_proto::frame;
 use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 /// How long the peer may accept no bytes. Extended after an oversized chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,7 +66,7 @@ async fn send_snapshot(
         ));
     };
     link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta)).await?;
-    runtime::probe("a snapshot sent");
+    runtime::probe(Probe::SnapshotSent);
     let mut after: Option<Vec<u8>> = None;
     let mut timeout = CHUNK_TIMEOUT;
     loop {

@@ -10,7 +10,7 @@ use restante_broker::metrics::flow::SampleReader;
 use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
-use restante_runtime::WatchReceiver;
+use restante_runtime::{Probe, WatchReceiver};
 use restante_state::ConsumerKind;
 use serde::Serialize;
 
@@ -163,7 +163,7 @@ pub(super) async fn inbox(
         }
         page => page?,
     };
-    runtime::probe("an inbox read as events");
+    runtime::probe(Probe::InboxEventStreamOpened);
     let watcher = InboxWatcher {
         shutdown: broker.stopping(),
         broker: broker.clone(),

@@ -168,7 +168,7 @@ async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, 
         page.map_err(|failure| if options.consumer.is_some() { failure.after_partial_success() } else { failure })?;
     let consumer = options.consumer.or_else(|| unattached_identity(&page)).unwrap_or((page.registration, Epoch(0)));
     let shutdown = broker.stopping();
-    runtime::probe("an inbox read over a WebSocket");
+    runtime::probe(restante_runtime::Probe::InboxWebSocketOpened);
     let (broker, name, first) = (broker.clone(), name.clone(), Some(page));
     guard.consumer = None;
     Ok(Socket { broker, name, options, consumer, first, last_state: None, shutdown, _permit: permit })

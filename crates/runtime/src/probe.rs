@@ -1,0 +1,178 @@
+//! Coverage probes.
+
+/// Defines [`Probe`] together with the list of its variants, so that the two cannot diverge.
+macro_rules! probes {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A code path that simulations should exercise.
+        ///
+        /// Production code marks the path with [`probe`](crate::probe()). The simulator counts the hits, and its test
+        /// suite fails if a probe is never hit.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Probe {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Probe {
+            /// All probes, in declaration order.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// The variant's name, as used in traces and plan files.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$name => stringify!($name),)*
+                }
+            }
+        }
+    };
+}
+
+probes! {
+    /// A new cluster was bootstrapped.
+    ClusterBootstrapped,
+    /// A new cluster was bootstrapped from a restored backup.
+    ClusterRestored,
+    /// A backup was taken.
+    BackupCompleted,
+    /// A backup was aborted because its client read too slowly.
+    BackupTooSlow,
+    /// A server with an empty disk joined an existing cluster.
+    ReplicaJoined,
+    /// The state machine assigned a replica id.
+    ReplicaIdAssigned,
+    /// This server became leader.
+    LeaderElected,
+    /// A restarted leader started an election without waiting for the timeout.
+    FormerLeaderCampaigned,
+    /// This server stopped being leader.
+    LeaderSteppedDown,
+    /// A joint membership was applied.
+    JointMembership,
+    /// A server without a vote learned that it was removed.
+    NonVoterLearnedOfRemoval,
+    /// Uncommitted entries were truncated.
+    LogTruncated,
+    /// Recovery removed a partially written WAL tail.
+    TornTailTruncated,
+    /// A checkpoint was written.
+    CheckpointWritten,
+    /// A checkpoint was triggered to shorten the next restart.
+    CheckpointForFastRestart,
+    /// The checkpoint file was compacted.
+    CheckpointCompacted,
+    /// A checkpoint was postponed.
+    CheckpointDeferred,
+    /// Entries covered by a checkpoint were purged from the log.
+    LogPurged,
+    /// A purge was delayed for a replica that is catching up.
+    LogRetainedForLaggingReplica,
+    /// A snapshot was sent to a peer.
+    SnapshotSent,
+    /// A received snapshot was installed.
+    SnapshotInstalled,
+    /// A snapshot did not fit on the disk.
+    SnapshotOutOfSpace,
+    /// Payloads were read from the checkpoint for delivery.
+    PayloadsLoaded,
+    /// A message left its inbox while its payload was being read.
+    LoadedPayloadObsolete,
+    /// A WAL write failed.
+    WalWriteFailed,
+    /// The WAL ran out of disk space.
+    DiskFull,
+    /// A native send was rejected because the disk is full.
+    DiskFullRejectedSend,
+    /// An HTTP send was rejected because the disk is full.
+    DiskFullRejectedHttpSend,
+    /// The leader delayed an entry because its disk is full.
+    DiskFullDelayedEntry,
+    /// A leader with a full disk transferred leadership.
+    DiskFullLeadershipTransfer,
+    /// Damaged data was quarantined.
+    DataQuarantined,
+    /// A data directory was found damaged at startup and quarantined.
+    DirectoryQuarantined,
+    /// A running server read a damaged checkpoint.
+    CheckpointDamageFoundOnRead,
+    /// Raft requested a snapshot of an unreadable checkpoint.
+    SnapshotOfUnreadableCheckpoint,
+    /// The leader dropped a duplicate batch before proposing it.
+    DuplicateBatchNotProposed,
+    /// The state machine skipped a duplicate batch.
+    DuplicateBatchApplied,
+    /// The state machine skipped a batch whose predecessor is missing.
+    BatchGap,
+    /// Pending batches were forwarded to a new leader.
+    BatchesResentToNewLeader,
+    /// Pending batches were forwarded again after a timeout.
+    BatchesResentAfterTimeout,
+    /// A resent message got its original outcome.
+    SendDeduplicated,
+    /// A send was rejected because its recipient is not registered.
+    SendToUnknownClient,
+    /// A send skipped a sequence.
+    SendSequenceGap,
+    /// A send used a closed producer.
+    SendOnClosedProducer,
+    /// A send was repeated after its publish ack was confirmed.
+    SendAlreadyConfirmed,
+    /// A send exceeded its producer's in-flight limit.
+    SendOverInFlightLimit,
+    /// A send was rejected because the inbox is full.
+    SendToFullInbox,
+    /// The state machine rejected a request.
+    RequestRejected,
+    /// A fan-out reached all of its recipients.
+    FanoutAccepted,
+    /// A fan-out skipped a full inbox.
+    FanoutSkippedFullInbox,
+    /// A send to several clients was rejected because of some of them.
+    FanoutRecipientsRejected,
+    /// A delivery receipt was issued.
+    DeliveryReceiptIssued,
+    /// A message's TTL ran out.
+    MessageExpired,
+    /// A delayed message was accepted.
+    MessageDelayed,
+    /// A full inbox dropped its oldest message.
+    OldestMessageDropped,
+    /// A requester discarded a reply to an earlier request.
+    StaleReplySkipped,
+    /// An abandoned reply inbox was deregistered.
+    AbandonedReplyInboxRemoved,
+    /// A producer was closed.
+    ProducerClosed,
+    /// A consumer was fenced by a newer one.
+    ConsumerFenced,
+    /// A consumer detached.
+    ConsumerDetached,
+    /// A consumer's registration ended.
+    ConsumerDeregistered,
+    /// A server detached a consumer that has no connection to it.
+    StaleConsumerDetached,
+    /// A server stopped serving clients because it cannot reach the leader.
+    LeaderContactLost,
+    /// A server resumed serving clients.
+    ServiceResumed,
+    /// A server stopped serving clients because it is drained.
+    ServerDrained,
+    /// A drained leader serves clients because no other server can.
+    DrainedLeaderServes,
+    /// The clients of an unreachable server were reassigned.
+    ClientsReassignedFromDownServer,
+    /// The clients of a drained server were reassigned.
+    ClientsReassignedFromDrainedServer,
+    /// A server replaced a pooled producer that had been closed.
+    PooledProducerReopened,
+    /// A client was sent a keepalive while its reads were paused.
+    ClientBackpressured,
+    /// Sends were throttled.
+    SendsThrottled,
+    /// An inbox was opened over a WebSocket.
+    InboxWebSocketOpened,
+    /// An inbox was opened as server-sent events.
+    InboxEventStreamOpened,
+    /// Capacity ran out in the middle of an HTTP batch.
+    HttpBatchOutOfCapacity,
+    /// The remainder of an HTTP batch was submitted again.
+    HttpBatchRemainderResent,
+}
