@@ -1,9 +1,26 @@
-//! A complete Restante server: the broker with every protocol attached.
+//! A complete Restante server: one listening port, with every protocol attached to a broker.
+//!
+//! The `listener` module detects each connection's protocol from its first bytes. `native` adapts the client protocol
+//! to the broker's API, `restante_http` does the same for HTTP, and peer connections go to the broker itself.
+
+mod listener;
+mod native;
+mod task;
 
 use std::future::Future;
+use std::time::Duration;
+
+use restante_broker::Broker;
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Host, watch};
+
+use crate::listener::accept;
+use crate::task::AbortOnDrop;
 
 pub use restante_broker::{ServerError, Settings};
-use restante_runtime::{BoxFuture, Host};
+
+/// How long a stopping server waits for HTTP responses to be read.
+const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a server until `shutdown` resolves or a fatal error occurs. Never exits the process.
 ///
@@ -25,10 +42,28 @@ fn run_boxed(
     host: Host,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), ServerError>> {
-    Box::pin(restante_broker::run(settings, host, serve_http, shutdown))
+    Box::pin(async move {
+        let (broker, supervisor) = Broker::open(settings, host).await?;
+        let port = broker.listen().await?;
+        let (close, closed) = watch(false);
+        let accepting = AbortOnDrop(runtime::spawn(accept(broker.clone(), port, closed)));
+        let stopped = supervisor.run(shutdown, drain_http(&broker)).await;
+        drop(accepting);
+        let _ = close.send(true);
+        match &stopped {
+            Ok(()) => tracing::info!("stopped"),
+            Err(error) => tracing::error!(%error, "stopped"),
+        }
+        stopped
+    })
 }
 
-fn serve_http(connection: restante_broker::HttpConnection) -> BoxFuture<'static, std::io::Result<()>> {
-    let restante_broker::HttpConnection { broker, prefix, connection, over_limit, stopping } = connection;
-    Box::pin(restante_http::serve(broker, prefix, connection, over_limit, stopping))
+/// Lets HTTP clients read their last responses. During shutdown each connection closes after its current one.
+async fn drain_http(broker: &Broker) {
+    let drained = async {
+        while broker.usage().http_connections > 0 {
+            runtime::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let _ = runtime::timeout(HTTP_DRAIN_TIMEOUT, drained).await;
 }

@@ -10,6 +10,7 @@
 mod check;
 mod copy_on_write;
 mod error;
+pub(crate) mod export;
 mod header;
 mod offline;
 mod restore;

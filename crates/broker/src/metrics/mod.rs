@@ -4,11 +4,11 @@
 //! plain additions by the apply task; everything else is updated per batch, frame or connection. Callers pass in the
 //! time: nothing here reads a clock or a random number generator.
 
-pub mod chronicle;
-pub mod flow;
+pub mod counters;
+pub mod event_log;
 pub mod limits;
 pub mod page;
-pub mod tally;
+pub mod sampler;
 pub mod traffic;
 
 use std::collections::VecDeque;
@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use self::chronicle::EventLog;
-use self::flow::Sampler;
+use self::event_log::EventLog;
 use self::limits::{Limit, Limits};
+use self::sampler::Sampler;
 use self::traffic::Traffic;
 use restante_proto::Time;
 use restante_runtime::Instant;

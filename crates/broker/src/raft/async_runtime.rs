@@ -1,4 +1,5 @@
-//! Runs openraft on [`restante_runtime`], so that its tasks, timers and election jitter are deterministic in simulations.
+//! Runs openraft on [`restante_runtime`], so that its tasks, timers and election jitter are deterministic in
+//! simulations.
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};

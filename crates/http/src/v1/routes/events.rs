@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use restante_broker::metrics::flow::SampleReader;
+use restante_broker::metrics::sampler::SampleReader;
 use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId};
 use restante_runtime as runtime;

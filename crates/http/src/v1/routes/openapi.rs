@@ -1,7 +1,7 @@
 //! The OpenAPI document, generated from the handlers and their types.
 
 use axum::http::StatusCode;
-use restante_broker::metrics::chronicle::ServerEvent;
+use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
 
 use super::{clients, events, inbox, messages, presence, requests, retention, topics, websocket};

@@ -1,0 +1,183 @@
+//! The handle that protocol adapters hold, and what it reports about the server.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use restante_proto::client::{Status, StatusDetail};
+use restante_proto::{Name, ServerAddress, limits};
+use restante_runtime as runtime;
+use restante_runtime::{Instant, WatchReceiver};
+use tokio::sync::Semaphore;
+
+use crate::api::idempotency::IdempotencyKeys;
+use crate::config::settings::Settings;
+use crate::lifecycle::process::Process;
+use crate::metrics::Metrics;
+use crate::metrics::sampler::{Sample, Sender};
+use crate::monitoring::prometheus::render_page;
+use crate::monitoring::status::{member_status, startup_status};
+use crate::monitoring::usage::Usage;
+
+/// A cheaply cloneable handle to a running server.
+#[derive(Clone)]
+pub struct Broker(pub(super) Arc<Shared>);
+
+/// What all of a server's connections share.
+pub(crate) struct Shared {
+    pub process: Process,
+    pub started: Instant,
+    pub started_unix_ms: u64,
+    /// Counter for generating HTTP request ids.
+    pub requests: AtomicU64,
+    /// Becomes true when shutdown begins. HTTP connections then finish their current request.
+    pub stopping: WatchReceiver<bool>,
+    pub connections: AtomicUsize,
+    /// How many of `connections` use HTTP.
+    pub http_connections: AtomicUsize,
+    /// Memory budget for HTTP request bodies, one permit per byte.
+    pub request_body_budget: Arc<Semaphore>,
+    /// Memory budget for messages in HTTP responses, one permit per byte.
+    pub response_body_budget: Arc<Semaphore>,
+    /// One permit per SSE or WebSocket connection.
+    pub push_slots: Arc<Semaphore>,
+    /// Idempotency keys recently used through this server.
+    pub keys: Mutex<IdempotencyKeys>,
+}
+
+impl Broker {
+    pub(crate) fn new(process: Process, stopping: WatchReceiver<bool>) -> Self {
+        Self(Arc::new(Shared {
+            process,
+            started: runtime::now(),
+            started_unix_ms: runtime::unix_millis(),
+            requests: AtomicU64::new(0),
+            stopping,
+            connections: AtomicUsize::new(0),
+            http_connections: AtomicUsize::new(0),
+            request_body_budget: Arc::new(Semaphore::new(limits::HTTP_BODIES_BYTES_MAX)),
+            response_body_budget: Arc::new(Semaphore::new(limits::HTTP_RESPONSES_BYTES_MAX)),
+            push_slots: Arc::new(Semaphore::new(limits::HTTP_PUSH_CONNECTIONS_MAX)),
+            keys: Mutex::default(),
+        }))
+    }
+
+    /// The settings that the server was started with.
+    pub fn settings(&self) -> &Settings {
+        &self.0.process.settings
+    }
+
+    /// The server's metrics.
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.0.process.metrics
+    }
+
+    /// Generates an id for a request that has none, from the server name, start time and a counter.
+    pub fn next_request_id(&self) -> String {
+        let number = self.0.requests.fetch_add(1, Ordering::Relaxed) + 1;
+        format!("{}-{:x}-{number}", self.settings().name, self.0.started_unix_ms)
+    }
+
+    /// Becomes true when shutdown begins.
+    pub fn stopping(&self) -> WatchReceiver<bool> {
+        self.0.stopping.clone()
+    }
+
+    /// The current resource usage.
+    pub fn usage(&self) -> Usage {
+        let server = &*self.0;
+        let mut usage = Usage {
+            uptime: runtime::now().saturating_duration_since(server.started),
+            connections: server.connections.load(Ordering::Relaxed),
+            http_connections: server.http_connections.load(Ordering::Relaxed),
+            push_connections: limits::HTTP_PUSH_CONNECTIONS_MAX - server.push_slots.available_permits(),
+            http_body_bytes: limits::HTTP_BODIES_BYTES_MAX - server.request_body_budget.available_permits()
+                + limits::HTTP_RESPONSES_BYTES_MAX
+                - server.response_body_budget.available_permits(),
+            ..Usage::default()
+        };
+        if let Some(node) = server.process.node() {
+            usage.totals = node.replica.store.state_machine.lock().totals();
+            let registry = node.registry.lock();
+            usage.pending_bytes = registry.batcher.bytes();
+            usage.requests = registry.sessionless.requests;
+        }
+        usage
+    }
+
+    /// Resolves a sampled message to its sender and its recipient's assigned server, from the local state.
+    pub fn trace(&self, sample: &Sample) -> Option<(Name, Name)> {
+        let node = self.0.process.node()?;
+        let state = node.replica.store.state_machine.lock();
+        let from = match &sample.from {
+            Sender::Client(name) => name.clone(),
+            Sender::Producer(producer) => state.producer(*producer)?.name,
+        };
+        Some((from, state.registration(&sample.to)?.server))
+    }
+
+    /// Whether `authority` (`host:port`) is the address of one of the cluster's servers. All loopback names are
+    /// equivalent.
+    pub fn is_cluster_authority(&self, authority: &str) -> bool {
+        let same = |address: &str| {
+            let Some(((host, port), (known, known_port))) = authority.rsplit_once(':').zip(address.rsplit_once(':'))
+            else {
+                return false;
+            };
+            port == known_port && (host.eq_ignore_ascii_case(known) || (is_loopback(host) && is_loopback(known)))
+        };
+        self.has_server_address(same)
+    }
+
+    /// Whether `host` is the host name of one of the cluster's servers.
+    pub fn is_cluster_host(&self, host: &str) -> bool {
+        let is = |address: &str| address.rsplit_once(':').is_some_and(|(known, _)| known.eq_ignore_ascii_case(host));
+        is(&self.settings().listen) || self.has_server_address(is)
+    }
+
+    /// Whether the address of any known server satisfies the predicate.
+    fn has_server_address(&self, selects: impl Fn(&str) -> bool) -> bool {
+        let selects = |server: &ServerAddress| selects(&server.address);
+        self.0.process.node().is_some_and(|node| node.registry.lock().servers().iter().any(selects))
+            || self.settings().cluster.iter().any(selects)
+    }
+
+    /// This server's view of the cluster. With `disk`, it also probes the disk.
+    pub async fn status(&self, disk: bool) -> Status {
+        self.status_with(StatusDetail { disk, digest: false }).await
+    }
+
+    /// This server's view of the cluster, with the optional parts that `detail` selects. Needs no leader.
+    pub async fn status_with(&self, detail: StatusDetail) -> Status {
+        let process = &self.0.process;
+        match process.node() {
+            Some(node) => member_status(&node.replica, &node.registry, &node.status_probe, detail).await,
+            None => startup_status(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
+        }
+    }
+
+    /// Whether the server is serving clients.
+    ///
+    /// # Errors
+    /// A sentence that explains why it is not.
+    pub fn readiness(&self) -> Result<(), String> {
+        let process = &self.0.process;
+        match process.node() {
+            Some(node) => node.registry.lock().unavailable.as_ref().map_or(Ok(()), |reason| Err(reason.to_string())),
+            None if process.bootstrapper.state().is_some() => Err("the server belongs to no cluster yet".to_owned()),
+            None => Err("the server is starting".to_owned()),
+        }
+    }
+
+    /// Renders the metrics in the OpenMetrics text format.
+    pub async fn render_metrics(&self) -> String {
+        let status = self.status(true).await;
+        let node = self.0.process.node();
+        render_page(self.metrics(), node.as_ref().map(|node| &*node.replica), &status, &self.usage())
+    }
+}
+
+fn is_loopback(host: &str) -> bool {
+    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    host.eq_ignore_ascii_case("localhost") || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}

@@ -1,0 +1,201 @@
+//! Registering, finding and reassigning clients.
+
+use restante_proto::client::ClientInfo;
+use restante_proto::command::Command;
+use restante_proto::peer::LeaderRequest;
+use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
+use restante_state::{ConsumerKind, RegistrationView};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::error::RequestError;
+use crate::api::gate::check;
+use crate::api::session::Session;
+use crate::cluster::leader::ask_leader;
+use crate::random::new_request_id;
+
+/// Attempts for an operation that conflicts with concurrent changes.
+const MAX_ATTEMPTS: u32 = 8;
+
+/// How a client identifies a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ServerSelector {
+    /// By port. If several match, this server is preferred, then the first by name.
+    Port(u16),
+    /// By name.
+    Server(Name),
+}
+
+/// The result of [`Session::check_and_move`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MoveOutcome {
+    /// The client was assigned to this server.
+    To(ServerAddress),
+    /// The client's assigned server is up, so nothing changed.
+    ServerUp,
+}
+
+impl Session {
+    /// Registers `name` if necessary, and returns the client and whether it was created. An existing client keeps its
+    /// assigned server unless another is given.
+    pub async fn ensure_registered(
+        &self,
+        name: &Name,
+        assigned_server: Option<&Name>,
+    ) -> Result<(ClientInfo, bool), RequestError> {
+        let at = match assigned_server {
+            Some(assigned_server) => self.resolve_server(&ServerSelector::Server(assigned_server.clone())).await?.name,
+            None => self.node.replica.me.name.clone(),
+        };
+        let request_id = new_request_id();
+        let created = match self.propose(request_id, &Command::Register { request_id, name, server: &at }).await {
+            Ok(_) => true,
+            Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => false,
+            Err(failure) => return Err(failure),
+        };
+        if !created && assigned_server.is_some() {
+            self.assign_server(name, &at, None).await?;
+        }
+        let client = self.client(name).await.map_err(RequestError::after_partial_success)?;
+        Ok((client, created))
+    }
+
+    /// Deregisters a client, closing its producers and dropping its backlog.
+    pub async fn deregister(&self, name: &Name, registration: Option<RegistrationId>) -> Result<(), RequestError> {
+        // Always name the registration: a delayed command with only the name could remove a newer registration.
+        let current = self.registration(name).await?.registration;
+        if registration.is_some_and(|expected| expected != current) {
+            return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
+        }
+        let (request_id, registration) = (new_request_id(), Some(current));
+        self.propose(request_id, &Command::Deregister { request_id, name, registration }).await.map(drop)
+    }
+
+    /// Looks up a client.
+    pub async fn client(&self, name: &Name) -> Result<ClientInfo, RequestError> {
+        let view = self.registration(name).await?;
+        let consumer = self.state().consumer(view.registration);
+        let online = consumer.is_some_and(|consumer| consumer.attached && consumer.kind == ConsumerKind::Session);
+        Ok(ClientInfo {
+            name: view.name,
+            registration: view.registration,
+            server: view.server,
+            online,
+            last_seen: view.last_seen,
+            backlog: view.backlog,
+            backlog_bytes: view.backlog_bytes,
+            producers: 0,
+        })
+    }
+
+    /// Lists up to `limit` clients after the name `after`, and whether more follow. With `local` the read barrier is
+    /// skipped, so the result may be slightly stale.
+    pub async fn clients(
+        &self,
+        after: Option<&Name>,
+        limit: usize,
+        local: bool,
+    ) -> Result<(Vec<ClientInfo>, bool), RequestError> {
+        if local {
+            check(Operation::Query(Resource::AllClients)).map_err(RequestError::Rejected)?;
+        } else {
+            self.read_barrier(Resource::AllClients).await?;
+        }
+        Ok(self.state().list_clients(after, limit))
+    }
+
+    /// Registers `name` on the selected server, or reassigns it there if it is already registered.
+    pub async fn register(&self, name: &Name, assigned: &ServerSelector) -> Result<ServerAddress, RequestError> {
+        let assigned = self.resolve_server(assigned).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            let request_id = new_request_id();
+            match self.propose(request_id, &Command::Register { request_id, name, server: &assigned.name }).await {
+                Ok(_) => return Ok(assigned),
+                Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => {}
+                Err(failure) => return Err(failure),
+            }
+            match self.assign_server(name, &assigned.name, None).await {
+                Ok(()) => return Ok(assigned),
+                // The client was deregistered in between.
+                Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Err(RequestError::Busy)
+    }
+
+    /// Reassigns a client to `to` if its assigned server is down.
+    pub async fn check_and_move(&self, name: &Name, to: &ServerSelector) -> Result<MoveOutcome, RequestError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let assigned = self.registration(name).await?.server;
+            if !self.is_down(&assigned).await? {
+                return Ok(MoveOutcome::ServerUp);
+            }
+            let to = self.resolve_server(to).await?;
+            if to.name == assigned || self.is_down(&to.name).await? {
+                return Err(RequestError::TargetDown(to.name));
+            }
+            match self.assign_server(name, &to.name, Some(&assigned)).await {
+                Ok(()) => return Ok(MoveOutcome::To(to)),
+                // A concurrent request reassigned the client first.
+                Err(RequestError::Rejected(ErrorCode::ServerMismatch { .. })) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Err(RequestError::Busy)
+    }
+
+    pub(crate) async fn assign_server(
+        &self,
+        name: &Name,
+        assigned: &Name,
+        instead_of: Option<&Name>,
+    ) -> Result<(), RequestError> {
+        let request_id = new_request_id();
+        let instead_of = instead_of.map(Name::as_str);
+        self.propose(request_id, &Command::AssignServer { request_id, name, server: assigned, instead_of })
+            .await
+            .map(drop)
+    }
+
+    async fn is_down(&self, server: &Name) -> Result<bool, RequestError> {
+        match ask_leader(&self.node.replica, LeaderRequest::IsDown { server: server.clone() }).await {
+            Ok(()) => Ok(true),
+            Err(ErrorCode::ServerIsUp) => Ok(false),
+            Err(code) => Err(RequestError::Unavailable(code)),
+        }
+    }
+
+    /// Resolves a selector to a listed server.
+    pub(crate) async fn resolve_server(&self, selector: &ServerSelector) -> Result<ServerAddress, RequestError> {
+        if let Some(server) = self.find_server(selector) {
+            return Ok(server);
+        }
+        // The server may have been added by an entry that is not applied here yet.
+        self.read_barrier(Resource::Cluster).await?;
+        self.find_server(selector).ok_or(RequestError::Rejected(ErrorCode::NoSuchServer))
+    }
+
+    fn find_server(&self, selector: &ServerSelector) -> Option<ServerAddress> {
+        let listed = {
+            let state = self.state();
+            let address = |(name, listed): (&Name, &restante_state::ServerEntry)| ServerAddress {
+                name: name.clone(),
+                address: listed.address.to_string(),
+            };
+            state.servers().map(address).collect::<Vec<_>>()
+        };
+        let selects = |server: &&ServerAddress| match selector {
+            ServerSelector::Port(port) => server.address.rsplit_once(':').is_some_and(|(_, p)| p.parse() == Ok(*port)),
+            ServerSelector::Server(name) => server.name == *name,
+        };
+        let mut selected = listed.iter().filter(selects);
+        let first = selected.next()?;
+        Some(selected.find(|server| server.name == self.node.replica.me.name).unwrap_or(first).clone())
+    }
+
+    /// Looks up the current registration of `name`.
+    pub(crate) async fn registration(&self, name: &Name) -> Result<RegistrationView, RequestError> {
+        self.read_barrier(Resource::Client(name)).await?;
+        self.state().registration(name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
+    }
+}

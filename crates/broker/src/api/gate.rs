@@ -1,0 +1,305 @@
+//! The one gate between clients and the broker.
+//!
+//! An operation from any protocol is first checked by [`check`], which authorizes and validates it, and then admitted:
+//! sends are rejected on a full disk and throttled under memory pressure, and commands wait while too many bytes are
+//! pending. Commands that were admitted are not checked again when they are applied.
+
+use bytes::Bytes;
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::command::Command;
+use restante_proto::sharing::Target;
+use restante_proto::{ErrorCode, Id, ProducerId, RequestId, Sequence};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+use restante_state::Response;
+
+use crate::api::access::{Action, Operation, Resource};
+use crate::api::error::RequestError;
+use crate::api::pipeline::SubmitError;
+use crate::api::session::Session;
+use crate::api::validate::{decode_command, validate_arguments, validate_resource};
+use crate::message::OutgoingMessage;
+use crate::metrics::limits::Limit;
+use crate::metrics::sampler::Sender;
+use crate::registry::SessionId;
+use crate::registry::batcher::is_replay_unsafe;
+use crate::registry::cancel::CancelOnDrop;
+use crate::registry::commands::EncodedCommand;
+use crate::trace;
+
+/// Authorizes and validates an operation.
+pub(crate) fn check(operation: Operation<'_>) -> Result<(), ErrorCode> {
+    let (action, resource) = operation.access();
+    if action == Action::Internal {
+        return Err(not_for_clients());
+    }
+    validate_resource(resource)?;
+    match operation {
+        Operation::Command(command, content) => validate_arguments(command, content),
+        Operation::Query(_) | Operation::Admin(_) | Operation::Backup => Ok(()),
+    }
+}
+
+/// Decodes and checks a command submitted to a pipeline on the server named `this_server`.
+fn check_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<Command<'a>, ErrorCode> {
+    let (command, content) = decode_command(encoded)?;
+    check(Operation::Command(&command, content))?;
+    match command {
+        // Reject an attach that names another server: our disconnect notice would not match it, so the consumer would
+        // stay online.
+        Command::Attach { server, .. } if server != this_server => Err(ErrorCode::Malformed(format!(
+            "a consumer must attach to the server it is connected to, which is {this_server}, not {server}"
+        ))),
+        // Only the `Session` methods may build these, because they check the state first.
+        Command::AssignServer { .. } | Command::AttachSessionless { .. } | Command::AckSessionless { .. } => {
+            Err(not_for_clients())
+        }
+        command => Ok(command),
+    }
+}
+
+fn not_for_clients() -> ErrorCode {
+    ErrorCode::Malformed("clients may not send this command".to_owned())
+}
+
+/// Returns the producer and sequence number of a send.
+fn send_id(command: &Command<'_>) -> Option<(ProducerId, Sequence)> {
+    match *command {
+        Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. } => {
+            Some((producer, sequence))
+        }
+        _ => None,
+    }
+}
+
+/// Extracts the producer and first recipient of a send, for the flow sampler.
+fn flow_sample<'a>(command: &Command<'a>) -> Option<(ProducerId, &'a str)> {
+    match command {
+        Command::Send { producer, to, .. }
+        | Command::SendWithOptions { producer, to: Target::Client(to) | Target::Topic(to), .. } => {
+            Some((*producer, to))
+        }
+        Command::SendWithOptions { producer, to: Target::Clients(names), .. } => Some((*producer, names.first()?)),
+        _ => None,
+    }
+}
+
+/// Whether a command is safe to propose again. One that names its target only by name could hit a newer object of that
+/// name.
+fn is_retry_safe(command: &Command<'_>) -> bool {
+    !matches!(command, Command::Deregister { registration: None, .. } | Command::DeleteTopic { .. })
+}
+
+impl Session {
+    /// Admits a read of `resource`, and waits until every operation acked before now is applied on this server.
+    pub(crate) async fn read_barrier(&self, resource: Resource<'_>) -> Result<(), RequestError> {
+        check(Operation::Query(resource)).map_err(RequestError::Rejected)?;
+        loop {
+            // A pipeline has at most one query outstanding, so its barriers cannot pile up.
+            if !self.is_pipelined {
+                self.wait_for_capacity().await?;
+            }
+            match self.with_deadline(self.node.registry.read_barrier()).await {
+                Ok(Ok(())) => return Ok(()),
+                // The server became unavailable, or a snapshot replaced the state.
+                Ok(Err(_)) => {
+                    if let Some(reason) = self.node.registry.lock().unavailable.clone() {
+                        return Err(RequestError::Unavailable(reason));
+                    }
+                }
+                Err(_) => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
+            }
+        }
+    }
+
+    /// Proposes a command and waits for its answer. Retries are deduplicated by request id.
+    pub(crate) async fn propose(&self, request_id: RequestId, command: &Command<'_>) -> Result<Response, RequestError> {
+        check(Operation::Command(command, &[])).map_err(RequestError::Rejected)?;
+        self.wait_for_capacity().await?;
+        let mut cancel =
+            CancelOnDrop { registry: &self.node.registry, request_id: is_replay_unsafe(command).then_some(request_id) };
+        let mut retried = false;
+        loop {
+            let answered = self.with_deadline(self.node.registry.propose(request_id, command)).await;
+            if matches!(answered, Ok(Ok(_))) {
+                cancel.request_id = None;
+            }
+            match answered {
+                // The first attempt may have succeeded, with the rejection caused by later changes.
+                Ok(Ok(Response::Rejected(code))) if retried && !matches!(code, ErrorCode::AlreadyRegistered { .. }) => {
+                    return Err(RequestError::Unknown);
+                }
+                Ok(Ok(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
+                Ok(Ok(answer)) => return Ok(answer),
+                // A snapshot replaced the state, so the answer was lost.
+                Ok(Err(_)) if !self.is_expired() && is_retry_safe(command) => retried = true,
+                Ok(Err(_)) | Err(_) => return Err(RequestError::Unknown),
+            }
+        }
+    }
+
+    /// Proposes a small command that frees resources. It skips backpressure, and its outcome is not reported.
+    pub(crate) fn propose_and_forget(&self, command: &Command<'_>) {
+        if check(Operation::Command(command, &[])).is_ok() {
+            self.node.registry.propose_and_forget(command);
+        }
+    }
+
+    /// Checks and admits one send. Only sends are rejected on a full disk, because consuming and acking free space.
+    pub(crate) async fn admit_send(&self, message: &OutgoingMessage) -> Result<(), RequestError> {
+        // The producer and sequence number are assigned after admission, and the check does not use them.
+        let command = message.command(Id(0), Sequence(0), Sequence(0));
+        check(Operation::Command(&command, &message.content)).map_err(RequestError::Rejected)?;
+        if self.node.replica.wal.disk_full() {
+            runtime::probe(Probe::DiskFullRejectedHttpSend);
+            self.metrics().hit(Limit::Disk);
+            return Err(RequestError::Unavailable(ErrorCode::DiskFull));
+        }
+        self.with_deadline(self.throttle(message.content.len())).await.map_err(|_| RequestError::Busy)?;
+        self.wait_for_capacity().await
+    }
+
+    /// Checks a run of encoded commands from the pipeline `id`, and batches them in order as capacity allows.
+    pub(crate) async fn admit_run(&self, id: SessionId, run: &[Bytes]) -> Result<(), SubmitError> {
+        // Decode outside the registry's lock. The commands before an invalid one are still submitted.
+        let mut commands = Vec::with_capacity(run.len());
+        let checked = run.iter().try_for_each(|encoded| {
+            commands.push((check_encoded(encoded, &self.node.replica.me.name)?, &encoded[..]));
+            Ok(())
+        });
+        // Throttle before waiting for capacity, so that the capacity is still there afterwards. A run that starts with
+        // another command is not throttled, because acks free memory.
+        if commands.first().is_some_and(|(command, _)| send_id(command).is_some()) {
+            self.throttle(run.iter().map(Bytes::len).sum()).await;
+        }
+        let mut rest = &commands[..];
+        while !rest.is_empty() {
+            if !self.node.registry.has_capacity() {
+                self.metrics().hit(Limit::Pending);
+                self.node.registry.wait_for_capacity().await;
+            }
+            rest = &rest[self.batch_commands(id, rest)?..];
+        }
+        checked.map_err(SubmitError::Rejected)
+    }
+
+    /// Batches commands under one lock, so that they are forwarded together, until the pending bytes exceed their
+    /// limit. Returns how many it took, which is at least one.
+    fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
+        let (replica, metrics) = (&self.node.replica, self.metrics());
+        let disk_full = replica.wal.disk_full();
+        let mut registry = self.node.registry.lock();
+        if registry.session(id).is_none_or(|outbox| outbox.ending) {
+            return Err(SubmitError::Closed);
+        }
+        let (mut taken, mut batched, mut routed) = (0, false, None);
+        for entry @ (command, encoded) in commands {
+            taken += 1;
+            if disk_full && let Some((producer, sequence)) = send_id(command) {
+                runtime::probe(Probe::DiskFullRejectedSend);
+                metrics.hit(Limit::Disk);
+                let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
+                registry.reply(id, Reply::SendFailed { producer, sequence, reason });
+                continue;
+            }
+            trace::received(command);
+            // Sample one message per run.
+            if !batched
+                && metrics.sampler.is_watched()
+                && let Some((producer, to)) = flow_sample(command)
+            {
+                metrics.sampler.record(Sender::Producer(producer), to, encoded.len());
+            }
+            registry.submit(id, entry, &mut routed);
+            batched = true;
+            if registry.batcher.bytes() > replica.settings.max_pending_bytes {
+                break;
+            }
+        }
+        if batched {
+            metrics.batch_started(registry.batcher.next_sequence(), runtime::now());
+        }
+        let can_forward = registry.batcher.can_forward();
+        registry.wake();
+        drop(registry);
+        // At the in-flight limit, the forwarder is woken when an earlier batch is applied.
+        if can_forward {
+            self.node.registry.forward.notify_one();
+        }
+        Ok(taken)
+    }
+
+    /// Delays `bytes` of sends while checkpoints cannot keep up.
+    async fn throttle(&self, bytes: usize) {
+        let throttle = &self.node.registry.throttle;
+        if throttle.is_active() {
+            self.metrics().hit(Limit::PayloadCache);
+            throttle.wait(bytes).await;
+        }
+    }
+
+    /// Waits until the pending commands are below their byte limit.
+    async fn wait_for_capacity(&self) -> Result<(), RequestError> {
+        if self.node.registry.has_capacity() {
+            return Ok(());
+        }
+        self.metrics().hit(Limit::Pending);
+        self.with_deadline(self.node.registry.wait_for_capacity_unordered()).await.map_err(|_| RequestError::Busy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use restante_proto::{Epoch, command, frame, limits};
+
+    use super::*;
+
+    fn error_for(headers: &command::Headers, payload_bytes: usize) -> Option<String> {
+        let content = command::encode_content(headers, &vec![0; payload_bytes]);
+        error_for_content(&content)
+    }
+
+    fn error_for_content(content: &[u8]) -> Option<String> {
+        let mut frame = BytesMut::new();
+        let send = Command::Send { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
+        send.put(&mut frame, content);
+        let payload = frame.freeze().slice(frame::HEADER_BYTES..);
+        check_encoded(&payload, "a").err().map(|code| code.to_string())
+    }
+
+    #[test]
+    fn payload_and_header_limits_are_exact() {
+        let headers = |bytes: usize| vec![(String::new(), "v".repeat(bytes - 4))];
+        assert_eq!(command::encode_content(&headers(limits::HEADERS_BYTES_MAX), b"").len(), limits::HEADERS_BYTES_MAX);
+        let (payload_bytes, max) = (limits::PAYLOAD_BYTES_MAX, limits::HEADERS_BYTES_MAX);
+        assert_eq!(error_for(&Vec::new(), payload_bytes), None);
+        assert_eq!(error_for(&headers(max), 0), None);
+        assert_eq!(error_for(&headers(max), payload_bytes), None);
+        assert!(error_for(&Vec::new(), payload_bytes + 1).is_some_and(|reason| reason.contains("the payload has")));
+        assert!(error_for(&headers(max + 1), 10).is_some_and(|reason| reason.contains("the headers")));
+        assert!(error_for_content(b"").is_some(), "even empty headers take one byte");
+    }
+
+    #[test]
+    fn pipelines_cannot_submit_server_commands() {
+        let error_for = |command: Command<'_>| check_encoded(&frame::encode(&command), "a").err();
+        let attach = |server| Command::Attach {
+            request_id: 1,
+            name: "bob",
+            server,
+            expected: Epoch(0),
+            resumes: None,
+            prefetch: 1,
+        };
+        assert_eq!(error_for(attach("a")), None);
+        assert!(error_for(attach("b")).is_some());
+        for command in [
+            Command::Tick,
+            Command::RemoveServer { request_id: 1, server: "b" },
+            Command::AssignServer { request_id: 1, name: "bob", server: "b", instead_of: None },
+        ] {
+            assert_eq!(error_for(command), Some(not_for_clients()));
+        }
+    }
+}

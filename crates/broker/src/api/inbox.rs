@@ -1,0 +1,320 @@
+//! Reading and acking an inbox one request at a time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_proto::client::Delivery;
+use restante_proto::command::Command;
+use restante_proto::sharing::InboxSettings;
+use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
+use restante_runtime as runtime;
+use restante_state::{ConsumerKind, PendingMessage, Response};
+
+use crate::api::access::Resource;
+use crate::api::error::RequestError;
+use crate::api::session::Session;
+use crate::delivery::contents::load_contents;
+use crate::metrics::limits::Limit;
+use crate::random::new_request_id;
+use crate::registry::outbox::Permit;
+use crate::trace;
+
+/// The state of a newly attached sessionless consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Attachment {
+    /// The client's registration.
+    pub registration: RegistrationId,
+    /// The consumer's epoch, which its acks must name.
+    pub epoch: Epoch,
+    /// The ack floor.
+    pub acked: Offset,
+}
+
+/// Parameters of [`Session::peek`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PeekOptions {
+    /// Return only messages after this offset.
+    pub after: Offset,
+    /// Maximum number of messages, or 0 for the server's limit.
+    pub limit: usize,
+    /// How long to wait if there is no message.
+    pub wait: Duration,
+    /// Read as the consumer with this registration and epoch. Fails if it has been fenced.
+    pub consumer: Option<(RegistrationId, Epoch)>,
+    /// Fail unless the name still has this registration. Offsets are meaningless across registrations.
+    pub registration: Option<RegistrationId>,
+}
+
+/// A page of an inbox.
+#[derive(Debug)]
+pub struct InboxPage {
+    /// The client's registration.
+    pub registration: RegistrationId,
+    /// The current consumer epoch.
+    pub epoch: Epoch,
+    /// What kind of consumer is attached.
+    pub reading: ConsumerKind,
+    /// The ack floor.
+    pub acked: Offset,
+    /// Number of unacked messages after the requested offset.
+    pub backlog: u64,
+    /// Whether there are unacked messages at or before the requested offset.
+    pub skipped: bool,
+    /// The messages and their contents, in offset order.
+    pub messages: Vec<(Delivery, Bytes)>,
+    /// Hold this while the messages are in memory, in any encoding.
+    pub permit: Permit,
+}
+
+/// Unregisters an inbox or delivery receipt watcher on drop.
+pub(crate) struct Watch<'a> {
+    pub session: &'a Session,
+    pub registration: RegistrationId,
+}
+
+impl Drop for Watch<'_> {
+    fn drop(&mut self) {
+        self.session.node.registry.lock().sessionless.unwatch(self.registration);
+    }
+}
+
+impl Session {
+    /// Reads a page of an inbox. The read is linearizable.
+    pub async fn peek(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
+        let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
+        self.read_barrier(Resource::Client(name)).await?;
+        let known = self.state().registration(name).map(|view| view.registration);
+        let registration = match (known, options.registration) {
+            (Some(known), None) => known,
+            (Some(known), Some(page)) if known == page => known,
+            (_, Some(_)) => return Err(RequestError::Rejected(ErrorCode::RegistrationEnded)),
+            (None, None) => return Err(RequestError::Rejected(ErrorCode::NotRegistered)),
+        };
+        let wake = self.node.registry.lock().sessionless.watch(registration);
+        let _watch = Watch { session: self, registration };
+        loop {
+            // Register for the notification before checking, so that no wakeup is lost.
+            let changed = wake.notified();
+            let mut changed = std::pin::pin!(changed);
+            changed.as_mut().enable();
+            let (page, pending) = self.read_page(registration, options)?;
+            let remaining = deadline.saturating_duration_since(runtime::now());
+            let timed_out = remaining.is_zero() || self.node.registry.lock().unavailable.is_some();
+            if pending.is_empty() && !timed_out {
+                let _ = runtime::timeout(remaining, changed).await;
+                continue;
+            }
+            let permit = self.reserve_response(&pending).await?;
+            trace::delivered(registration, &pending);
+            let failure = RequestError::Unavailable(ErrorCode::Stopping);
+            let messages = load_contents(&self.node.replica.store, pending).await.ok_or(failure)?;
+            // All of the messages were acked while they were being loaded.
+            if messages.is_empty() && page.backlog > 0 && !timed_out {
+                continue;
+            }
+            if options.consumer.is_some() {
+                self.metrics().delivered.inc_by(messages.len() as u64);
+            }
+            return Ok(InboxPage { messages, permit, ..page });
+        }
+    }
+
+    /// Reserves memory for messages before their payloads are loaded.
+    pub(crate) async fn reserve_response(&self, pending: &[PendingMessage]) -> Result<Permit, RequestError> {
+        let shown = |message: &PendingMessage| message.delivery.content_bytes as usize + limits::DELIVERY_BYTES_MAX;
+        let bytes = pending.iter().map(shown).sum::<usize>().saturating_sub(limits::HTTP_SMALL_BYTES);
+        // A pipeline reserves memory for its replies before it runs the query.
+        if bytes == 0 || self.is_pipelined {
+            return Ok(None);
+        }
+        let acquired = self.broker.0.response_body_budget.clone().acquire_many_owned(bytes as u32);
+        match runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired).await {
+            Ok(Ok(permit)) => Ok(Some(permit)),
+            Ok(Err(_)) | Err(_) => {
+                self.metrics().hit(Limit::HttpBodies);
+                Err(RequestError::Busy)
+            }
+        }
+    }
+
+    fn read_page(
+        &self,
+        registration: RegistrationId,
+        options: PeekOptions,
+    ) -> Result<(InboxPage, Vec<PendingMessage>), RequestError> {
+        let state_machine = self.state();
+        let ended = RequestError::Rejected(ErrorCode::RegistrationEnded);
+        let state = state_machine.consumer(registration).ok_or(ended.clone())?;
+        let mut max = limits::HTTP_INBOX_MESSAGES_MAX;
+        if let Some((expected, epoch)) = options.consumer {
+            if expected != registration {
+                return Err(ended);
+            }
+            if epoch != state.epoch {
+                return Err(RequestError::Rejected(ErrorCode::EpochMismatch { current: state.epoch }));
+            }
+            if state.kind == ConsumerKind::Session {
+                return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
+            }
+            if state.kind == ConsumerKind::Sessionless {
+                // Respect the prefetch limit, so that the next consumer's redelivery marks cover everything this one
+                // may have seen.
+                let before = state_machine.unacked(registration, Offset(1), options.after);
+                max = max.min(u64::from(state.prefetch).saturating_sub(before) as usize);
+            }
+        }
+        if options.limit > 0 {
+            max = max.min(options.limit);
+        }
+        let from = Offset(options.after.0.saturating_add(1));
+        let mut pending = match max {
+            0 => Vec::new(),
+            max => {
+                state_machine.backlog(registration, from, max, self.node.replica.settings.batch_limits.response_bytes)
+            }
+        };
+        // The last consumer may have seen these messages. Mark them as the next attach would, because a caller can ack
+        // without attaching.
+        if state.kind == ConsumerKind::None {
+            let exposed = pending.iter_mut().filter(|message| message.delivery.offset <= state.possibly_seen_up_to);
+            exposed.for_each(|message| message.delivery.redelivered = true);
+        }
+        let page = InboxPage {
+            registration,
+            epoch: state.epoch,
+            reading: state.kind,
+            acked: state.acked,
+            backlog: state_machine.unacked(registration, from, state.end),
+            skipped: state_machine.unacked(registration, Offset(1), options.after) > 0,
+            messages: Vec::new(),
+            permit: None,
+        };
+        Ok((page, pending))
+    }
+
+    /// Attaches as the inbox's consumer, fencing the current one. If `epoch` is given it must be current. Otherwise the
+    /// epoch is read once and never refreshed, so that a delayed copy cannot fence a later consumer.
+    pub async fn attach(
+        &self,
+        name: &Name,
+        request_id: RequestId,
+        registration: Option<RegistrationId>,
+        epoch: Option<Epoch>,
+        prefetch: u32,
+    ) -> Result<Attachment, RequestError> {
+        let expected = match epoch {
+            Some(epoch) => epoch,
+            None => self.registration(name).await?.epoch,
+        };
+        let command = Command::AttachSessionless { request_id, name, registration, expected, prefetch };
+        match self.propose(request_id, &command).await? {
+            Response::Attached { registration, epoch, acked } => Ok(Attachment { registration, epoch, acked }),
+            _ => Err(RequestError::Unknown),
+        }
+    }
+
+    /// Detaches a consumer. `delivered` is the last offset that its application received.
+    pub async fn detach(
+        &self,
+        name: &Name,
+        registration: RegistrationId,
+        epoch: Epoch,
+        delivered: Option<Offset>,
+    ) -> Result<(), RequestError> {
+        if self.registration(name).await?.registration != registration {
+            return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
+        }
+        // A native consumer can be detached only through its own connection. It would not be notified otherwise, and
+        // would wait for messages forever.
+        let consumer = self.state().consumer(registration);
+        if consumer.is_some_and(|consumer| consumer.epoch == epoch && consumer.kind == ConsumerKind::Session) {
+            return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
+        }
+        let request_id = new_request_id();
+        self.propose(request_id, &Command::Detach { request_id, registration, epoch, delivered }).await.map(drop)
+    }
+
+    /// Detaches a consumer without waiting for the result. If the command is lost, the next attach fences the consumer.
+    pub fn detach_in_background(&self, registration: RegistrationId, epoch: Epoch, delivered: Offset) {
+        let (request_id, delivered) = (new_request_id(), Some(delivered));
+        self.propose_and_forget(&Command::Detach { request_id, registration, epoch, delivered });
+    }
+
+    /// Acks everything up to `up_to` plus `ranges`, and returns the new ack floor.
+    pub async fn ack(
+        &self,
+        name: &Name,
+        (registration, epoch): (RegistrationId, Epoch),
+        up_to: Offset,
+        ranges: Vec<(Offset, Offset)>,
+    ) -> Result<Offset, RequestError> {
+        let last = ranges.last().map_or(up_to, |(_, to)| *to);
+        if self.inbox_end(registration).is_none_or(|end| end < last) {
+            // The local state may be stale.
+            self.read_barrier(Resource::Client(name)).await?;
+            if let Some(end) = self.inbox_end(registration).filter(|end| *end < last) {
+                return Err(RequestError::AckBeyondEnd(end));
+            }
+        }
+        let request_id = new_request_id();
+        let command = Command::AckSessionless { request_id, name, registration, epoch, up_to, ranges };
+        // Acks by an attached consumer are counted on the server where it attached.
+        let before = self.state().consumer(registration);
+        match self.propose(request_id, &command).await? {
+            Response::Acked { up_to, .. } => {
+                if let Some(before) = before.filter(|before| before.kind == ConsumerKind::None) {
+                    self.metrics().acked.inc_by(up_to.0.saturating_sub(before.acked.0));
+                }
+                Ok(up_to)
+            }
+            _ => Err(RequestError::Unknown),
+        }
+    }
+
+    /// The last offset of an inbox in the local state.
+    fn inbox_end(&self, registration: RegistrationId) -> Option<Offset> {
+        self.state().consumer(registration).map(|consumer| consumer.end)
+    }
+
+    /// Returns the registration, a page of retained messages starting at `from`, whether more follow, and the page's
+    /// memory permit.
+    pub async fn retained(
+        &self,
+        name: &Name,
+        from: Offset,
+        limit: usize,
+    ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool, Permit), RequestError> {
+        self.read_barrier(Resource::Client(name)).await?;
+        let max = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
+        let bytes = self.node.replica.settings.batch_limits.response_bytes;
+        loop {
+            let retained = self.state().retained(name, from, max, bytes);
+            let (registration, retained, more) = retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
+            let permit = self.reserve_response(&retained).await?;
+            let is_empty = retained.is_empty();
+            let failure = RequestError::Unavailable(ErrorCode::Stopping);
+            let found = load_contents(&self.node.replica.store, retained).await.ok_or(failure)?;
+            // Retry if the whole page expired while loading, because an empty page would look like the end.
+            if is_empty || !found.is_empty() {
+                return Ok((registration, found, more, permit));
+            }
+            if self.is_expired() {
+                return Err(RequestError::Busy);
+            }
+        }
+    }
+
+    /// Returns an inbox's settings and its number of retained messages.
+    pub async fn inbox_settings(&self, name: &Name) -> Result<(InboxSettings, u64), RequestError> {
+        self.inbox(name).await.map(|(_, settings, retained)| (settings, retained))
+    }
+
+    /// Like [`Self::inbox_settings`], preceded by the registration that they belong to.
+    pub async fn inbox(&self, name: &Name) -> Result<(RegistrationId, InboxSettings, u64), RequestError> {
+        self.read_barrier(Resource::Client(name)).await?;
+        let state = self.state();
+        let found = state.registration(name).zip(state.inbox_settings_of(name));
+        let (view, (settings, retained)) = found.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
+        Ok((view.registration, settings, retained))
+    }
+}

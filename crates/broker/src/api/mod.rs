@@ -1,0 +1,22 @@
+//! The API that every protocol adapter uses.
+//!
+//! [`Broker`](broker::Broker) opens a [`Session`](session::Session) for one request, or a
+//! [`Pipeline`](pipeline::Pipeline) for a long-lived connection. Every operation of either passes the [`gate`].
+
+pub(crate) mod access;
+pub(crate) mod admin;
+pub(crate) mod broker;
+pub(crate) mod clients;
+pub(crate) mod connections;
+pub(crate) mod error;
+pub(crate) mod gate;
+pub(crate) mod idempotency;
+pub(crate) mod inbox;
+pub(crate) mod pipeline;
+pub(crate) mod presence;
+pub(crate) mod request_reply;
+pub(crate) mod send;
+pub(crate) mod session;
+pub(crate) mod supervisor;
+pub(crate) mod topics;
+pub(crate) mod validate;

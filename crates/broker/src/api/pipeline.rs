@@ -1,0 +1,198 @@
+//! Long-lived sessions that submit commands without waiting and receive their results as events.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::client::Reply;
+use restante_proto::{ClusterId, ErrorCode, limits};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+
+use crate::api::broker::Broker;
+use crate::api::session::Session;
+use crate::metrics::limits::Limit;
+use crate::registry::outbox::{Drained, Permit, SessionEvent};
+use crate::registry::{SessionId, SessionRegistry};
+
+/// A session for a long-lived connection.
+///
+/// Commands are submitted in order and still encoded, so a run of them costs one lock and no re-encoding. Publish acks,
+/// replies and deliveries come back from [`Self::take_events`]. Dropping the pipeline detaches its consumers.
+pub struct Pipeline {
+    /// Admits the pipeline's commands. Its deadline is never used.
+    session: Session,
+    id: SessionId,
+    wake: Arc<Notify>,
+}
+
+/// Why a pipeline accepts no more input.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SubmitError {
+    /// The pipeline is closing. Its remaining events tell the client why.
+    Closed,
+    /// A command is invalid. The commands before it were submitted.
+    Rejected(ErrorCode),
+}
+
+/// The events that were waiting for a pipeline. Drop it after they are written: it holds their memory permits.
+pub struct EventBatch<'a> {
+    /// The events, in the order in which the client must see them. Encode and drop them before waiting for the socket,
+    /// because their contents may keep whole log entries in memory.
+    pub events: Vec<SessionEvent>,
+    /// Whether the connection must be closed once no events are left.
+    pub closing: bool,
+    _permits: Vec<OwnedSemaphorePermit>,
+    /// Notified on drop, if this pipeline's reads were paused. It wakes every paused pipeline.
+    resume_reads: Option<&'a Notify>,
+}
+
+impl Drop for EventBatch<'_> {
+    fn drop(&mut self) {
+        if let Some(resume_reads) = self.resume_reads {
+            resume_reads.notify_waiters();
+        }
+    }
+}
+
+impl Broker {
+    /// Opens a pipeline whose first event is the welcome.
+    ///
+    /// # Errors
+    /// [`ErrorCode::WrongCluster`] if this server is not in the `expected` cluster. Any other code says why it is not
+    /// serving clients.
+    pub fn open_pipeline(&self, expected: Option<ClusterId>) -> Result<Pipeline, ErrorCode> {
+        let node = self.0.process.node().ok_or(ErrorCode::NoLeader)?;
+        let actual = node.replica.me.cluster;
+        if let Some(expected) = expected.filter(|expected| *expected != actual) {
+            return Err(ErrorCode::WrongCluster { actual, expected });
+        }
+        let (id, wake) = node.registry.open_session(actual)?;
+        Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake })
+    }
+
+    /// The welcome for a client that could not open a pipeline. It lists the other servers to try.
+    pub fn welcome(&self) -> Reply {
+        match self.0.process.node() {
+            Some(node) => node.registry.lock().welcome(node.replica.me.cluster),
+            None => Reply::Welcome {
+                cluster: None,
+                server: self.settings().name.clone(),
+                servers: self.settings().servers(),
+            },
+        }
+    }
+}
+
+impl Pipeline {
+    /// Opens a session for one query or administrative request.
+    pub fn session(&self) -> Session {
+        Session::pipelined(self.session.broker.clone(), self.session.node.clone())
+    }
+
+    /// Returns a handle that adds replies to this pipeline's events.
+    pub fn replier(&self) -> Replier {
+        Replier { registry: self.session.node.registry.clone(), id: self.id }
+    }
+
+    /// Waits until the client has read enough of its events for more input to be accepted.
+    ///
+    /// # Errors
+    /// [`SubmitError::Closed`] if the pipeline is closing.
+    pub async fn ready(&self) -> Result<(), SubmitError> {
+        self.wait_for_reader().await;
+        let is_closed = self.session.node.registry.lock().session(self.id).is_none_or(|outbox| outbox.ending);
+        if is_closed { Err(SubmitError::Closed) } else { Ok(()) }
+    }
+
+    /// Submits encoded commands in order, waiting under backpressure. Their results arrive as events.
+    ///
+    /// Capacity is granted in FIFO order, so the future must be polled to completion or dropped.
+    ///
+    /// # Errors
+    /// The pipeline is closing, or a command is invalid.
+    pub async fn submit(&self, commands: &[Bytes]) -> Result<(), SubmitError> {
+        self.wait_for_reader().await;
+        self.session.admit_run(self.id, commands).await
+    }
+
+    /// Forwards lingering acks without further delay.
+    pub fn flush(&self) {
+        self.session.node.registry.flush();
+    }
+
+    /// Takes the waiting events, including the next deliveries for this pipeline's consumers.
+    ///
+    /// Call it whenever the connection can take more. Once it returns no events, wait with [`Self::woken`].
+    pub fn take_events(&self) -> EventBatch<'_> {
+        let node = &self.session.node;
+        let Drained { events, ending, reads_paused, permits } = node.dispatcher.collect(self.id);
+        EventBatch {
+            events,
+            closing: ending,
+            _permits: permits,
+            resume_reads: reads_paused.then_some(&node.registry.outbox_drained),
+        }
+    }
+
+    /// Waits until there may be new events.
+    pub async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    async fn wait_for_reader(&self) {
+        let registry = &self.session.node.registry;
+        if registry.is_keeping_up(self.id) {
+            return;
+        }
+        self.session.metrics().hit(Limit::Pending);
+        loop {
+            let drained = registry.outbox_drained.notified();
+            if registry.is_keeping_up(self.id) {
+                return;
+            }
+            drained.await;
+        }
+    }
+}
+
+impl Drop for Pipeline {
+    fn drop(&mut self) {
+        self.session.node.registry.close_session(self.id);
+    }
+}
+
+/// Adds replies to a pipeline's events, where they count towards its backpressure. Does nothing once it is closed.
+#[derive(Clone)]
+pub struct Replier {
+    registry: Arc<SessionRegistry>,
+    id: SessionId,
+}
+
+impl Replier {
+    /// Queues a small reply.
+    pub fn send(&self, reply: Reply) {
+        self.send_with(reply, Vec::new(), None);
+    }
+
+    /// Queues a reply with its contents. The used part of `permit` is held until they are written.
+    pub fn send_with(&self, reply: Reply, contents: Vec<Bytes>, permit: Permit) {
+        let mut registry = self.registry.lock();
+        registry.push(self.id, reply, contents, permit);
+        registry.wake();
+    }
+
+    /// Queues a final reply and closes the pipeline.
+    pub fn close_with(&self, reply: Reply) {
+        let mut registry = self.registry.lock();
+        registry.reply(self.id, reply);
+        if let Some(outbox) = registry.session(self.id) {
+            outbox.ending = true;
+        }
+        registry.wake();
+    }
+
+    /// Reserves memory for a large reply. Without it, many clients could request one and never read it.
+    pub async fn reserve(&self) -> Permit {
+        let budget = self.registry.lock().outbox_budget.clone();
+        budget.acquire_many_owned(limits::CONTENT_BYTES_MAX as u32).await.ok()
+    }
+}

@@ -1,0 +1,63 @@
+//! Long polls for presence changes.
+
+use std::time::Duration;
+
+use restante_proto::limits::PRESENCE_WAIT_MAX;
+use restante_runtime as runtime;
+
+use crate::api::access::{Operation, Resource};
+use crate::api::gate::check;
+use crate::api::session::Session;
+use crate::registry::presence::PresenceChanges;
+
+/// With many sessions, changes are collected for this long before watchers are answered.
+const BATCHING_DELAY: Duration = Duration::from_millis(100);
+
+impl Session {
+    /// Waits up to `wait` for changes after `since`. Returns no events on timeout or if the server is unavailable. A
+    /// resync index is taken after a read barrier, so that the watcher does not see old changes again.
+    pub async fn presence(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
+        let node = &self.node;
+        if check(Operation::Query(Resource::AllClients)).is_err() {
+            return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
+        }
+        let deadline = runtime::now() + wait.min(PRESENCE_WAIT_MAX);
+        loop {
+            // Register for the notification before checking, so that no wakeup is lost.
+            let changed = node.registry.presence.notified();
+            let mut changed = std::pin::pin!(changed);
+            changed.as_mut().enable();
+            let remaining = deadline.saturating_duration_since(runtime::now());
+            let needs_resync = {
+                let registry = node.registry.lock();
+                let (serves, known) = (registry.unavailable.is_none(), registry.journal.since(since));
+                match known {
+                    Some(changed @ PresenceChanges { events: Some(_), .. }) => return changed,
+                    None if remaining.is_zero() || !serves => {
+                        let up_to = registry.journal.last_index().max(since.unwrap_or(0));
+                        return PresenceChanges { up_to, events: Some(Vec::new()) };
+                    }
+                    // An unavailable server cannot resync the watcher. Return at once; its next poll is redirected.
+                    Some(_) if !serves => {
+                        return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
+                    }
+                    None => false,
+                    Some(_) => true,
+                }
+            };
+            if needs_resync {
+                // The poll may have outlasted this session's deadline, so the barrier gets its own.
+                let session = Session::pipelined(self.broker.clone(), node.clone());
+                return match session.read_barrier(Resource::AllClients).await {
+                    Ok(()) => PresenceChanges { up_to: node.registry.lock().journal.last_index(), events: None },
+                    _ => PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) },
+                };
+            }
+            if runtime::timeout(remaining, changed).await.is_ok()
+                && node.registry.sessions() >= node.replica.settings.batch_limits.presence_batching_sessions
+            {
+                runtime::sleep(BATCHING_DELAY).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Request/reply for sessionless clients: sends a message that names a temporary reply inbox, then waits on that inbox.
+//! The client library implements the same pattern for native clients.
+//!
+//! A process that dies while waiting leaks its reply inbox. The leader removes those in the background.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_proto::client::Delivery;
+use restante_proto::command::{CORRELATION_ID, Command, DEADLINE_MS, Headers, REPLY_TO, decode_content};
+use restante_proto::{Name, Offset};
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+
+use crate::api::error::RequestError;
+use crate::api::inbox::PeekOptions;
+use crate::api::session::Session;
+use crate::message::OutgoingMessage;
+use crate::random::new_request_id;
+use crate::registry::outbox::Permit;
+
+/// The correlation id of every request. Each request has its own reply inbox, so a constant is enough.
+const REQUEST_CORRELATION_ID: &str = "1";
+
+/// The temporary inbox for one reply. Dropping it deregisters the inbox, even if the registration's outcome is unknown.
+pub struct ReplyInbox<'a> {
+    session: &'a Session,
+    name: &'a Name,
+}
+
+impl Drop for ReplyInbox<'_> {
+    fn drop(&mut self) {
+        // The name is unique, so deregistering by name alone cannot affect another client.
+        self.session.propose_and_forget(&Command::Deregister {
+            request_id: new_request_id(),
+            name: self.name,
+            registration: None,
+        });
+    }
+}
+
+/// Builds the headers of a request that expects its reply in the inbox `reply_to` within `deadline`.
+pub fn request_headers(reply_to: &Name, deadline: Duration) -> Headers {
+    let pair = |name: &str, value: String| (name.to_owned(), value);
+    vec![
+        pair(REPLY_TO, reply_to.to_string()),
+        pair(CORRELATION_ID, REQUEST_CORRELATION_ID.to_owned()),
+        pair(DEADLINE_MS, deadline.as_millis().to_string()),
+    ]
+}
+
+/// The outcome of a request that was sent successfully.
+pub enum RequestOutcome {
+    /// The reply, its content, and the memory permit to hold while the content is in use.
+    Replied(Delivery, Bytes, Permit),
+    /// No reply arrived before the deadline.
+    NoReply,
+    /// The server stopped serving clients while waiting for the reply.
+    Interrupted,
+}
+
+impl Session {
+    /// Registers the reply inbox and sends `message`, which must carry [`request_headers`].
+    ///
+    /// # Errors
+    /// The request was not sent, or its outcome is unknown ([`RequestError::Unknown`]).
+    pub async fn request<'a>(
+        &'a self,
+        from: &Name,
+        reply_to: &'a Name,
+        message: &OutgoingMessage,
+    ) -> Result<ReplyInbox<'a>, RequestError> {
+        let inbox = ReplyInbox { session: self, name: reply_to };
+        self.ensure_registered(reply_to, None).await?;
+        self.send_pooled(from, message).await?;
+        Ok(inbox)
+    }
+}
+
+impl ReplyInbox<'_> {
+    /// Waits for the reply until `deadline`. It never returns a retryable error, because a retry would send the request
+    /// twice.
+    pub async fn reply(self, deadline: Instant) -> RequestOutcome {
+        let mut after = Offset(0);
+        loop {
+            let wait = deadline.saturating_duration_since(runtime::now());
+            // Renew the session on each pass: unrelated messages can wake this loop after the request timeout has
+            // expired.
+            let Ok(session) = self.session.renew() else { return RequestOutcome::Interrupted };
+            let page = match session.peek(self.name, PeekOptions { after, wait, ..PeekOptions::default() }).await {
+                Ok(page) => page,
+                Err(RequestError::Unavailable(_) | RequestError::Busy) if !wait.is_zero() => continue,
+                Err(RequestError::Unavailable(_) | RequestError::Busy) => return RequestOutcome::NoReply,
+                Err(_) => return RequestOutcome::Interrupted,
+            };
+            for (delivery, content) in page.messages {
+                after = delivery.offset;
+                let (headers, _) = decode_content(&content).unwrap_or_default();
+                if headers.iter().any(|(name, value)| name == CORRELATION_ID && value == REQUEST_CORRELATION_ID) {
+                    return RequestOutcome::Replied(delivery, content, page.permit);
+                }
+            }
+            if wait.is_zero() {
+                return RequestOutcome::NoReply;
+            }
+        }
+    }
+}

@@ -1,0 +1,361 @@
+//! Sending messages and collecting their delivery receipts.
+
+use std::time::Duration;
+
+use restante_proto::client::SendFailure;
+use restante_proto::command::Command;
+use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::{
+    ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time, limits,
+};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+use restante_state::{ProducerView, Response};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::api::access::Resource;
+use crate::api::error::RequestError;
+use crate::api::idempotency::Admission;
+use crate::api::inbox::Watch;
+use crate::api::session::Session;
+use crate::message::OutgoingMessage;
+use crate::metrics::limits::Limit;
+use crate::metrics::sampler::Sender;
+use crate::random::new_request_id;
+use crate::registry::sessionless::{PooledSend, SendResult};
+use crate::trace::SendId;
+
+/// Where an accepted message was stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Placement {
+    /// At this offset in the recipient's inbox.
+    At(Offset),
+    /// In several inboxes.
+    In {
+        /// Inboxes that received the message.
+        inboxes: u32,
+        /// Recipients that were skipped because their inboxes are full.
+        full: u32,
+    },
+    /// Delayed until this cluster time.
+    Delayed(Time),
+}
+
+/// The outcome of each send in a batch.
+pub type Outcomes = Vec<Result<Placement, RequestError>>;
+
+impl Placement {
+    /// Returns the offset of a message sent to a single inbox.
+    pub fn offset(self) -> Result<Offset, RequestError> {
+        match self {
+            Self::At(offset) => Ok(offset),
+            // Unreachable for an undelayed send to one client.
+            Self::In { .. } | Self::Delayed(_) => Err(RequestError::Unknown),
+        }
+    }
+}
+
+/// Converts the state machine's result for a send.
+pub(crate) fn placement_of(result: SendResult) -> Result<Placement, RequestError> {
+    match result {
+        Ok(SendOutcome::Accepted(offset)) => Ok(Placement::At(offset)),
+        Ok(SendOutcome::Reached { inboxes, full }) => Ok(Placement::In { inboxes, full }),
+        Ok(SendOutcome::Scheduled(time)) => Ok(Placement::Delayed(time)),
+        Ok(SendOutcome::Rejected(code)) => Err(RequestError::Send(code)),
+        Err(failure) => Err(RequestError::Producer(failure)),
+    }
+}
+
+/// A producer that lives for one request. Dropping it closes the producer, even one that only opens afterwards.
+/// Otherwise failed requests would use up the sender's producer quota until the idle timeout.
+struct TempProducer<'a> {
+    session: &'a Session,
+    /// The sender and request id of the open command, unless it was rejected.
+    opening: Option<(Name, RequestId)>,
+    producer: Option<ProducerId>,
+}
+
+impl<'a> TempProducer<'a> {
+    fn new(session: &'a Session) -> Self {
+        Self { session, opening: None, producer: None }
+    }
+
+    async fn open(&mut self, sender: &Name) -> Result<ProducerId, RequestError> {
+        let request_id = new_request_id();
+        self.opening = Some((sender.clone(), request_id));
+        let opened = self.session.open_producer(sender, request_id).await;
+        if opened.as_ref().is_err_and(|failure| *failure != RequestError::Unknown) {
+            self.opening = None;
+        }
+        let (producer, ..) = opened?;
+        self.producer = Some(producer);
+        Ok(producer)
+    }
+}
+
+impl Drop for TempProducer<'_> {
+    fn drop(&mut self) {
+        let registry = &self.session.node.registry;
+        match (self.producer, &self.opening) {
+            (Some(producer), _) => {
+                registry.propose_and_forget(&Command::CloseProducer { request_id: new_request_id(), producer })
+            }
+            (None, Some((sender, request_id))) => registry.close_once_opened(sender, *request_id, new_request_id()),
+            (None, None) => {}
+        }
+    }
+}
+
+/// A delivery receipt: its index among the producer's receipts, the send's sequence number, and the outcome.
+pub type ReceiptEntry = (u64, Sequence, DeliveryOutcome);
+
+impl Session {
+    /// Sends a message on the pooled producer that this server keeps for `sender`.
+    pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Placement, RequestError> {
+        let max_in_flight = u64::from(self.state().quotas().producer_max_in_flight);
+        let max_in_flight = max_in_flight.min(limits::HTTP_PRODUCER_IN_FLIGHT_MAX);
+        if self.metrics().sampler.is_watched() {
+            let bytes = message.content.len();
+            self.metrics().sampler.record(Sender::Client(sender.clone()), &message.describe(), bytes);
+        }
+        loop {
+            self.admit_send(message).await?;
+            // Register for the notification before checking, so that no wakeup is lost.
+            let applied = self.node.registry.applied.notified();
+            let mut applied = std::pin::pin!(applied);
+            applied.as_mut().enable();
+            let sent =
+                self.node.registry.send_pooled(sender, message, max_in_flight, [new_request_id(), new_request_id()]);
+            match sent {
+                PooledSend::Full => {
+                    self.metrics().hit(Limit::HttpProducers);
+                    self.with_deadline(applied).await.map_err(|_| RequestError::Busy)?;
+                }
+                PooledSend::Opening(opened) => match self.with_deadline(opened).await {
+                    Ok(Ok(Ok(()))) => {}
+                    Ok(Ok(Err(code))) => return Err(RequestError::Rejected(code)),
+                    // The producer was dropped from the pool. Try again with a new one.
+                    Ok(Err(_)) => {}
+                    Err(_) => return Err(RequestError::Busy),
+                },
+                PooledSend::Sent(send, pending) => match self.with_deadline(pending).await {
+                    Ok(Ok(result @ Ok(_))) => {
+                        tracing::debug!(%send, from = %sender, to = %message.describe(), outcome = ?result, "send completed");
+                        return placement_of(result);
+                    }
+                    // The send was definitely not stored, so retry it on a new producer.
+                    Ok(Ok(Err(
+                        SendFailure::ProducerClosed
+                        | SendFailure::Gap { .. }
+                        | SendFailure::TooManyInFlight { .. }
+                        | SendFailure::Unavailable(ErrorCode::Busy),
+                    ))) => runtime::probe(Probe::PooledProducerReopened),
+                    Ok(Ok(Err(_)) | Err(_)) | Err(_) => return Err(RequestError::Unknown),
+                },
+            }
+            if self.is_expired() {
+                return Err(RequestError::Busy);
+            }
+        }
+    }
+
+    /// Opens a producer and returns its next sequence number. The same request id returns the same producer while it is
+    /// open.
+    pub async fn open_producer(
+        &self,
+        name: &Name,
+        request_id: RequestId,
+    ) -> Result<(ProducerId, RegistrationId, Sequence), RequestError> {
+        let Response::ProducerOpened { producer, registration } =
+            self.propose(request_id, &Command::OpenProducer { request_id, name }).await?
+        else {
+            return Err(RequestError::Unknown);
+        };
+        let known = self.state().producer(producer);
+        Ok((producer, registration, Sequence(known.map_or(0, |known| known.last.0) + 1)))
+    }
+
+    /// Closes a producer permanently.
+    pub async fn close_producer(&self, producer: ProducerId) -> Result<(), RequestError> {
+        let request_id = new_request_id();
+        self.propose(request_id, &Command::CloseProducer { request_id, producer }).await.map(drop)
+    }
+
+    /// Sends with an explicit producer and sequence number. A retry returns the original outcome.
+    pub async fn send(
+        &self,
+        (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
+        message: &OutgoingMessage,
+    ) -> Result<Placement, RequestError> {
+        self.admit_send(message).await?;
+        if self.metrics().sampler.is_watched() {
+            self.metrics().sampler.record(Sender::Producer(producer), &message.describe(), message.content.len());
+        }
+        let send = message.command(producer, sequence, confirmed);
+        let pending = self.node.registry.send_sessionless(&send, &message.content);
+        let Some(pending) = pending else {
+            return Err(RequestError::Rejected(ErrorCode::Malformed(
+                "the producer is in use by a native connection".to_owned(),
+            )));
+        };
+        match self.with_deadline(pending).await {
+            Ok(Ok(result)) => {
+                let send = SendId(producer, sequence);
+                tracing::debug!(%send, to = %message.describe(), outcome = ?result, "send completed");
+                placement_of(result)
+            }
+            Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
+        }
+    }
+
+    /// Sends a message that requests a delivery receipt. It uses a temporary producer, which is closed after the
+    /// publish ack so that the receipt goes to the sender's inbox. Returns that producer's id.
+    pub async fn send_with_receipt(
+        &self,
+        sender: &Name,
+        message: &OutgoingMessage,
+    ) -> Result<(ProducerId, Placement), RequestError> {
+        let mut temp = TempProducer::new(self);
+        let producer = temp.open(sender).await?;
+        let placed = self.send((producer, Sequence(1), Sequence(0)), message).await?;
+        Ok((producer, placed))
+    }
+
+    /// Looks up an open producer.
+    pub async fn producer(&self, producer: ProducerId) -> Result<ProducerView, RequestError> {
+        self.read_barrier(Resource::Producer(producer)).await?;
+        let known = self.state().producer(producer);
+        known.ok_or(RequestError::Producer(SendFailure::ProducerClosed))
+    }
+
+    /// Maximum messages per batch. With an idempotency key every outcome must stay within the producer's
+    /// `max_in_flight`.
+    pub fn batch_max(&self) -> usize {
+        limits::HTTP_BATCH_MAX.min(self.state().quotas().producer_max_in_flight as usize)
+    }
+
+    /// Sends messages in order on one producer and returns each outcome. With a `key`, a retry returns the same
+    /// outcomes.
+    pub async fn send_batch(
+        &self,
+        sender: &Name,
+        key: Option<&str>,
+        sends: &[OutgoingMessage],
+    ) -> Result<Outcomes, RequestError> {
+        let mut temp = TempProducer::new(self);
+        let producer = match key {
+            Some(key) => self.producer_for_key(sender, key).await?,
+            None => temp.open(sender).await?,
+        };
+        let mut outcomes = Vec::with_capacity(sends.len());
+        // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
+        while outcomes.len() < sends.len() {
+            let (mut pending, mut capacity) = (Vec::new(), Ok(()));
+            for (index, message) in sends.iter().enumerate().skip(outcomes.len()) {
+                capacity = self.admit_send(message).await;
+                match capacity {
+                    Ok(()) => {}
+                    // Nothing was sent, so the whole request is safe to retry.
+                    Err(failure) if index == 0 => return Err(failure),
+                    Err(_) => break,
+                }
+                let sequence = Sequence(index as u64 + 1);
+                let send = message.command(producer, sequence, Sequence(0));
+                pending
+                    .push(self.node.registry.send_sessionless(&send, &message.content).ok_or(RequestError::Unknown)?);
+            }
+            for pending in pending {
+                outcomes.push(match self.with_deadline(pending).await {
+                    Ok(Ok(Err(SendFailure::Unavailable(ErrorCode::Busy)))) => {
+                        runtime::probe(Probe::HttpBatchRemainderResent);
+                        capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
+                        break;
+                    }
+                    // A temporary producer closes early only when the sender is deregistered.
+                    Ok(Ok(Err(SendFailure::ProducerClosed))) if key.is_none() => {
+                        Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
+                    }
+                    Ok(Ok(result)) => placement_of(result),
+                    Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
+                });
+            }
+            // The remaining messages were not admitted. The caller should retry only those.
+            if let Err(failure) = capacity {
+                runtime::probe(Probe::HttpBatchOutOfCapacity);
+                outcomes.resize(sends.len(), Err(failure));
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Opens the producer for an idempotency key. Its request id is a hash of sender and key, so all servers open the
+    /// same producer. Each sends the message as sequence 1, and only the first copy is stored.
+    async fn producer_for_key(&self, sender: &Name, key: &str) -> Result<ProducerId, RequestError> {
+        let request_id = xxh3_128(format!("key {sender} {key}").as_bytes());
+        self.admit_key(sender, request_id)?;
+        let opened = self.open_producer(sender, request_id).await;
+        let mut keys = self.broker.0.keys.lock();
+        match &opened {
+            Ok((producer, ..)) => keys.opened(sender, request_id, *producer),
+            // The producer may be open already, or may still open.
+            Err(RequestError::Unknown) => {}
+            Err(_) => keys.failed(sender, request_id),
+        }
+        opened.map(|(producer, ..)| producer)
+    }
+
+    fn admit_key(&self, sender: &Name, request_id: RequestId) -> Result<(), RequestError> {
+        let (quota, idle, servers) = {
+            let state = self.state();
+            let quotas = state.quotas();
+            (quotas.producers_per_client as usize, quotas.producer_idle_ms, state.servers().count().max(1))
+        };
+        let max = quota / 2 / servers;
+        let idle = std::time::Duration::from_millis(idle);
+        let admission = self.broker.0.keys.lock().admit(sender, request_id, max, idle, runtime::now());
+        let Admission::Admitted { close, unconfirmed } = admission else {
+            self.metrics().hit(Limit::Keys);
+            return Err(RequestError::TooManyKeys);
+        };
+        unconfirmed
+            .into_iter()
+            .for_each(|request_id| self.node.registry.close_once_opened(sender, request_id, new_request_id()));
+        for producer in close {
+            // Commands from one server are applied in order, so this closes before the new producer opens.
+            self.node.registry.propose_and_forget(&Command::CloseProducer { request_id: new_request_id(), producer });
+        }
+        Ok(())
+    }
+
+    /// Discards a producer's delivery receipts up to `collected` and returns the later ones, waiting up to `wait` for
+    /// the first.
+    pub async fn collect_receipts(
+        &self,
+        producer: ProducerId,
+        collected: u64,
+        wait: Duration,
+    ) -> Result<Vec<ReceiptEntry>, RequestError> {
+        let deadline = runtime::now() + wait.min(limits::HTTP_WAIT_MAX);
+        self.read_barrier(Resource::Producer(producer)).await?;
+        if collected > 0 {
+            // If this command is lost, the next poll repeats it.
+            self.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });
+        }
+        let wake = self.node.registry.lock().sessionless.watch(producer);
+        let _watch = Watch { session: self, registration: producer };
+        loop {
+            // Register for the notification before checking, so that no wakeup is lost.
+            let changed = wake.notified();
+            let mut changed = std::pin::pin!(changed);
+            changed.as_mut().enable();
+            let max = limits::HTTP_INBOX_MESSAGES_MAX;
+            let receipts = self.state().delivery_receipts(producer, collected, max);
+            let receipts = receipts.ok_or(RequestError::Producer(SendFailure::ProducerClosed))?;
+            let remaining = deadline.saturating_duration_since(runtime::now());
+            if !receipts.is_empty() || remaining.is_zero() || self.node.registry.lock().unavailable.is_some() {
+                return Ok(receipts);
+            }
+            let _ = runtime::timeout(remaining, changed).await;
+        }
+    }
+}

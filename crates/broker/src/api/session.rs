@@ -1,0 +1,86 @@
+//! The handle through which operations are executed.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+use restante_proto::ErrorCode;
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use restante_state::StateMachine;
+
+use crate::api::broker::Broker;
+use crate::api::error::RequestError;
+use crate::lifecycle::node::Node;
+use crate::metrics::Metrics;
+
+/// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Executes the operations of one request. They share a deadline, four seconds after the session was opened.
+///
+/// A write is proposed as a command. A read first waits for a read barrier, so it reflects every operation acked before
+/// it. Every method reports failure as a [`RequestError`], which says whether the operation had any effect. A stopping
+/// server waits briefly for open sessions.
+pub struct Session {
+    pub(super) broker: Broker,
+    pub(super) node: Arc<Node>,
+    /// Whether it belongs to a [`Pipeline`](crate::Pipeline), which does its own accounting and backpressure.
+    pub(super) is_pipelined: bool,
+    deadline: Instant,
+}
+
+impl Broker {
+    /// Opens a session.
+    ///
+    /// # Errors
+    /// [`RequestError::Unavailable`] if this server is not serving clients.
+    pub fn connect(&self) -> Result<Session, RequestError> {
+        let node = self.0.process.node().ok_or(RequestError::Unavailable(ErrorCode::NoLeader))?;
+        {
+            let mut registry = node.registry.lock();
+            if let Some(reason) = &registry.unavailable {
+                return Err(RequestError::Unavailable(reason.clone()));
+            }
+            registry.sessionless.requests += 1;
+        }
+        Ok(Session { broker: self.clone(), node, is_pipelined: false, deadline: runtime::now() + REQUEST_TIMEOUT })
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if !self.is_pipelined {
+            self.node.registry.lock().sessionless.requests -= 1;
+        }
+    }
+}
+
+impl Session {
+    pub(crate) fn pipelined(broker: Broker, node: Arc<Node>) -> Self {
+        Self { broker, node, is_pipelined: true, deadline: runtime::now() + REQUEST_TIMEOUT }
+    }
+
+    /// Opens a session with a fresh deadline, for a later step of the same request.
+    pub(crate) fn renew(&self) -> Result<Self, RequestError> {
+        self.broker.connect()
+    }
+
+    /// Locks the local copy of the replicated state, which may be stale without a read barrier.
+    pub(crate) fn state(&self) -> MutexGuard<'_, StateMachine> {
+        self.node.replica.store.state_machine.lock()
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.node.replica.metrics
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        runtime::now() >= self.deadline
+    }
+
+    pub(crate) async fn with_deadline<F: Future>(&self, future: F) -> Result<F::Output, tokio::time::error::Elapsed> {
+        runtime::timeout(self.deadline.saturating_duration_since(runtime::now()), future).await
+    }
+}

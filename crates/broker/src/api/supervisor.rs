@@ -1,0 +1,82 @@
+//! Starting and stopping a broker.
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+
+use restante_runtime::{Host, WatchSender, watch};
+use restante_storage::DataDirectory;
+
+use crate::api::broker::Broker;
+use crate::config::settings::Settings;
+use crate::error::ServerError;
+use crate::lifecycle::process::Process;
+use crate::lifecycle::supervisor::{open_directory, supervise};
+use crate::metrics::Metrics;
+use crate::metrics::traffic::CountingNetwork;
+
+/// Drives a broker. Until [`Self::run`] is polled, the broker reports that it is starting.
+pub struct Supervisor {
+    broker: Broker,
+    directory: DataDirectory,
+    stopping: WatchSender<bool>,
+}
+
+impl Broker {
+    /// Validates the settings and opens the data directory.
+    ///
+    /// # Errors
+    /// The settings are invalid, or the directory cannot be opened or belongs to another server.
+    pub async fn open(settings: Settings, mut host: Host) -> Result<(Self, Supervisor), ServerError> {
+        settings.check()?;
+        let Some(disk) = host.disk.clone() else {
+            return Err(io::Error::other("a server needs a disk").into());
+        };
+        let metrics = Arc::new(Metrics::default());
+        host.network = Arc::new(CountingNetwork::new(host.network, metrics.traffic.clone()));
+        let directory = open_directory(disk.clone()).await?;
+        if let Some(identity) = directory.identity()
+            && identity.name != settings.name
+        {
+            return Err(ServerError::OtherServer {
+                directory: disk.describe(),
+                owner: identity.name.to_string(),
+                name: settings.name.to_string(),
+            });
+        }
+        let (stop, stopping) = watch(false);
+        let broker = Self::new(Process::new(settings, host, disk, metrics), stopping);
+        Ok((broker.clone(), Supervisor { broker, directory, stopping: stop }))
+    }
+}
+
+impl Supervisor {
+    /// Bootstraps or joins a cluster and runs as its member, until `shutdown` resolves or a fatal error occurs.
+    ///
+    /// On shutdown it transfers leadership, redirects clients and then awaits `drain`, in which protocols can finish
+    /// their last responses.
+    ///
+    /// # Errors
+    /// The [`ServerError`] that stopped the server.
+    pub async fn run(
+        self,
+        shutdown: impl Future<Output = ()>,
+        drain: impl Future<Output = ()>,
+    ) -> Result<(), ServerError> {
+        let process = &self.broker.0.process;
+        // Pinned outside the `select!`, so that the node's tasks keep running during the graceful shutdown.
+        let mut member = std::pin::pin!(supervise(process, self.directory));
+        tokio::select! {
+            biased;
+            failed = &mut member => return failed,
+            () = shutdown => {}
+        }
+        tracing::info!("stopping");
+        let _ = self.stopping.send(true);
+        if let Some(node) = process.node() {
+            node.stop().await;
+        }
+        drain.await;
+        Ok(())
+    }
+}

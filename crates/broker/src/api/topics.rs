@@ -1,0 +1,73 @@
+//! Topics and subscriptions.
+
+use restante_proto::client::{Subscriber, TopicInfo};
+use restante_proto::command::Command;
+use restante_proto::sharing::ClientUpdate;
+use restante_proto::{ErrorCode, Name, RegistrationId};
+
+use crate::api::access::Resource;
+use crate::api::error::RequestError;
+use crate::api::session::Session;
+use crate::random::new_request_id;
+
+impl Session {
+    /// Creates a topic. Returns `false` if it already exists.
+    pub async fn create_topic(&self, topic: &Name) -> Result<bool, RequestError> {
+        let request_id = new_request_id();
+        match self.propose(request_id, &Command::CreateTopic { request_id, topic }).await {
+            Ok(_) => Ok(true),
+            Err(RequestError::Rejected(ErrorCode::TopicExists)) => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Deletes a topic.
+    pub async fn delete_topic(&self, topic: &Name) -> Result<(), RequestError> {
+        let request_id = new_request_id();
+        self.propose(request_id, &Command::DeleteTopic { request_id, topic }).await.map(drop)
+    }
+
+    /// Lists up to `limit` topics after the name `after`, and whether more follow.
+    pub async fn topics(&self, after: Option<&Name>, limit: usize) -> Result<(Vec<TopicInfo>, bool), RequestError> {
+        self.read_barrier(Resource::AllTopics).await?;
+        Ok(self.state().list_topics(after, limit))
+    }
+
+    /// Lists up to `limit` subscribers of a topic after the registration `after`, and whether more follow.
+    pub async fn subscribers(
+        &self,
+        topic: &Name,
+        after: Option<RegistrationId>,
+        limit: usize,
+    ) -> Result<(Vec<Subscriber>, bool), RequestError> {
+        self.read_barrier(Resource::Topic(topic)).await?;
+        let subscribers = self.state().list_subscribers(topic, after, limit);
+        subscribers.ok_or(RequestError::Rejected(ErrorCode::NoSuchTopic))
+    }
+
+    /// Returns the topics and filters that a client subscribes to.
+    pub async fn subscriptions(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), RequestError> {
+        self.read_barrier(Resource::Client(name)).await?;
+        let subscriptions = self.state().subscriptions(name);
+        subscriptions
+            .map(|(_, topics, filters)| (topics, filters))
+            .ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
+    }
+
+    /// Changes a client's subscriptions or inbox settings. Idempotent.
+    pub async fn update_client(&self, name: &Name, change: ClientUpdate<'_>) -> Result<(), RequestError> {
+        let known = self.state().subscriptions(name);
+        // The local version may be stale. The rejection then carries the current one.
+        let mut expected = known.map_or(0, |(changes, ..)| changes);
+        // Retry until the deadline: each conflict means that a concurrent update succeeded.
+        while !self.is_expired() {
+            let request_id = new_request_id();
+            match self.propose(request_id, &Command::UpdateClient { request_id, name, expected, change }).await {
+                Ok(_) => return Ok(()),
+                Err(RequestError::Rejected(ErrorCode::RevisionMismatch { current })) => expected = current,
+                Err(failure) => return Err(failure),
+            }
+        }
+        Err(RequestError::Busy)
+    }
+}

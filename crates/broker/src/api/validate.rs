@@ -1,0 +1,64 @@
+//! Stateless checks on what clients submit. A command in the log cannot be taken back, so they run first.
+
+use restante_proto::command::Command;
+use restante_proto::sharing::{ClientUpdate, is_filter};
+use restante_proto::{ErrorCode, Name, command, frame, limits};
+use restante_state::check_command;
+
+use crate::api::access::Resource;
+
+/// Decodes a command, applying the state machine's own format check. Returns it with its content.
+pub(crate) fn decode_command(encoded: &[u8]) -> Result<(Command<'_>, &[u8]), ErrorCode> {
+    check_command(command::KIND, encoded).map_err(|error| ErrorCode::Malformed(error.to_string()))
+}
+
+/// Checks the names that identify a resource.
+pub(crate) fn validate_resource(resource: Resource<'_>) -> Result<(), ErrorCode> {
+    match resource {
+        Resource::Client(name) | Resource::Topic(name) => validate_name(name),
+        Resource::Clients(names) => names.iter().copied().try_for_each(validate_name),
+        Resource::AllClients
+        | Resource::Registration(_)
+        | Resource::Producer(_)
+        | Resource::AllTopics
+        | Resource::Cluster => Ok(()),
+    }
+}
+
+/// Checks the arguments of a command other than its resource.
+pub(crate) fn validate_arguments(command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+    match command {
+        Command::Send { .. } | Command::SendWithOptions { .. } => validate_content(content),
+        Command::Register { server, .. } | Command::Attach { server, .. } | Command::AssignServer { server, .. } => {
+            validate_name(server)
+        }
+        Command::UpdateClient { change, .. } => match change {
+            ClientUpdate::Subscribe(topic) | ClientUpdate::Unsubscribe(topic) => validate_name(topic),
+            ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter) if !is_filter(filter) => {
+                Err(ErrorCode::Malformed(format!("invalid topic filter {filter:?}")))
+            }
+            ClientUpdate::SubscribeFilter(_) | ClientUpdate::UnsubscribeFilter(_) | ClientUpdate::SetInbox(_) => Ok(()),
+        },
+        _ => Ok(()),
+    }
+}
+
+fn validate_name(name: &str) -> Result<(), ErrorCode> {
+    Name::check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))
+}
+
+fn validate_content(content: &[u8]) -> Result<(), ErrorCode> {
+    // Limit how much is decoded: small encoded headers can expand greatly in memory.
+    let front = &content[..content.len().min(limits::HEADERS_BYTES_MAX)];
+    let (_, rest) = frame::take::<command::Headers>(front).map_err(|e| {
+        ErrorCode::Malformed(format!("the headers are malformed ({e}) or larger than {} bytes", front.len()))
+    })?;
+    let payload_bytes = content.len() - (front.len() - rest.len());
+    if payload_bytes > limits::PAYLOAD_BYTES_MAX {
+        return Err(ErrorCode::Malformed(format!(
+            "the payload has {payload_bytes} bytes, but the limit is {}",
+            limits::PAYLOAD_BYTES_MAX
+        )));
+    }
+    Ok(())
+}

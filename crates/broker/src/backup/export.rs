@@ -1,0 +1,192 @@
+//! Streams a backup to a client.
+//!
+//! A backup must contain everything acked before it was requested. A read barrier gives that log index, and the first
+//! checkpoint that covers it is exported. Chunks are read only on demand, so a slow client costs no memory. It does
+//! cost disk space, because the checkpoint keeps the pages that the export still needs. Concurrent backups are
+//! therefore limited, and one that is too slow is aborted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_proto::backup::Encoder;
+use restante_proto::{ErrorCode, limits};
+use restante_runtime as runtime;
+use restante_runtime::{Instant, Probe};
+use restante_storage::{Checkpoint, SnapshotReader, StorageError};
+
+use crate::replica::Replica;
+
+/// How long a read waits for the checkpoint before returning an empty part.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to check whether the checkpoint is ready.
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The backup is aborted if no suitable checkpoint exists after this long.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Counts the backups in progress on this server.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct BackupSlots(Arc<AtomicUsize>);
+
+/// One slot in [`BackupSlots`], released on drop.
+pub(crate) struct BackupSlot(Arc<AtomicUsize>);
+
+impl BackupSlots {
+    pub fn try_acquire(&self, limit: usize) -> Option<BackupSlot> {
+        let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| (n < limit).then_some(n + 1));
+        taken.ok().map(|_| BackupSlot(self.0.clone()))
+    }
+
+    pub fn in_progress(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for BackupSlot {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A backup in progress, read part by part. Dropping it ends the backup.
+pub struct BackupReader {
+    replica: Arc<Replica>,
+    /// The checkpoint must cover at least this log index.
+    min_index: u64,
+    /// When to give up waiting for the checkpoint.
+    checkpoint_deadline: Instant,
+    export: Option<Export>,
+    _slot: BackupSlot,
+}
+
+impl BackupReader {
+    /// Starts a backup of everything applied so far.
+    pub(crate) fn new(replica: Arc<Replica>, slot: BackupSlot) -> Self {
+        let min_index = replica.store.applied().0.map_or(0, |id| id.index);
+        tracing::info!(min_index, "backup started");
+        Self { replica, min_index, checkpoint_deadline: runtime::now() + CHECKPOINT_TIMEOUT, export: None, _slot: slot }
+    }
+
+    /// Returns the part at `offset` and whether it is the last. The part is empty while the checkpoint is not ready.
+    ///
+    /// # Errors
+    /// The backup failed and cannot be continued: `offset` is out of order, the reader is too slow, or storage failed.
+    pub async fn read(&mut self, offset: u64) -> Result<(Bytes, bool), ErrorCode> {
+        let replica = &self.replica;
+        if self.export.is_none() {
+            let poll_deadline = runtime::now() + POLL_TIMEOUT;
+            self.export = loop {
+                if let Some(export) = open_export(replica, self.min_index).await? {
+                    break Some(export);
+                }
+                if runtime::now() >= self.checkpoint_deadline {
+                    return Err(aborted(format!("no checkpoint was written within {CHECKPOINT_TIMEOUT:?}")));
+                }
+                if runtime::now() >= poll_deadline {
+                    return Ok((Bytes::new(), false));
+                }
+                runtime::sleep(CHECKPOINT_POLL_INTERVAL).await;
+            };
+        }
+        let Some(export) = &mut self.export else { return Ok((Bytes::new(), false)) };
+        if offset != export.sent {
+            return Err(aborted(format!("offset {offset} was requested, but the next offset is {}", export.sent)));
+        }
+        export.fill(replica).await?;
+        let part = export.ready.split_to(export.ready.len().min(limits::BACKUP_PART_BYTES));
+        export.sent += part.len() as u64;
+        Ok((part, export.encoder.is_none() && export.ready.is_empty()))
+    }
+}
+
+struct Export {
+    reader: SnapshotReader,
+    checkpoint: Checkpoint,
+    /// Size of the checkpoint file when the export started, in bytes.
+    size: u64,
+    /// `None` once the trailer has been written to `ready`.
+    encoder: Option<Encoder>,
+    after: Option<Vec<u8>>,
+    complete: bool,
+    /// Encoded bytes not yet sent.
+    ready: Bytes,
+    /// Bytes sent so far.
+    sent: u64,
+}
+
+fn aborted(reason: impl Into<String>) -> ErrorCode {
+    ErrorCode::BackupAborted { reason: reason.into() }
+}
+
+/// Starts the export if the checkpoint covers `min_index`. Otherwise triggers a checkpoint and returns `None`.
+async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Export>, ErrorCode> {
+    let checkpoint = replica.store.checkpoint.clone();
+    let (cluster, server, made_unix_ms) = (replica.me.cluster, replica.me.name.clone(), runtime::unix_millis());
+    let opening = runtime::blocking(move || {
+        let reader = checkpoint.snapshot()?;
+        let header = super::read_header(&reader, cluster, server, made_unix_ms)?;
+        let Some(header) = header.filter(|header| header.applied >= min_index) else { return Ok(None) };
+        let size = checkpoint.bytes_on_disk()?;
+        Ok::<_, StorageError>(Some((reader, checkpoint, size, header)))
+    });
+    let found = opening.await.map_err(|error| read_failed(replica, error))?;
+    let Some((reader, checkpoint, size, header)) = found else {
+        if replica.wal.disk_full() {
+            return Err(ErrorCode::DiskFull);
+        }
+        // The trigger is ignored while a checkpoint is being written, and that one may end before `min_index`, so
+        // trigger on every poll.
+        return match replica.raft.trigger().snapshot().await {
+            Ok(()) => Ok(None),
+            Err(_) => Err(ErrorCode::Stopping),
+        };
+    };
+    let (encoder, ready) = Encoder::begin(&header);
+    Ok(Some(Export { reader, checkpoint, size, encoder: Some(encoder), after: None, complete: false, ready, sent: 0 }))
+}
+
+impl Export {
+    /// Encodes the next chunk into `ready` once the previous one has been sent.
+    async fn fill(&mut self, replica: &Arc<Replica>) -> Result<(), ErrorCode> {
+        if !self.ready.is_empty() {
+            return Ok(());
+        }
+        let Some(encoder) = &mut self.encoder else { return Ok(()) };
+        if self.complete {
+            self.ready = self.encoder.take().map(Encoder::end).unwrap_or_default();
+            return Ok(());
+        }
+        let (reader, checkpoint, after) = (self.reader.clone(), self.checkpoint.clone(), self.after.take());
+        let chunk = runtime::blocking(move || {
+            let chunk = reader.chunk(after.as_deref(), limits::BACKUP_CHUNK_BYTES)?;
+            Ok((chunk, checkpoint.bytes_on_disk()?))
+        });
+        let (chunk, size) = chunk.await.map_err(|error| read_failed(replica, error))?;
+        let grown = size.saturating_sub(self.size);
+        let is_full = replica.wal.disk_full();
+        if is_full || grown > limits::BACKUP_GROWTH_BYTES.max(self.size) {
+            runtime::probe(Probe::BackupTooSlow);
+            let reason = if is_full {
+                format!("the disk of server {} is full, and the backup prevents reclaiming space", replica.me.name)
+            } else {
+                format!(
+                    "the backup is being read too slowly: the checkpoint grew by {grown} bytes \
+                         meanwhile. Write the backup to a faster disk"
+                )
+            };
+            return Err(aborted(reason));
+        }
+        self.ready = encoder.chunk(&chunk);
+        self.complete = chunk.end;
+        self.after = chunk.last_key;
+        Ok(())
+    }
+}
+
+/// Aborts the backup and reports the storage error to the node: the checkpoint is unreadable after an error.
+fn read_failed(replica: &Replica, error: StorageError) -> ErrorCode {
+    let code = aborted(error.to_string());
+    replica.store.failure.record(&error.into());
+    code
+}

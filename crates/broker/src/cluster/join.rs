@@ -1,0 +1,133 @@
+//! How a running member admits a new replica, and how a new replica learns that it was removed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use restante_proto::command::Command;
+use restante_proto::peer::{Bootstrap, BootstrapReply, LeaderRequest, PeerRejection};
+use restante_proto::{ErrorCode, Name, RequestId};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+use restante_state::Response;
+
+use crate::cluster::admin::is_address;
+use crate::cluster::announcer::other_servers;
+use crate::cluster::bootstrap::{PROBE_TIMEOUT, call_peer};
+use crate::cluster::leader::ask_leader;
+use crate::registry::SessionRegistry;
+use crate::registry::cancel::CancelOnDrop;
+use crate::replica::Replica;
+
+/// Timeout for allocating a replica id through the log.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How often a non-voter checks whether it was removed, while it is not a member or has no leader.
+const RETIREMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Answers a peer's bootstrap request as a member of a cluster.
+pub(crate) async fn answer_as_member(
+    replica: &Replica,
+    registry: &SessionRegistry,
+    peer_name: &Name,
+    request: Bootstrap,
+) -> BootstrapReply {
+    match request {
+        Bootstrap::Probe { servers, .. } => {
+            // The peer may be a member that restarted at a new address.
+            if let Some(announced) = servers.iter().find(|server| server.name == *peer_name) {
+                replica.reachability.addresses.set_announced(announced);
+            }
+            BootstrapReply::Member { cluster: replica.me.cluster, bootstrap: replica.bootstrap_record.clone() }
+        }
+        Bootstrap::Join { address, .. } if !is_address(&address) => {
+            BootstrapReply::Rejected(format!("invalid address {address:?}: check --cluster"))
+        }
+        Bootstrap::Join { disk, address } => match may_replace(replica, peer_name, disk).await {
+            Ok(()) => {
+                // The peer may be wiped again before it joins. A delayed copy of this command would then evict its
+                // newer disk.
+                let _cancel = CancelOnDrop { registry, request_id: Some(disk) };
+                allocate_replica_id(replica, registry, peer_name, disk, &address).await
+            }
+            Err(reason) => BootstrapReply::Rejected(reason),
+        },
+    }
+}
+
+/// Checks that a new disk may replace the current replica of server `name`. If that replica is still up, the request
+/// comes from a second process or a misconfigured cluster, and accepting it would evict a healthy server.
+async fn may_replace(replica: &Replica, name: &Name, disk: RequestId) -> Result<(), String> {
+    let has_another = {
+        let state = replica.store.state_machine.lock();
+        // A retired disk gets its answer from `allocate_replica_id`.
+        !state.has_retired(disk) && state.server(name).is_some_and(|server| server.replica_id.is_some())
+    };
+    if !has_another {
+        return Ok(());
+    }
+    let is_down = ask_leader(replica, LeaderRequest::IsDown { server: name.clone() }).await;
+    is_down.map_err(|code| match code {
+        ErrorCode::ServerIsUp => format!(
+            "{name} was recently up with a different disk. If it is still running, stop it first, or \
+                 check the names and addresses in --cluster"
+        ),
+        _ => format!("no leader is available to check whether {name} is still running with a different disk; retry"),
+    })
+}
+
+/// Allocates a replica id for another server's new disk, through the log.
+async fn allocate_replica_id(
+    replica: &Replica,
+    registry: &SessionRegistry,
+    name: &Name,
+    disk: RequestId,
+    address: &str,
+) -> BootstrapReply {
+    let (retired, listed) = {
+        let state = replica.store.state_machine.lock();
+        (state.has_retired(disk), state.server(name).is_some())
+    };
+    if retired {
+        return BootstrapReply::Retired;
+    }
+    // The peer retries constantly, so do not log an entry for each hopeless attempt.
+    if !listed {
+        return BootstrapReply::Rejected(format!("{}: {name}", ErrorCode::NoSuchServer));
+    }
+    // Without a quorum the commands would pile up.
+    let no_leader = BootstrapReply::Rejected("no leader is available to handle the join; retry".to_owned());
+    if registry.lock().unavailable == Some(ErrorCode::NoLeader) {
+        return no_leader;
+    }
+    let answer = registry.propose(disk, &Command::Join { server: name, address, disk });
+    match runtime::timeout(JOIN_TIMEOUT, answer).await {
+        Ok(Ok(Response::Joined { replica_id })) => BootstrapReply::Joined { cluster: replica.me.cluster, replica_id },
+        Ok(Ok(Response::Rejected(ErrorCode::DiskRetired))) => BootstrapReply::Retired,
+        Ok(Ok(Response::Rejected(rejection))) => BootstrapReply::Rejected(rejection.to_string()),
+        _ => no_leader,
+    }
+}
+
+/// Detects that this server was removed before it became a voter. No leader contacts it and it never campaigns, so it
+/// would not find out otherwise. It repeats its join request until it is a member, and afterwards whenever it has no
+/// leader.
+pub(crate) async fn watch_for_retirement(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
+    let disk = replica.disk.id;
+    // An initial member votes from the start. Its disk never joined, so it must not send a join request.
+    while replica.bootstrap_record.is_none() && !replica.has_vote() {
+        runtime::sleep(RETIREMENT_CHECK_INTERVAL).await;
+        let has_leader = registry.lock().unavailable != Some(ErrorCode::NoLeader);
+        if has_leader && replica.member(replica.me.replica_id).is_some() {
+            continue;
+        }
+        let join = Bootstrap::Join { disk, address: replica.settings.address().to_owned() };
+        for other in other_servers(&replica) {
+            let answer = call_peer(&replica.host, &replica.me.name, &other, &join, PROBE_TIMEOUT).await;
+            if matches!(answer, Ok(BootstrapReply::Retired)) {
+                runtime::probe(Probe::NonVoterLearnedOfRemoval);
+                replica.reachability.retire(PeerRejection::Removed { replica_id: replica.me.replica_id });
+                return;
+            }
+        }
+    }
+}

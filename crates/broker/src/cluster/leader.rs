@@ -1,0 +1,124 @@
+//! Checks and actions that only the leader can perform, and how other servers request them.
+
+use std::time::Duration;
+
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::peer::{LeaderRequest, Purpose};
+use restante_proto::{ErrorCode, Name, peer};
+use restante_runtime as runtime;
+
+use crate::cluster::reassignment::is_down;
+use crate::replica::Replica;
+use crate::replica::servers::CAUGHT_UP_LAG;
+
+/// Timeout for a question to the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sends a question to the leader, which may be this server.
+pub(crate) async fn ask_leader(replica: &Replica, question: LeaderRequest) -> Result<(), ErrorCode> {
+    let leader = replica.leader().current().ok_or(ErrorCode::NoLeader)?;
+    if leader == replica.me.replica_id {
+        return answer_as_leader(replica, &question).await;
+    }
+    let member = replica.member(leader).ok_or(ErrorCode::NoLeader)?;
+    let hello = replica.me.hello(leader, Purpose::LeaderRequest);
+    let call = async {
+        let mut link =
+            replica.reachability.addresses.dial(&*replica.host.network, &member, &hello, LEADER_TIMEOUT).await.ok()?;
+        link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &question, peer::LEADER_REPLY).await.ok()
+    };
+    runtime::timeout(LEADER_TIMEOUT, call).await.ok().flatten().unwrap_or(Err(ErrorCode::NoLeader))
+}
+
+/// Answers a question, or fails if this server is not the leader.
+pub(crate) async fn answer_as_leader(replica: &Replica, question: &LeaderRequest) -> Result<(), ErrorCode> {
+    if !replica.raft.is_leader() {
+        return Err(ErrorCode::NoLeader);
+    }
+    match question {
+        LeaderRequest::CanRemove { server } => check_removal(replica, server),
+        LeaderRequest::TransferLeadership { server } => transfer_leadership(replica, server).await,
+        LeaderRequest::IsDown { server } => is_down(replica, server).await,
+        LeaderRequest::CanDrain { server } => check_drain(replica, server),
+        LeaderRequest::CanQuarantine { server } => check_quarantine(replica, server),
+    }
+}
+
+/// Checks that a quorum remains reachable without `server`.
+fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
+    {
+        let state = replica.store.state_machine.lock();
+        // The removal command itself reports these cases.
+        if state.server(server).is_none() || state.servers().count() == 1 {
+            return Ok(());
+        }
+    }
+    let metrics = replica.raft.metrics().borrow_watched().clone();
+    let membership = metrics.membership_config.membership();
+    let (mut voters, mut reachable) = (0, 0);
+    // Count every voter, including lost disks that are not yet replaced.
+    for id in membership.voter_ids().filter(|id| membership.get_node(id).is_some_and(|m| m.name != *server)) {
+        voters += 1;
+        reachable += u64::from(id == replica.me.replica_id || replica.is_reached(id));
+    }
+    let led_since = *replica.led_since.lock();
+    match reachable > voters / 2 {
+        true => Ok(()),
+        // A new leader has not yet heard from all servers.
+        false if led_since.is_none_or(|since| replica.is_recent(since)) => Err(ErrorCode::NoLeader),
+        false => Err(ErrorCode::WouldLoseQuorum { voters, reachable }),
+    }
+}
+
+/// Checks that a majority is caught up without `server`. A replica that still needs a snapshot cannot help to commit.
+fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
+    let voters = replica.raft.metrics().borrow_watched().membership_config.membership().voter_ids().count() as u64;
+    let rows = replica.servers();
+    let others = rows.iter().filter(|row| row.server.name != *server && row.voter && row.reachable);
+    let reachable = others.filter(|row| row.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG)).count() as u64;
+    if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }
+}
+
+/// Checks that another server could immediately lead and serve in place of `server`.
+fn check_drain(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
+    let (others, drained) = {
+        let state = replica.store.state_machine.lock();
+        if state.is_drained(server) {
+            return Ok(());
+        }
+        state.server(server).ok_or(ErrorCode::NoSuchServer)?;
+        let others = state.servers().filter(|(name, _)| *name != server);
+        others.fold((0, 0), |(all, drained), (_, other)| (all + 1, drained + u64::from(other.drained)))
+    };
+    let ready = replica.ready_voters_except(server) as u64;
+    if ready > 0 { Ok(()) } else { Err(ErrorCode::NoOtherServer { others, drained, ready }) }
+}
+
+async fn transfer_leadership(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
+    if *server == replica.me.name {
+        return Ok(());
+    }
+    let rows = replica.servers();
+    let row = rows.iter().find(|row| row.server.name == *server).ok_or(ErrorCode::NoSuchServer)?;
+    if row.drained {
+        return Err(ErrorCode::DrainedCannotLead);
+    }
+    let target = row.replica_id.filter(|_| row.voter && row.reachable).ok_or(ErrorCode::CannotLead)?;
+    if row.lag.is_none_or(|lag| lag > CAUGHT_UP_LAG) {
+        return Err(ErrorCode::CannotLead);
+    }
+    tracing::info!(to = %server, "transferring leadership on request");
+    let transfer = async {
+        while replica.raft.is_leader() {
+            if replica.raft.trigger().transfer_leader(target).await.is_err() {
+                return;
+            }
+            // Retry, because the target may have fallen behind. Cap the interval so that a long heartbeat cannot hide
+            // success until after the timeout.
+            runtime::sleep(replica.settings.heartbeat.min(TRANSFER_TIMEOUT / 4)).await;
+        }
+    };
+    runtime::timeout(TRANSFER_TIMEOUT, transfer).await.map_err(|_| ErrorCode::CannotLead)
+}

@@ -1,0 +1,9 @@
+//! Cluster membership: how servers bootstrap, join, move and leave.
+
+pub(crate) mod admin;
+pub(crate) mod announcer;
+pub(crate) mod bootstrap;
+pub(crate) mod join;
+pub(crate) mod leader;
+pub(crate) mod membership;
+pub(crate) mod reassignment;

@@ -1,0 +1,108 @@
+//! Reassigns the clients of servers that are down, removed or drained.
+//!
+//! The leader considers a server down after [`DOWN_AFTER`] without contact. It then proposes a command that spreads
+//! that server's clients over the serving servers. The command expires quickly and is safe to repeat, so a new leader
+//! continues with the remaining clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::command::Command;
+use restante_proto::{ErrorCode, Name, Time};
+use restante_runtime as runtime;
+use restante_runtime::{Instant, Probe};
+
+use crate::registry::SessionRegistry;
+use crate::replica::Replica;
+
+/// A server is down after this long without contact, or after four maximum election timeouts if that is longer.
+const DOWN_AFTER: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a proposed reassignment stays valid, in milliseconds of cluster time.
+const PROPOSAL_TTL_MS: u64 = 2000;
+/// Timeout for the connection probe in [`is_down`].
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Runs the reassignment loop until the task is aborted.
+pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
+    let mut logged: BTreeSet<Name> = BTreeSet::new();
+    // The batch of the last proposal for each server.
+    let mut proposed: BTreeMap<Name, u64> = BTreeMap::new();
+    loop {
+        runtime::sleep(CHECK_INTERVAL).await;
+        let Some(up) = servers_up(&replica) else { continue };
+        let (assigned, serving) = {
+            let state = replica.store.state_machine.lock();
+            let assigned: Vec<Name> = state.assigned_servers().cloned().collect();
+            let serving: BTreeSet<Name> = up.iter().filter(|name| !state.is_drained(name)).cloned().collect();
+            // Clients can register with any server name, so prune names that are no longer in use to bound memory.
+            let is_assigned = |name: &Name| assigned.binary_search(name).is_ok();
+            logged.retain(|name| !up.contains(name) && (is_assigned(name) || state.server(name).is_some()));
+            proposed.retain(|name, _| is_assigned(name));
+            (assigned, serving)
+        };
+        // Drained servers serve when no other server can.
+        let serving = if serving.is_empty() { &up } else { &serving };
+        for server in assigned.iter().filter(|server| !serving.contains(*server)) {
+            if up.contains(server) {
+                runtime::probe(Probe::ClientsReassignedFromDrainedServer);
+                tracing::info!(%server, "server drained; reassigning its clients");
+            } else {
+                if logged.insert(server.clone()) {
+                    let text = format!("{server} is down; reassigning its clients");
+                    replica.metrics.events.record(runtime::unix_millis(), "clients", true, text);
+                    tracing::info!(%server, "server unreachable; reassigning its clients");
+                }
+                runtime::probe(Probe::ClientsReassignedFromDownServer);
+            }
+            let to = serving.iter().map(Name::as_str).collect();
+            let until = Time(replica.clock.now().0 + PROPOSAL_TTL_MS);
+            let last = proposed.entry(server.clone()).or_default();
+            registry.propose_unless_pending(last, &Command::ReassignClients { from: server, to, until });
+        }
+    }
+}
+
+/// The servers that are up. Returns `None` unless this server has led long enough to tell and still reaches a majority.
+fn servers_up(replica: &Replica) -> Option<BTreeSet<Name>> {
+    let timeout = DOWN_AFTER.max(replica.settings.contact_timeout());
+    let led_since = (*replica.led_since.lock())?;
+    if runtime::now().saturating_duration_since(led_since) <= timeout {
+        return None;
+    }
+    let recent = |at: Instant| runtime::now().saturating_duration_since(at) <= timeout;
+    let metrics = replica.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let membership = metrics.membership_config.membership();
+    let is_up = |id| id == replica.me.replica_id || replica.reachability.status(id).0.is_some_and(recent);
+    let voters: Vec<_> = membership.voter_ids().collect();
+    if voters.iter().filter(|id| is_up(**id)).count() <= voters.len() / 2 {
+        return None;
+    }
+    Some(membership.nodes().filter(|(id, _)| is_up(**id)).map(|(_, member)| member.name.clone()).collect())
+}
+
+/// Answers, as the leader, whether `server` is down. It also tries to connect, which detects a dead process
+/// immediately.
+pub(crate) async fn is_down(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
+    if *server == replica.me.name {
+        return Err(ErrorCode::ServerIsUp);
+    }
+    let rows = replica.servers();
+    let Some(row) = rows.iter().find(|row| row.server.name == *server) else { return Ok(()) };
+    match runtime::timeout(CONNECT_TIMEOUT, replica.host.network.connect(&row.server.address)).await {
+        Ok(Ok(_)) if row.reachable => Err(ErrorCode::ServerIsUp),
+        // No process is listening.
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
+        // Inconclusive: the server may be hung, a packet may be lost, or the leader may be out of file descriptors.
+        // Fall back to Raft contact, so that one lost packet cannot get a healthy replica replaced.
+        _ => match servers_up(replica) {
+            Some(up) if up.contains(server) => Err(ErrorCode::ServerIsUp),
+            Some(_) => Ok(()),
+            None => Err(ErrorCode::NoLeader),
+        },
+    }
+}

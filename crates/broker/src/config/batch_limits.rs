@@ -1,0 +1,89 @@
+//! Batch and buffer sizes that affect performance only.
+
+use restante_proto::limits;
+
+/// Smaller reads would only waste disk operations.
+const SCRUB_BYTES_MIN: u64 = 4 << 10;
+/// Minimum outbox allowance per session, however many sessions there are.
+const SHARE_BYTES_MIN: usize = 16 << 10;
+
+/// Internal size limits. The simulator shrinks them to exercise the boundaries between batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BatchLimits {
+    /// Deliveries to a session pause when its outbox holds this many bytes.
+    pub outbox_bytes: usize,
+    /// Maximum messages per delivery frame.
+    pub frame_messages: usize,
+    /// Maximum content bytes per delivery frame, unless it holds a single message.
+    pub frame_bytes: usize,
+    /// Maximum content bytes per response, unless it holds a single message.
+    pub response_bytes: usize,
+    /// Maximum clients, topics or subscribers per response.
+    pub response_rows: usize,
+    /// Bytes read per scrub step.
+    pub scrub_bytes: u64,
+    /// Maximum producers kept open for senders that do not manage their own.
+    pub pooled_producers: usize,
+    /// From this many sessions on, presence changes are reported in batches.
+    pub presence_batching_sessions: usize,
+}
+
+impl Default for BatchLimits {
+    fn default() -> Self {
+        Self {
+            outbox_bytes: 1 << 20,
+            frame_messages: 512,
+            frame_bytes: 256 << 10,
+            response_bytes: limits::HTTP_INBOX_BYTES_MAX,
+            response_rows: 1000,
+            scrub_bytes: 256 << 10,
+            pooled_producers: limits::HTTP_PRODUCERS_MAX,
+            presence_batching_sessions: 1000,
+        }
+    }
+}
+
+impl BatchLimits {
+    /// The defaults with all sizes capped at `bytes`, and counts reduced in proportion.
+    pub fn capped_at(bytes: usize) -> Self {
+        let (defaults, count) = (Self::default(), (bytes / 256).max(1));
+        Self {
+            outbox_bytes: defaults.outbox_bytes.min(bytes),
+            frame_messages: defaults.frame_messages.min(count),
+            frame_bytes: defaults.frame_bytes.min(bytes),
+            response_bytes: defaults.response_bytes.min(bytes),
+            response_rows: defaults.response_rows.min(count),
+            scrub_bytes: defaults.scrub_bytes.min((bytes as u64).max(SCRUB_BYTES_MIN)),
+            // There are fewer senders than messages.
+            pooled_producers: defaults.pooled_producers.min((count / 16).max(1)),
+            presence_batching_sessions: defaults.presence_batching_sessions.min(count),
+        }
+    }
+
+    /// The limits for each of `sessions` sessions, which bound total memory even if no client reads.
+    pub(crate) fn per_session(self, sessions: usize) -> Self {
+        let share = outbox_share(sessions);
+        Self { outbox_bytes: self.outbox_bytes.min(share), frame_bytes: self.frame_bytes.min(share), ..self }
+    }
+}
+
+/// One session's share of the total outbox budget, in bytes.
+pub(crate) fn outbox_share(sessions: usize) -> usize {
+    (limits::OUTBOXES_BYTES_MAX / sessions.max(1)).max(SHARE_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outbox_budget_is_shared_among_many_sessions() {
+        let defaults = BatchLimits::default();
+        assert_eq!(defaults.per_session(0), defaults);
+        assert_eq!(defaults.per_session(100), defaults);
+        let shares = defaults.per_session(limits::CONNECTIONS_DEFAULT);
+        assert!(shares.outbox_bytes >= SHARE_BYTES_MIN && shares.frame_bytes <= shares.outbox_bytes);
+        assert!(shares.outbox_bytes * limits::CONNECTIONS_DEFAULT <= limits::OUTBOXES_BYTES_MAX);
+        assert_eq!(defaults.per_session(usize::MAX).outbox_bytes, SHARE_BYTES_MIN);
+    }
+}

@@ -1,0 +1,4 @@
+//! Server configuration.
+
+pub(crate) mod batch_limits;
+pub(crate) mod settings;

@@ -1,0 +1,281 @@
+//! Server settings.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use restante_proto::{Name, Quotas, ServerAddress, limits};
+
+use crate::config::batch_limits::BatchLimits;
+
+/// Lower bound on the timeout for a peer connection and handshake.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
+/// The settings of one server. [`Settings::new`] fills in the defaults.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// The server's name.
+    pub name: Name,
+    /// The listen address, as `host:port`.
+    pub listen: String,
+    /// The cluster's servers, including this one.
+    pub cluster: Vec<ServerAddress>,
+    /// The leader's heartbeat interval.
+    pub heartbeat: Duration,
+    /// Minimum and maximum election timeout. A follower campaigns after the maximum plus a random time in this range.
+    pub election_timeout: (Duration, Duration),
+    /// Quotas for a newly bootstrapped cluster. An existing cluster keeps its own.
+    pub quotas: Quotas,
+    /// Maximum client connections.
+    pub connections: usize,
+    /// Backpressure starts when unapplied commands exceed this many bytes.
+    pub max_pending_bytes: usize,
+    /// Maximum commands per batch, capped at [`limits::BATCH_COMMANDS_MAX`].
+    pub batch_commands: usize,
+    /// Bytes of checkpointed payloads to keep in memory.
+    pub payload_cache_bytes: u64,
+    /// A checkpoint is written and the WAL truncated after this many bytes of new log.
+    pub checkpoint_interval_bytes: u64,
+    /// Entries kept when the WAL is truncated. A follower within this many catches up without a snapshot.
+    pub log_entries_kept: u64,
+    /// Size of a snapshot chunk sent to a peer, in bytes.
+    pub snapshot_chunk_bytes: usize,
+    /// Internal batch and buffer sizes.
+    pub batch_limits: BatchLimits,
+    /// Size of a WAL segment, in bytes.
+    pub segment_bytes: u64,
+    /// Bytes of recent log entries kept in memory.
+    pub log_cache_bytes: u64,
+    /// Size of the checkpoint's page cache, in bytes.
+    pub checkpoint_cache_bytes: usize,
+    /// Sends are rejected when free disk space falls below this many bytes.
+    pub disk_reserve_bytes: u64,
+    /// If pending writes make no progress for this long, the server gives up leadership and redirects its clients.
+    pub disk_stall_timeout: Duration,
+    /// All data on disk is read and verified once per this period.
+    pub scrub_period: Duration,
+    /// Maximum concurrent backups.
+    pub backups: usize,
+    /// A backup is aborted if its client requests nothing for this long.
+    pub backup_idle_timeout: Duration,
+}
+
+/// Invalid or inconsistent settings.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsError {
+    /// The server's own name is missing from the cluster list.
+    #[error("server {name} is not in the cluster list ({listed}): add {name}=HOST:PORT to --cluster")]
+    NotListed {
+        /// The server's name.
+        name: Name,
+        /// The listed names, comma-separated.
+        listed: String,
+    },
+    /// Two servers share a name or an address.
+    #[error("--cluster lists {what} twice")]
+    Duplicate {
+        /// The duplicated name or address.
+        what: String,
+    },
+    /// The heartbeat and election timeouts are inconsistent.
+    #[error(
+        "the heartbeat ({heartbeat:?}) must be at most half the minimum election timeout ({min:?}), \
+             which must be less than the maximum ({max:?}), all in whole milliseconds"
+    )]
+    Timing {
+        /// The heartbeat interval.
+        heartbeat: Duration,
+        /// The minimum election timeout.
+        min: Duration,
+        /// The maximum election timeout.
+        max: Duration,
+    },
+    /// The limit on pending bytes is zero.
+    #[error("--max-pending-bytes must be at least 1")]
+    ZeroPendingBytes,
+    /// The WAL sizes are inconsistent.
+    #[error(
+        "the WAL segment size ({segment} bytes) must be at least four entries ({entry} bytes each) \
+             and at most half the checkpoint interval ({checkpoint} bytes)"
+    )]
+    LogSizes {
+        /// The segment size, in bytes.
+        segment: u64,
+        /// The maximum entry size, in bytes.
+        entry: u64,
+        /// The checkpoint interval, in bytes.
+        checkpoint: u64,
+    },
+}
+
+impl Settings {
+    /// Creates settings with default values.
+    pub fn new(name: Name, listen: impl Into<String>, cluster: Vec<ServerAddress>) -> Self {
+        Self {
+            name,
+            listen: listen.into(),
+            cluster,
+            // A follower campaigns after the leader lease (the maximum timeout) plus a random timeout: 200 to 300 ms in
+            // all.
+            heartbeat: Duration::from_millis(40),
+            election_timeout: (Duration::from_millis(100), Duration::from_millis(150)),
+            quotas: Quotas::default(),
+            connections: limits::CONNECTIONS_DEFAULT,
+            max_pending_bytes: limits::PENDING_BYTES_DEFAULT,
+            batch_commands: limits::BATCH_COMMANDS_MAX,
+            payload_cache_bytes: limits::PAYLOAD_CACHE_BYTES_DEFAULT,
+            checkpoint_interval_bytes: limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT,
+            log_entries_kept: limits::LOG_ENTRIES_RETAINED_DEFAULT,
+            snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,
+            batch_limits: BatchLimits::default(),
+            segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
+            log_cache_bytes: limits::LOG_CACHE_BYTES_DEFAULT,
+            checkpoint_cache_bytes: limits::CHECKPOINT_CACHE_BYTES_DEFAULT,
+            disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
+            disk_stall_timeout: limits::DISK_STALL_TIMEOUT_DEFAULT,
+            scrub_period: limits::SCRUB_PERIOD_DEFAULT,
+            backups: limits::BACKUPS_DEFAULT,
+            backup_idle_timeout: limits::BACKUP_IDLE_TIMEOUT,
+        }
+    }
+
+    /// Validates the cluster list, timeouts and limits.
+    ///
+    /// # Errors
+    /// The first [`SettingsError`] found.
+    pub fn check(&self) -> Result<(), SettingsError> {
+        if !self.cluster.iter().any(|s| s.name == self.name) {
+            let listed = self.cluster.iter().map(|s| s.name.as_str()).collect::<Vec<_>>().join(", ");
+            return Err(SettingsError::NotListed { name: self.name.clone(), listed });
+        }
+        for (index, server) in self.cluster.iter().enumerate() {
+            for other in &self.cluster[..index] {
+                if other.name == server.name {
+                    return Err(SettingsError::Duplicate { what: server.name.to_string() });
+                }
+                if other.address == server.address {
+                    return Err(SettingsError::Duplicate { what: server.address.clone() });
+                }
+            }
+        }
+        let (min, max) = self.election_timeout;
+        // openraft works in whole milliseconds and needs a non-empty timeout range.
+        let [heartbeat, min_ms, max_ms] = [self.heartbeat, min, max].map(|time| time.as_millis());
+        if heartbeat == 0 || heartbeat * 2 > min_ms || min_ms >= max_ms {
+            return Err(SettingsError::Timing { heartbeat: self.heartbeat, min, max });
+        }
+        // Any positive limit works, because one command is always admitted regardless of its size.
+        if self.max_pending_bytes == 0 {
+            return Err(SettingsError::ZeroPendingBytes);
+        }
+        Ok(())
+    }
+
+    /// Validates the WAL sizes. Smaller sizes are correct but slow; the simulator uses them on purpose.
+    ///
+    /// # Errors
+    /// [`SettingsError::LogSizes`].
+    pub fn check_log(&self) -> Result<(), SettingsError> {
+        let entry = limits::ENTRY_BYTES_MAX as u64;
+        if self.segment_bytes < entry * 4 || self.checkpoint_interval_bytes < self.segment_bytes * 2 {
+            return Err(SettingsError::LogSizes {
+                segment: self.segment_bytes,
+                entry,
+                checkpoint: self.checkpoint_interval_bytes,
+            });
+        }
+        Ok(())
+    }
+
+    /// The cluster's servers, sorted by name.
+    pub fn servers(&self) -> Vec<ServerAddress> {
+        let mut servers = self.cluster.clone();
+        servers.sort();
+        servers
+    }
+
+    /// Whether a host name in `listen` unexpectedly resolved to the loopback address `bound`, as a machine's own name
+    /// does on Debian.
+    pub(crate) fn resolves_to_loopback(&self, bound: &str) -> bool {
+        let is_loopback = |text: &str| text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+        let is_intended = is_loopback(&self.listen) || self.listen.to_ascii_lowercase().starts_with("localhost:");
+        is_loopback(bound) && !is_intended
+    }
+
+    /// A peer counts as unreachable after this long without contact. It is long enough to ride out a normal election.
+    pub(crate) fn contact_timeout(&self) -> Duration {
+        self.election_timeout.1 * 4
+    }
+
+    /// Timeout for a peer connection and handshake. That takes two round trips, each up to a heartbeat interval on a
+    /// slow link.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        CONNECT_TIMEOUT_MIN.max(self.heartbeat.saturating_mul(3))
+    }
+
+    /// The address at which other servers reach this one.
+    pub fn address(&self) -> &str {
+        self.cluster.iter().find(|s| s.name == self.name).map_or(self.listen.as_str(), |s| s.address.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zero_pending_bytes_is_rejected() {
+        let name = Name::new("a").unwrap();
+        let cluster = vec![ServerAddress { name: name.clone(), address: "a:1".to_owned() }];
+        let mut settings = Settings::new(name, "a:1", cluster);
+        assert_eq!(settings.check(), Ok(()));
+        settings.max_pending_bytes = 0;
+        assert_eq!(settings.check(), Err(SettingsError::ZeroPendingBytes));
+        settings.max_pending_bytes = 1;
+        assert_eq!(settings.check(), Ok(()));
+    }
+
+    #[test]
+    fn invalid_raft_timings_are_rejected() {
+        let name = Name::new("a").unwrap();
+        let cluster = vec![ServerAddress { name: name.clone(), address: "a:1".to_owned() }];
+        let mut settings = Settings::new(name, "a:1", cluster);
+        let [us, ms] = [Duration::from_micros, Duration::from_millis];
+        let mut is_rejected = |heartbeat, election_timeout| {
+            (settings.heartbeat, settings.election_timeout) = (heartbeat, election_timeout);
+            matches!(settings.check(), Err(SettingsError::Timing { .. }))
+        };
+        assert!(!is_rejected(ms(1), (ms(2), ms(3))));
+        assert!(is_rejected(us(999), (ms(100), ms(150))));
+        assert!(is_rejected(ms(40), (ms(100), us(100_999))));
+        assert!(is_rejected(Duration::MAX, (ms(100), ms(150))));
+    }
+
+    #[test]
+    fn connect_timeout_scales_with_the_heartbeat() {
+        let mut settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
+        assert_eq!(settings.connect_timeout(), CONNECT_TIMEOUT_MIN);
+        settings.heartbeat = Duration::from_millis(350);
+        assert!(settings.connect_timeout() > Duration::from_millis(2 * 300));
+    }
+
+    #[test]
+    fn dead_leader_is_detected_within_200_to_300_ms() {
+        let settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
+        let (min_ms, max_ms) = settings.election_timeout;
+        // The leader may die just before or just after a heartbeat.
+        assert!(max_ms + min_ms - settings.heartbeat >= Duration::from_millis(200));
+        assert!(max_ms + max_ms <= Duration::from_millis(300));
+    }
+
+    #[test]
+    fn hostname_resolving_to_loopback_is_detected() {
+        let is_hidden = |listen: &str, bound: &str| {
+            Settings::new(Name::new("a").unwrap(), listen, Vec::new()).resolves_to_loopback(bound)
+        };
+        assert!(is_hidden("mail-1:8080", "127.0.1.1:8080"));
+        assert!(!is_hidden("mail-1:8080", "10.0.0.1:8080") && !is_hidden("0.0.0.0:8080", "0.0.0.0:8080"));
+        for meant in ["127.0.0.1:8080", "[::1]:8080", "LocalHost:8080"] {
+            assert!(!is_hidden(meant, "127.0.0.1:8080"), "{meant}");
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Delivers messages from the applied state to the consumers attached to this server.
+//!
+//! Applying an entry only marks consumers as ready. Each session then pulls its own deliveries, on its own task, when
+//! its connection can take more, and encodes them after the locks are released.
+//!
+//! A consumer has at most `prefetch` unacked messages, counting only applied acks, so that the next consumer's
+//! redelivery marks cover everything this one may have seen. Evicted payloads are read from the checkpoint in the
+//! background. A message larger than a frame first reserves its size from the shared outbox budget.
+
+pub(crate) mod contents;
+pub(crate) mod dispatcher;
+pub(crate) mod fetch;
+pub(crate) mod pull;

@@ -1,0 +1,6 @@
+//! Assembles the parts of a server, runs them, and restarts them after a quarantine.
+
+pub(crate) mod node;
+pub(crate) mod peers;
+pub(crate) mod process;
+pub(crate) mod supervisor;

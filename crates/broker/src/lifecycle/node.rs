@@ -1,0 +1,263 @@
+//! Builds the parts of a cluster member from its disk and runs their tasks.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use openraft::errors::Fatal;
+use openraft_rt::watch::WatchReceiver as _;
+use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
+use parking_lot::Mutex;
+use restante_proto::{ErrorCode, Origin};
+use restante_runtime as runtime;
+use restante_runtime::{Disk, Event, Host, Probe};
+use restante_storage::{DataDirectory, Identity};
+use tokio::sync::mpsc;
+
+use crate::backup::export::BackupSlots;
+use crate::cluster::announcer::publish_server_list;
+use crate::cluster::join::watch_for_retirement;
+use crate::cluster::membership::reconcile;
+use crate::cluster::reassignment::reassign_clients;
+use crate::config::settings::Settings;
+use crate::delivery::dispatcher::Dispatcher;
+use crate::delivery::fetch::run_fetches;
+use crate::delivery::pull::Fetch;
+use crate::error::{ExitReason, ServerError, StartError};
+use crate::maintenance::reply_inboxes::reap_reply_inboxes;
+use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
+use crate::maintenance::ticker::run_maintenance;
+use crate::metrics::Metrics;
+use crate::monitoring::status::StatusProbe;
+use crate::raft;
+use crate::raft::{
+    LocalServer, LogStore, NetworkFactory, Raft, Reachability, StateMachineHandle, StateStore, TypeConfig,
+};
+use crate::recovery::RecoveredState;
+use crate::registry::SessionRegistry;
+use crate::replica::Replica;
+use crate::replica::clock::ClusterClock;
+use crate::replica::disk::LocalDisk;
+use crate::replication::apply::EffectRouter;
+use crate::replication::forwarder::run_forwarder;
+use crate::replication::proposer::{Proposer, run_proposer};
+use crate::task::{AbortOnDrop, ExitSignal};
+
+/// How long a stopping server waits for clients to disconnect.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Minimum time between checks of Raft's health.
+const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(10);
+
+/// Owns the parts of one cluster member. Each task receives only the parts that it uses, never the node itself.
+pub(crate) struct Node {
+    pub replica: Arc<Replica>,
+    pub registry: Arc<SessionRegistry>,
+    pub proposer: Arc<Proposer>,
+    pub dispatcher: Dispatcher,
+    pub backups: BackupSlots,
+    pub status_probe: StatusProbe,
+    fetch_queue: Mutex<Option<mpsc::UnboundedReceiver<Fetch>>>,
+}
+
+impl Node {
+    /// Recovers the state from disk and starts Raft.
+    pub async fn start(
+        settings: &Settings,
+        host: &Host,
+        disk: &Arc<dyn Disk>,
+        metrics: &Arc<Metrics>,
+        directory: &DataDirectory,
+        identity: &Identity,
+    ) -> Result<Arc<Self>, StartError> {
+        let stored =
+            RecoveredState::open(disk.clone(), settings, directory.restore_info(), identity.bootstrap.clone()).await?;
+        let RecoveredState { log, boot, checkpoint, state_machine } = stored;
+        let origin = Origin { replica_id: identity.replica_id, boot };
+        runtime::observe(|| Event::ReplicaStarted {
+            replica_id: identity.replica_id,
+            boot,
+            cluster: identity.cluster.0,
+        });
+        let registry = Arc::new(SessionRegistry::new(
+            origin,
+            identity.name.clone(),
+            settings.max_pending_bytes,
+            settings.batch_commands,
+            settings.batch_limits,
+        ));
+        let clock = Arc::new(ClusterClock::new(state_machine.time()));
+
+        metrics.forget_batches();
+        let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
+        let payload_cache = settings.payload_cache_bytes;
+        let state = StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), payload_cache)?;
+        let state = Arc::new(state);
+        let me =
+            LocalServer { cluster: identity.cluster, name: identity.name.clone(), replica_id: identity.replica_id };
+        let reachability = Arc::new(Reachability::new(settings.servers(), settings.connect_timeout()));
+        let storage_failure = state.failure.clone();
+        let network = NetworkFactory::new(
+            me.clone(),
+            host.clone(),
+            reachability.clone(),
+            storage_failure.clone(),
+            settings.snapshot_chunk_bytes,
+        );
+        let config = raft::config(settings.heartbeat, settings.election_timeout, settings.log_entries_kept)
+            .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
+        let store = LogStore::new(log.clone(), storage_failure.clone())?;
+        let state_machine = StateMachineHandle(state.clone());
+        let raft = Raft::new(identity.replica_id, config, network, store, state_machine).await;
+        if raft.is_err() {
+            // Close the WAL before the directory is reused.
+            log.release().await;
+        }
+        let raft = raft.map_err(|fatal| StartError::from(ExitReason::from_storage(&storage_failure, &fatal)))?;
+        let replica = Arc::new(Replica {
+            settings: settings.clone(),
+            host: host.clone(),
+            me,
+            bootstrap_record: identity.bootstrap.clone(),
+            raft,
+            store: state,
+            wal: log,
+            disk: LocalDisk::new(disk.clone(), directory),
+            clock,
+            leader_contact: Arc::default(),
+            reachability,
+            metrics: metrics.clone(),
+            led_since: Mutex::default(),
+            leaving: AtomicBool::new(false),
+        });
+        publish_server_list(&replica, &registry);
+        // Do not serve before hearing from a leader: the state may be arbitrarily stale.
+        registry.set_unavailable(Some(ErrorCode::NoLeader));
+        if let Err(error) = replica.initialize_raft().await {
+            let failed = match replica.store.failure.cause() {
+                Some(_) => StartError::from(ExitReason::from_storage(&replica.store.failure, &error)),
+                None => StartError::Other(error),
+            };
+            // Close the checkpoint and WAL before the directory is reused.
+            replica.store.checkpoint.release();
+            replica.wal.release().await;
+            return Err(failed);
+        }
+        let (dispatcher, fetch_queue) = Dispatcher::new(replica.clone(), registry.clone());
+        Ok(Arc::new(Self {
+            replica,
+            registry,
+            proposer: Arc::new(Proposer::new()),
+            dispatcher,
+            backups: BackupSlots::default(),
+            status_probe: StatusProbe::default(),
+            fetch_queue: Mutex::new(Some(fetch_queue)),
+        }))
+    }
+
+    fn spawn_tasks(&self, exit: &Arc<ExitSignal>) -> Vec<AbortOnDrop<()>> {
+        let (replica, registry) = (|| self.replica.clone(), || self.registry.clone());
+        let mut tasks = vec![
+            exit.spawn_critical(watch_for_retirement(replica(), registry())),
+            exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
+            exit.spawn_critical(run_proposer(replica(), registry(), self.proposer.clone())),
+            exit.spawn_critical(reconcile(replica())),
+            exit.spawn_critical(reassign_clients(replica(), registry())),
+            exit.spawn_critical(reap_reply_inboxes(replica(), registry())),
+            exit.spawn_critical(run_maintenance(replica(), registry(), self.backups.clone())),
+            exit.spawn_critical(run_scrub(replica(), exit.clone())),
+        ];
+        let fetch_queue = self.fetch_queue.lock().take();
+        tasks.extend(fetch_queue.map(|queue| exit.spawn_critical(run_fetches(replica(), registry(), queue))));
+        tasks
+    }
+
+    /// Runs the node's tasks until it fails.
+    pub async fn run(&self) -> ExitReason {
+        let exit_signal = Arc::new(ExitSignal::default());
+        let _tasks = self.spawn_tasks(&exit_signal);
+        let replica = &self.replica;
+        let mut metrics = replica.raft.server_metrics();
+        let mut states = replica.raft.metrics();
+        let mut role = None;
+        let mut member_status = None;
+        let mut leaving = None;
+        let mut is_gone = false;
+        loop {
+            replica.report_role(&mut role);
+            replica.report_member_status(&mut member_status);
+            if let Some(exit) = exit_signal.take() {
+                self.end(&exit).await;
+                return exit;
+            }
+            let state = states.borrow_watched().running_state.clone();
+            let fatal = state.err().or_else(|| is_gone.then_some(Fatal::Panicked));
+            if let Some(exit) = replica.storage_failure(fatal) {
+                self.end(&exit).await;
+                return exit;
+            }
+            if leaving.is_none()
+                && let Some(reason) = replica.store.damage()
+            {
+                runtime::probe(Probe::CheckpointDamageFoundOnRead);
+                leaving = Some(exit_signal.spawn_critical(quarantine_when_safe(
+                    replica.clone(),
+                    exit_signal.clone(),
+                    reason,
+                )));
+            }
+            if let Some(rejection) = replica
+                .reachability
+                .retired()
+                .or_else(|| replica.retirement_of(replica.me.replica_id, &replica.me.name))
+            {
+                self.shut_down().await;
+                return ExitReason::Failed(ServerError::Retired(rejection));
+            }
+            tokio::select! {
+                biased;
+                () = exit_signal.raised() => {}
+                () = replica.store.failure.wait() => {}
+                () = next_state(&mut states) => {}
+                // An error means that Raft has stopped. Its last metrics give the reason, unless it panicked.
+                changed = metrics.changed() => is_gone = changed.is_err(),
+                // Poll for retirement: a peer's rejection does not change any Raft metric.
+                () = runtime::sleep(Duration::from_millis(500)) => {}
+            }
+        }
+    }
+
+    /// Stops the node. A damaged node will rejoin, so it shuts down gracefully.
+    async fn end(&self, reason: &ExitReason) {
+        match reason {
+            ExitReason::Damaged(_) => self.stop().await,
+            ExitReason::Failed(_) => self.shut_down().await,
+        }
+    }
+
+    async fn shut_down(&self) {
+        self.registry.set_unavailable(Some(ErrorCode::Stopping));
+        self.replica.stop_raft().await;
+    }
+
+    /// Shuts down gracefully: transfers leadership, redirects clients, and waits for them to disconnect.
+    pub async fn stop(&self) {
+        self.replica.step_down().await;
+        self.registry.set_unavailable(Some(ErrorCode::Stopping));
+        let disconnect = async {
+            while self.registry.sessions() > 0 || self.registry.requests() > 0 {
+                runtime::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let _ = runtime::timeout(DISCONNECT_TIMEOUT, disconnect).await;
+        self.replica.stop_raft().await;
+    }
+}
+
+/// Waits for Raft's metrics to change, rate-limited because they change several times per entry.
+async fn next_state(states: &mut RaftWatchReceiver<openraft::RaftMetrics<TypeConfig>>) {
+    runtime::sleep(HEALTH_CHECK_DELAY).await;
+    // An error means that Raft has stopped, which the last metrics also show.
+    let _ = states.changed().await;
+}

@@ -1,0 +1,119 @@
+//! Accepts connections from other servers and hands each to the part that it addresses.
+
+use std::io;
+use std::time::Duration;
+
+use restante_proto as proto;
+use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
+use restante_proto::{Name, limits, peer};
+use restante_runtime as runtime;
+
+use crate::cluster::join::answer_as_member;
+use crate::cluster::leader::answer_as_leader;
+use crate::lifecycle::process::Process;
+use crate::raft::link::{FrameReader, FrameWriter, Link};
+use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
+use crate::replication::proposer::serve_forward;
+
+/// Time allowed for each step of a handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum frame size before a peer is identified. The largest such frame is a server list.
+const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+
+/// Minimum time between log lines about rejected peers. A misconfigured peer retries many times per second.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Serves a connection from another server, starting with its hello.
+pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, writer: FrameWriter) -> io::Result<()> {
+    reader.set_max(HANDSHAKE_BYTES_MAX);
+    let mut link = Link { reader, writer, connect_time: Duration::ZERO };
+    let Ok(hello) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Hello>(peer::HELLO)).await else {
+        return Ok(());
+    };
+    let hello = hello?;
+    if hello.version != proto::PEER_VERSION {
+        let rejection = PeerRejection::Version { supported: proto::PEER_VERSION };
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
+    }
+    if hello.purpose == Purpose::Bootstrap {
+        link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome).await?;
+        let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Bootstrap>(peer::BOOTSTRAP)).await
+        else {
+            return Ok(());
+        };
+        let request = request?;
+        let response: BootstrapReply = answer_bootstrap(process, &hello.name, request).await;
+        return link.writer.put(peer::BOOTSTRAP_REPLY, &response).await;
+    }
+    let Some(node) = process.node() else {
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(PeerRejection::NotReady)).await;
+    };
+    if let Some(rejection) = node.replica.check_hello(&hello) {
+        if should_log_rejection(process) {
+            tracing::warn!(from = %hello.name, replica_id = hello.from, %rejection, "rejected a peer connection");
+        }
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
+    }
+    link.reader.set_max(limits::PEER_FRAME_BYTES_MAX);
+    link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome).await?;
+    match hello.purpose {
+        Purpose::Raft => {
+            let checks = AdmissionChecks {
+                has_space: {
+                    let replica = node.replica.clone();
+                    move |bytes: usize, committed: bool| replica.accept_entries(bytes as u64, committed)
+                },
+                is_member: {
+                    let replica = node.replica.clone();
+                    move || replica.check_hello(&hello).is_none()
+                },
+            };
+            serve_raft(node.replica.raft.clone(), link, node.replica.leader_contact.clone(), checks).await
+        }
+        Purpose::Snapshot => {
+            serve_snapshot(
+                node.replica.raft.clone(),
+                node.replica.store.clone(),
+                link,
+                node.replica.leader_contact.clone(),
+            )
+            .await
+        }
+        Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
+        Purpose::LeaderRequest => {
+            let Ok(request) =
+                runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<LeaderRequest>(peer::LEADER_REQUEST)).await
+            else {
+                return Ok(());
+            };
+            let response: peer::LeaderReply = answer_as_leader(&node.replica, &request?).await;
+            link.writer.put(peer::LEADER_REPLY, &response).await
+        }
+        Purpose::Bootstrap => Ok(()),
+    }
+}
+
+/// Rate-limits logging of rejected peers.
+fn should_log_rejection(process: &Process) -> bool {
+    let (mut logged_at, now) = (process.rejection_logged_at.lock(), runtime::now());
+    let is_due = logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REJECTION_LOG_INTERVAL);
+    if is_due {
+        *logged_at = Some(now);
+    }
+    is_due
+}
+
+async fn answer_bootstrap(process: &Process, peer_name: &Name, request: Bootstrap) -> BootstrapReply {
+    if *peer_name == process.settings.name {
+        // Either this server probed itself at another server's address, or two servers share a name. Bootstrapping
+        // would create a member that does not exist.
+        return BootstrapReply::Rejected(format!(
+            "both servers are named {peer_name}: check the names and addresses in --cluster"
+        ));
+    }
+    match process.node() {
+        Some(node) => answer_as_member(&node.replica, &node.registry, peer_name, request).await,
+        None => process.bootstrapper.answer(peer_name, &request),
+    }
+}

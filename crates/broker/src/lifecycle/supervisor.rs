@@ -1,0 +1,123 @@
+//! Runs one node after another, quarantining the data of each that turns out to be damaged.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use restante_runtime as runtime;
+use restante_runtime::{Disk, Event, Probe};
+use restante_storage::{DataDirectory, OpenError, Wal};
+
+use crate::cluster::bootstrap::find_identity;
+use crate::error::{ExitReason, ServerError, StartError, disk_failed};
+use crate::lifecycle::node::Node;
+use crate::lifecycle::process::Process;
+use crate::recovery::log_settings;
+
+/// Restarts after a quarantine that happen without delay. Each further one waits a second longer, so that a disk that
+/// corrupts every write does not fill up with quarantined data or flood the cluster with replicas.
+const IMMEDIATE_RESTARTS: u32 = 8;
+
+/// Upper bound on that delay.
+const RESTART_DELAY_MAX_SECS: u32 = 300;
+
+/// Opens the data directory, quarantining it if its metadata files are damaged.
+pub(crate) async fn open_directory(disk: Arc<dyn Disk>) -> Result<DataDirectory, OpenError> {
+    runtime::blocking(move || match DataDirectory::open(disk.clone()) {
+        Err(damaged @ OpenError::Damaged { .. }) => {
+            runtime::probe(Probe::DirectoryQuarantined);
+            tracing::error!(%damaged, "the data directory is damaged; quarantining it");
+            DataDirectory::quarantine_and_open(disk, &damaged.to_string())
+        }
+        opened => opened,
+    })
+    .await
+}
+
+/// Runs one node after another. When a node's data is damaged it is quarantined, and the server rejoins with an empty
+/// disk.
+pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -> Result<(), ServerError> {
+    let mut quarantines = 0;
+    loop {
+        let identity = match directory.identity() {
+            Some(identity) => identity.clone(),
+            None => {
+                let Some(identity) = find_identity(&process.bootstrapper, &directory).await? else {
+                    let renewed = runtime::blocking(move || directory.renew_disk_id().map(|()| directory));
+                    directory = renewed.await.map_err(disk_failed)?;
+                    continue;
+                };
+                // Create the WAL before the identity, so that an identity without a WAL always means data loss.
+                match create_log(process).await {
+                    Ok(()) => {}
+                    // Leftovers of an earlier start that never wrote its identity.
+                    Err(StartError::Damaged(reason)) => {
+                        directory = quarantine(directory, reason, &mut quarantines).await?;
+                        continue;
+                    }
+                    Err(StartError::Other(error)) => return Err(error),
+                }
+                let made = identity.clone();
+                let set = runtime::blocking(move || directory.set_identity(made).map(|()| directory));
+                directory = set.await.map_err(disk_failed)?;
+                identity
+            }
+        };
+        let reason =
+            match Node::start(&process.settings, &process.host, &process.disk, &process.metrics, &directory, &identity)
+                .await
+            {
+                Ok(node) => {
+                    // Raft reports an empty membership until it has started. A removed server whose vote is still
+                    // needed would mistake that for its retirement. Errors surface in `run`.
+                    let _ = node.replica.raft.is_initialized().await;
+                    process.set_node(Some(node.clone()));
+                    let ended = node.run().await;
+
+                    node.replica.store.checkpoint.release();
+                    process.set_node(None);
+                    match ended {
+                        ExitReason::Damaged(reason) => {
+                            let known = node.replica.servers().into_iter().map(|row| row.server);
+                            *process.bootstrapper.known_servers.lock() =
+                                known.filter(|other| other.name != process.settings.name).collect();
+                            // A connection may still hold the old node. Close its WAL so that it cannot touch the next
+                            // node's files.
+                            node.replica.wal.release().await;
+                            reason
+                        }
+                        ExitReason::Failed(error) => return Err(error),
+                    }
+                }
+                Err(StartError::Damaged(reason)) => reason,
+                Err(StartError::Other(error)) => return Err(error),
+            };
+        directory = quarantine(directory, reason, &mut quarantines).await?;
+    }
+}
+
+/// Quarantines the directory's contents. `count` tracks how often this has happened.
+async fn quarantine(
+    mut directory: DataDirectory,
+    reason: String,
+    count: &mut u32,
+) -> Result<DataDirectory, ServerError> {
+    runtime::probe(Probe::DataQuarantined);
+    runtime::observe(|| Event::Quarantining { reason: reason.clone() });
+    tracing::error!(reason, "this server's data is damaged; quarantining it and rejoining with an empty disk");
+    let set = runtime::blocking(move || directory.quarantine(&reason).map(|()| directory));
+    let directory = set.await.map_err(disk_failed)?;
+    *count += 1;
+    if *count > IMMEDIATE_RESTARTS {
+        runtime::sleep(Duration::from_secs((*count - IMMEDIATE_RESTARTS).min(RESTART_DELAY_MAX_SECS).into())).await;
+    }
+    Ok(directory)
+}
+
+/// Creates an empty WAL. Must happen before the identity is written.
+///
+/// # Errors
+/// Existing WAL files are damaged, or the disk failed.
+async fn create_log(process: &Process) -> Result<(), StartError> {
+    Wal::open(process.disk.clone(), log_settings(&process.settings)).await?;
+    Ok(())
+}

@@ -1,0 +1,172 @@
+//! Stops serving clients while this server has no working contact with a leader.
+
+use std::time::Duration;
+
+use openraft_rt::Instant as _;
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::ErrorCode;
+use restante_runtime as runtime;
+use restante_runtime::{Instant, Probe};
+
+use crate::registry::SessionRegistry;
+use crate::replica::Replica;
+
+/// A rejected append counts as current for this long. The leader retries within it.
+const APPEND_REJECTED_WINDOW: Duration = Duration::from_secs(2);
+/// Minimum apply lag that counts as lost contact. A single fsync can take a second on a busy disk.
+const APPLY_LAG_MIN: Duration = Duration::from_secs(2);
+/// Minimum time that the leader must be unreachable, while its heartbeats still arrive, to count as lost contact.
+/// Several addresses may have to be tried.
+const UNREACHABLE_MIN: Duration = Duration::from_secs(4);
+
+/// Redirects clients when this server's state may be stale: it hears no leader, cannot connect to the leader, or has a
+/// disk that is stalled, full or too slow.
+#[derive(Debug, Default)]
+pub(crate) struct ContactMonitor {
+    /// The last contact with a leader or, as leader, with a quorum. Kept across leader changes, because the new role's
+    /// own timestamp is stale at first.
+    last: Option<Instant>,
+    lag: Lag,
+    isolation: Isolation,
+}
+
+impl ContactMonitor {
+    /// Updates the server's availability. `is_draining` also stops it from serving.
+    pub fn tick(&mut self, replica: &Replica, registry: &SessionRegistry, is_draining: bool) {
+        let timeout = replica.settings.contact_timeout();
+        let (acked, alone, leads) = {
+            let metrics = replica.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let leads = metrics.current_leader == Some(replica.me.replica_id);
+            let voters = metrics.membership_config.membership().voter_ids().count();
+            (
+                metrics.last_quorum_acked.filter(|_| leads).map(|at| runtime::now() - at.elapsed()),
+                leads && voters == 1,
+                leads,
+            )
+        };
+        self.last = self.last.max(replica.leader_contact.last()).max(acked).max(alone.then(runtime::now));
+        let in_contact = self.last.is_some_and(|at| runtime::now().saturating_duration_since(at) <= timeout);
+        let is_isolated = self.isolation.has_lasted(leads && !in_contact, runtime::now(), timeout.max(APPLY_LAG_MIN));
+        replica.raft.runtime_config().heartbeat(!is_isolated);
+        let append_rejected = replica
+            .disk
+            .append_rejected_at()
+            .is_some_and(|at| runtime::now().saturating_duration_since(at) <= APPEND_REJECTED_WINDOW);
+        let committed = replica.leader_contact.committed();
+        let applied = if leads { committed } else { replica.store.applied().0.map_or(0, |id| id.index) };
+        let late = self.lag.is_late(committed, applied, runtime::now(), timeout.max(APPLY_LAG_MIN));
+        // The reachability of the previous leader is irrelevant while this server leads.
+        let leader_unreachable = replica.leader_contact.unreachable_since().filter(|_| !leads);
+        let leader_unreachable = leader_unreachable
+            .is_some_and(|since| runtime::now().saturating_duration_since(since) > timeout.max(UNREACHABLE_MIN));
+        let in_contact = in_contact && !append_rejected && !late && !leader_unreachable && !replica.disk.stalled();
+        let current = registry.lock().unavailable.clone();
+        let reason = match (in_contact, is_draining) {
+            (false, _) => Some(ErrorCode::NoLeader),
+            (true, true) => Some(ErrorCode::Drained),
+            (true, false) => None,
+        };
+        // Shutdown is final.
+        if current == reason || current == Some(ErrorCode::Stopping) {
+            return;
+        }
+        match &reason {
+            None if current == Some(ErrorCode::Drained) => tracing::info!("serving clients again"),
+            None => runtime::probe(Probe::ServiceResumed),
+            Some(ErrorCode::Drained) => {
+                runtime::probe(Probe::ServerDrained);
+                tracing::info!("this server is drained or damaged; redirecting clients");
+            }
+            Some(_) => {
+                runtime::probe(Probe::LeaderContactLost);
+                tracing::warn!(
+                    append_rejected,
+                    late,
+                    leader_unreachable,
+                    hangs = replica.disk.stalled(),
+                    "lost contact with the leader, fell behind, or the disk stalled; redirecting clients"
+                );
+            }
+        }
+        registry.set_unavailable(reason);
+    }
+}
+
+/// Tracks how long a follower takes to apply committed entries.
+#[derive(Debug, Default)]
+struct Lag {
+    /// A commit index and when it was learned.
+    target: Option<(u64, Instant)>,
+    late: bool,
+}
+
+impl Lag {
+    /// Whether reaching the current target, or the previous one, took longer than `timeout`.
+    fn is_late(&mut self, committed: u64, applied: u64, now: Instant, timeout: Duration) -> bool {
+        match self.target {
+            Some((target, since)) if applied < target => self.late |= now.saturating_duration_since(since) > timeout,
+            reached => {
+                self.late &= reached.is_some_and(|(_, since)| now.saturating_duration_since(since) > timeout);
+                self.target = (applied < committed).then_some((committed, now));
+            }
+        }
+        self.late
+    }
+}
+
+/// Tracks how long a leader has been without a quorum. It eventually stops sending heartbeats, because followers that
+/// hear it keep serving in vain and refuse to vote for another server.
+#[derive(Debug, Default)]
+struct Isolation {
+    since: Option<Instant>,
+}
+
+impl Isolation {
+    /// Whether isolation has lasted longer than `timeout`, counted from its first observation so that a process pause
+    /// is excluded.
+    fn has_lasted(&mut self, isolated: bool, now: Instant, timeout: Duration) -> bool {
+        self.since = if isolated { self.since.or(Some(now)) } else { None };
+        self.since.is_some_and(|since| now.saturating_duration_since(since) > timeout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follower_is_late_until_it_catches_up_in_time() {
+        let begin = runtime::now();
+        let mut lag = Lag::default();
+        let mut is_late = |seconds, committed, applied| {
+            lag.is_late(committed, applied, begin + Duration::from_secs(seconds), Duration::from_secs(3))
+        };
+        assert!(!is_late(0, 10, 10));
+        assert!(!is_late(1, 20, 10));
+        assert!(!is_late(4, 30, 19), "within the three-second timeout");
+        assert!(is_late(5, 40, 19));
+        assert!(is_late(6, 40, 20), "reached 20 too late; the next target is 40");
+        assert!(is_late(8, 50, 39));
+        assert!(!is_late(9, 50, 40), "reached 40 in time");
+        assert!(!is_late(10, 50, 50));
+        assert!(!is_late(99, 51, 50), "nothing was pending until now");
+        assert!(!is_late(102, 51, 50));
+        assert!(is_late(103, 51, 50));
+        assert!(is_late(104, 51, 51), "the previous target was reached late");
+        assert!(!is_late(105, 51, 51));
+    }
+
+    #[test]
+    fn process_pause_does_not_count_as_isolation() {
+        let begin = runtime::now();
+        let (mut alone, timeout) = (Isolation::default(), Duration::from_secs(2));
+        let mut long = |isolated, seconds| alone.has_lasted(isolated, begin + Duration::from_secs(seconds), timeout);
+        assert!(!long(false, 0));
+        assert!(!long(true, 99), "the process was paused");
+        assert!(!long(true, 101));
+        assert!(long(true, 102));
+        assert!(!long(false, 103));
+        assert!(!long(true, 104));
+    }
+}

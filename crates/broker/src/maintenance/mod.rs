@@ -1,0 +1,11 @@
+//! Background maintenance: periodic checks, checkpoints, scrubbing and cleanup.
+
+pub(crate) mod campaign;
+pub(crate) mod checkpoints;
+pub(crate) mod contact;
+pub(crate) mod events;
+pub(crate) mod reply_inboxes;
+pub(crate) mod scrub;
+pub(crate) mod stale_consumers;
+pub(crate) mod step_down;
+pub(crate) mod ticker;

@@ -1,0 +1,171 @@
+//! Continuously rereads all stored data to detect corruption before the data is needed.
+//!
+//! A pass is paced to take half the scrub period, so any damage is found within one period. Damage is reported at once,
+//! but the data is quarantined only when a majority is healthy without this server; otherwise one bad sector could take
+//! the cluster down. Until then the server keeps running, and every read is still verified.
+//!
+//! Damage found while reading the checkpoint takes the same path. That server also behaves as if drained, but stays up
+//! because another server may need its log to recover.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::ReplicaId;
+use restante_proto::peer::{LeaderRequest, Purpose};
+use restante_runtime as runtime;
+use restante_runtime::Event;
+use restante_storage::{BLOCK_BYTES, DataDirectory, OpenError, ScrubCursor};
+
+use crate::cluster::leader::ask_leader;
+use crate::error::{ExitReason, is_operator_fixable};
+use crate::raft::Member;
+use crate::random::random_fraction;
+use crate::replica::Replica;
+use crate::task::ExitSignal;
+
+/// Minimum pause between two slices.
+const SLICE_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Attempts before a read error counts as damage.
+const READ_ATTEMPTS: u32 = 3;
+/// Delay before retrying a read or a quorum check.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Scrubs until damage is found.
+pub(crate) async fn run_scrub(replica: Arc<Replica>, exit: Arc<ExitSignal>) {
+    let pass = (replica.settings.scrub_period / 2).max(SLICE_PAUSE_MIN);
+    // Stagger the start, so that servers started together do not find damage at the same time.
+    runtime::sleep(pass.mul_f64(random_fraction())).await;
+    loop {
+        let end = runtime::now() + pass;
+        match one_pass(&replica, pass).await {
+            Ok(bytes) => {
+                tracing::debug!(bytes, "scrub pass found no damage");
+                runtime::observe(|| Event::ScrubFinished { bytes });
+            }
+            Err(error) => return quarantine_when_safe(replica, exit, error.to_string()).await,
+        }
+        runtime::sleep_until(end).await;
+    }
+}
+
+/// The position within a pass.
+#[derive(Debug, Clone, Copy)]
+enum Cursor {
+    /// The directory's identity files.
+    Files,
+    /// The WAL, from this position.
+    Log(ScrubCursor),
+    /// The checkpoint, from this block.
+    Checkpoint(u64),
+}
+
+/// Reads everything once and returns the number of bytes read.
+async fn one_pass(replica: &Arc<Replica>, pass: Duration) -> io::Result<u64> {
+    let checkpoint = replica.store.checkpoint.clone();
+    let total = replica.wal.bytes_on_disk() + runtime::blocking(move || checkpoint.bytes_on_disk()).await?;
+    let pause = pass.div_f64((total / replica.settings.batch_limits.scrub_bytes + 2) as f64).max(SLICE_PAUSE_MIN);
+    let mut cursor = Some(Cursor::Files);
+    let (mut bytes, mut attempts) = (0, 1);
+    while let Some(from) = cursor {
+        match read_slice(replica, from).await {
+            Ok((next, read)) => {
+                (cursor, bytes, attempts) = (next, bytes + read, 1);
+                runtime::sleep(pause).await;
+            }
+            // A persistent read error counts as damage, unless the operator can fix it.
+            Err(error)
+                if error.kind() != io::ErrorKind::InvalidData
+                    && (attempts < READ_ATTEMPTS || is_operator_fixable(&error)) =>
+            {
+                tracing::warn!(%error, "scrub read failed; retrying");
+                attempts += 1;
+                runtime::sleep(RETRY_DELAY).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(bytes)
+}
+
+/// Reads one slice, and returns the next position and the bytes read.
+async fn read_slice(replica: &Arc<Replica>, from: Cursor) -> io::Result<(Option<Cursor>, u64)> {
+    match from {
+        Cursor::Files => {
+            let disk = replica.disk.files.clone();
+            match runtime::blocking(move || DataDirectory::check(&*disk)).await {
+                Ok(()) => Ok((Some(Cursor::Log(ScrubCursor::default())), 0)),
+                Err(OpenError::Io(error)) => Err(error),
+                Err(damage) => Err(io::Error::new(io::ErrorKind::InvalidData, damage)),
+            }
+        }
+        Cursor::Log(from) => {
+            let (next, read) = replica.wal.scrub(from, replica.settings.batch_limits.scrub_bytes).await?;
+            Ok((Some(next.map_or(Cursor::Checkpoint(0), Cursor::Log)), read))
+        }
+        Cursor::Checkpoint(from) => {
+            let (checkpoint, bytes) = (replica.store.checkpoint.clone(), replica.settings.batch_limits.scrub_bytes);
+            let (next, end) = runtime::blocking(move || {
+                let next = checkpoint.scrub(from, bytes)?;
+                Ok::<_, io::Error>((next, checkpoint.bytes_on_disk()? / BLOCK_BYTES))
+            })
+            .await?;
+            let read = next.unwrap_or(end).saturating_sub(from) * BLOCK_BYTES;
+            Ok((next.map(Cursor::Checkpoint), read))
+        }
+    }
+}
+
+/// Reports damage, then stops the node for quarantine as soon as the cluster can spare it.
+pub(crate) async fn quarantine_when_safe(replica: Arc<Replica>, exit: Arc<ExitSignal>, reason: String) {
+    if !replica.disk.set_damage(&reason) {
+        return;
+    }
+    tracing::error!(
+        reason,
+        "this server's data is damaged; it will be quarantined once the cluster has a quorum without \
+             this server"
+    );
+    runtime::observe(|| Event::DamageFound { reason: reason.clone() });
+    loop {
+        if has_quorum_without_self(&replica).await {
+            // Another server may be doing the same. Announce first and check again, so that at least one of the two
+            // backs off for a random delay.
+            replica.set_leaving(true);
+            if has_quorum_without_self(&replica).await {
+                return exit.raise(ExitReason::Damaged(reason));
+            }
+            replica.set_leaving(false);
+        }
+        runtime::sleep(RETRY_DELAY.mul_f64(0.5 + random_fraction())).await;
+    }
+}
+
+/// Whether a majority of voters is caught up and available without this server. The leader knows who is caught up, but
+/// only each voter knows whether it is about to leave.
+async fn has_quorum_without_self(replica: &Arc<Replica>) -> bool {
+    let question = LeaderRequest::CanQuarantine { server: replica.me.name.clone() };
+    if ask_leader(replica, question).await.is_err() {
+        return false;
+    }
+    let (voters, others) = {
+        let metrics = replica.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let others = membership.voter_ids().filter(|id| *id != replica.me.replica_id);
+        let others: Vec<_> = others.filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect();
+        (membership.voter_ids().count(), others)
+    };
+    let probes = others.into_iter().map(|(id, member)| is_available(replica.clone(), id, member));
+    let answers = futures::future::join_all(probes).await.into_iter().filter(|available| *available).count();
+    answers > voters / 2
+}
+
+/// Whether the voter `id` accepts a handshake. A server with a replaced disk, or one about to quarantine itself,
+/// rejects it.
+async fn is_available(replica: Arc<Replica>, id: ReplicaId, member: Member) -> bool {
+    let hello = replica.me.hello(id, Purpose::Raft);
+    let known = &replica.reachability;
+    known.addresses.dial(&*replica.host.network, &member, &hello, known.connect_timeout).await.is_ok()
+}

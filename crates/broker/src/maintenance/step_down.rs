@@ -1,0 +1,175 @@
+//! Automatic leadership transfer when the leader is drained, or its disk is stalled, full or damaged.
+
+use std::time::Duration;
+
+use restante_runtime as runtime;
+use restante_runtime::{Event, Instant, Probe};
+
+use crate::replica::Replica;
+use crate::replica::disk::StallDetector;
+
+/// A drained server campaigns only after this many maximum election timeouts. Other servers campaign after one or two.
+const LAST_RESORT_TIMEOUTS: u32 = 4;
+/// Initial delay between transfers by a leader whose disk stays full or damaged.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+/// Maximum delay between those transfers.
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+/// Detects a stalled disk and gives up leadership.
+#[derive(Debug, Default)]
+pub(crate) struct StalledDisk {
+    watch: StallDetector,
+    last_transfer: Option<Instant>,
+}
+
+impl StalledDisk {
+    /// Updates the stall flag. `interval` is the usual time between calls.
+    pub fn tick(&mut self, replica: &Replica, interval: Duration) {
+        let stalled =
+            self.watch.observe(replica.wal.progress(), runtime::now(), interval) > replica.settings.disk_stall_timeout;
+        if stalled != replica.disk.stalled() {
+            replica.disk.set_stalled(stalled);
+            if stalled {
+                tracing::error!("disk stalled; this server has stopped leading and serving clients");
+            } else {
+                tracing::warn!("disk is responding again");
+            }
+            // Stop Raft's ticks during a stall. They queue up while Raft waits for the disk, and a full queue would
+            // deadlock it even after the disk recovers.
+            replica.raft.runtime_config().tick(!stalled);
+            runtime::observe(|| Event::DiskStall { stalled });
+        }
+    }
+
+    /// Transfers leadership if the disk is stalled. Returns whether it is stalled.
+    pub async fn step_down_if_stalled(&mut self, replica: &Replica, leads: bool) -> bool {
+        if !replica.disk.stalled() {
+            self.last_transfer = None;
+            return false;
+        }
+        // Rate-limit the transfer: Raft blocks on persisting the new leader's vote, so it keeps reporting itself as
+        // leader.
+        if leads && self.last_transfer.is_none_or(|at| runtime::now() > at + replica.settings.contact_timeout()) {
+            self.last_transfer = Some(runtime::now());
+            tracing::warn!("disk stalled; transferring leadership");
+            replica.transfer_leadership().await;
+        }
+        true
+    }
+}
+
+/// Gives up leadership when the disk is full, since another server may have space.
+#[derive(Debug, Default)]
+pub(crate) struct FullDisk {
+    backoff: Backoff,
+}
+
+impl FullDisk {
+    /// Call only on the leader.
+    pub async fn tick(&mut self, replica: &Replica) {
+        let led_since = *replica.led_since.lock();
+        let settled = led_since.is_some_and(|since| runtime::now() > since + replica.settings.election_timeout.1);
+        if settled && self.backoff.should_retry(replica.wal.disk_full(), runtime::now()) {
+            runtime::probe(Probe::DiskFullLeadershipTransfer);
+            tracing::warn!("disk full; transferring leadership");
+            replica.transfer_leadership().await;
+        }
+    }
+}
+
+/// Keeps a drained server from leading or serving. A server with a damaged checkpoint is treated the same, because it
+/// can neither send snapshots nor deliver evicted payloads.
+pub(crate) struct Drain {
+    /// When maintenance started. The wait for a leader is measured from here at the earliest.
+    started: Instant,
+    last_transfer: Option<Instant>,
+    /// Backoff for transfers due to damage, since the successor may be damaged too.
+    backoff: Backoff,
+    /// Whether this server leads despite being drained.
+    last_resort: bool,
+}
+
+impl Drain {
+    pub fn new() -> Self {
+        Self { started: runtime::now(), last_transfer: None, backoff: Backoff::default(), last_resort: false }
+    }
+
+    /// Returns whether this server should stop serving clients. A drained server still leads and serves if no other
+    /// can, so that draining never causes an outage.
+    pub async fn tick(&mut self, replica: &Replica) -> bool {
+        let longest = replica.settings.election_timeout.1;
+        let damaged = replica.store.damage().is_some();
+        let drained = damaged || replica.store.state_machine.lock().is_drained(&replica.me.name);
+        let heard = replica.leader_contact.last().map_or(self.started, |at| at.max(self.started));
+        // Give the other servers a head start, but campaign eventually: they may all be down or behind.
+        let may_campaign = !drained || runtime::now().saturating_duration_since(heard) > longest * LAST_RESORT_TIMEOUTS;
+        replica.raft.runtime_config().elect(may_campaign);
+        if !drained || !replica.raft.is_leader() {
+            self.last_resort = false;
+            return drained;
+        }
+        // Give a pending transfer time to complete before trying again.
+        let transfer_pending =
+            self.last_transfer.is_some_and(|at| runtime::now() <= at + longest * LAST_RESORT_TIMEOUTS);
+        if !transfer_pending
+            && replica.ready_voters_except(&replica.me.name) > 0
+            && (!damaged || self.backoff.should_retry(true, runtime::now()))
+        {
+            self.last_transfer = Some(runtime::now());
+            tracing::info!("this server is drained or damaged; transferring leadership");
+            replica.transfer_leadership().await;
+        } else if !transfer_pending && !self.last_resort {
+            self.last_resort = true;
+            runtime::probe(Probe::DrainedLeaderServes);
+            tracing::warn!(
+                "this server is drained or damaged, but keeps leading and serving because no other server can"
+            );
+        }
+        false
+    }
+}
+
+/// Exponential backoff for leadership transfers. The successor may be no better off, and every election uses disk
+/// space.
+#[derive(Debug, Default)]
+struct Backoff {
+    /// The earliest next attempt, and the delay that follows it.
+    next: Option<(Instant, Duration)>,
+}
+
+impl Backoff {
+    /// Whether to attempt a transfer now. Resets when the disk is no longer `bad`.
+    fn should_retry(&mut self, bad: bool, now: Instant) -> bool {
+        if !bad {
+            self.next = None;
+            return false;
+        }
+        let (due, pause) = self.next.unwrap_or((now, BACKOFF_MIN));
+        if now < due {
+            return false;
+        }
+        self.next = Some((now + pause, (pause * 2).min(BACKOFF_MAX)));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_doubles_until_the_disk_recovers() {
+        let begin = runtime::now();
+        let after = |seconds| begin + Duration::from_secs(seconds);
+        let mut full = Backoff::default();
+        assert!(!full.should_retry(false, begin));
+        assert!(full.should_retry(true, begin));
+        assert!(!full.should_retry(true, after(4)));
+        assert!(full.should_retry(true, after(5)));
+        assert!(!full.should_retry(true, after(14)));
+        assert!(full.should_retry(true, after(15)));
+        assert!(!full.should_retry(false, after(16)));
+        assert!(full.should_retry(true, after(17)), "the backoff was reset");
+        (0..20).for_each(|n| assert!(full.should_retry(true, after(1000 + n * 300))));
+    }
+}

@@ -1,0 +1,137 @@
+//! The maintenance loop: periodic checks that run twice per heartbeat.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::command::Command;
+use restante_proto::{Time, limits};
+use restante_runtime as runtime;
+use restante_runtime::Event;
+
+use crate::backup::export::BackupSlots;
+use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
+use crate::maintenance::campaign::campaign_after_restart;
+use crate::maintenance::checkpoints::{LogTruncation, PurgeWatch, excess_payload_bytes};
+use crate::maintenance::contact::ContactMonitor;
+use crate::maintenance::events::EventRecorder;
+use crate::maintenance::stale_consumers::StaleConsumerReaper;
+use crate::maintenance::step_down::{Drain, FullDisk, StalledDisk};
+use crate::raft::LogId;
+use crate::registry::SessionRegistry;
+use crate::replica::Replica;
+use crate::task::AbortOnDrop;
+
+/// Minimum time between tick entries, which bounds how late a timer fires on an idle cluster.
+const TICK_INTERVAL_MIN_MS: u64 = 50;
+/// While timers are pending, a tick is logged at least this often, because cluster time resumes from the last entry
+/// after a full restart.
+const CLOCK_PERSIST_INTERVAL_MS: u64 = 60_000;
+
+/// Runs the maintenance loop until the task is aborted.
+pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: BackupSlots) {
+    let interval = (replica.settings.heartbeat / 2).max(Duration::from_millis(5));
+    let _campaign = AbortOnDrop(runtime::spawn(campaign_after_restart(replica.clone())));
+    let mut events = EventRecorder::default();
+    let mut stalled_disk = StalledDisk::default();
+    let mut drain = Drain::new();
+    let mut leader_contact = ContactMonitor::default();
+    let mut stale_consumers = StaleConsumerReaper::new();
+    let mut members = MembershipWatcher::default();
+    let mut announcer = AddressAnnouncer::new();
+    let mut truncation = LogTruncation::new(&replica);
+    let mut purge_watch = PurgeWatch::default();
+    let mut timers = TimerDriver::default();
+    let mut full = FullDisk::default();
+    loop {
+        runtime::sleep(interval).await;
+        events.tick(&replica, &registry);
+        report_sizes(&replica, &registry, &backups);
+        let leads = replica.raft.is_leader();
+        stalled_disk.tick(&replica, interval);
+        let is_draining = drain.tick(&replica).await;
+        leader_contact.tick(&replica, &registry, is_draining);
+        stale_consumers.tick(&replica, &registry);
+        members.tick(&replica, &registry);
+        announcer.tick(&replica, &registry);
+        let cached = replica.store.state_machine.lock().totals().content_bytes_in_memory;
+        registry.throttle.update(&replica.settings, cached);
+        if stalled_disk.step_down_if_stalled(&replica, leads).await {
+            // The remaining checks would block on the stalled disk.
+            continue;
+        }
+        truncation.tick(&replica).await;
+        purge_watch.tick(&replica);
+        release_entries(&replica);
+        if leads {
+            timers.tick(&replica, &registry);
+            full.tick(&replica).await;
+        }
+    }
+}
+
+/// Evicts entries from the WAL cache once they are applied here and replicated to all followers.
+fn release_entries(replica: &Replica) {
+    let done = {
+        let metrics = replica.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.replication.iter().flatten().fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
+    };
+    replica.wal.release_below(done.map_or(0, |id| id.index + 1));
+}
+
+/// Publishes the server list when the membership changes.
+#[derive(Debug, Default)]
+struct MembershipWatcher {
+    /// Log id of the last published membership.
+    published: Option<LogId>,
+}
+
+impl MembershipWatcher {
+    fn tick(&mut self, replica: &Replica, registry: &SessionRegistry) {
+        let membership = *replica.raft.metrics().borrow_watched().membership_config.log_id();
+        if membership != self.published {
+            self.published = membership;
+            publish_server_list(replica, registry);
+        }
+    }
+}
+
+/// Makes the leader propose a tick when a timer is due.
+#[derive(Debug, Default)]
+struct TimerDriver {
+    /// Cluster time of the last tick.
+    last: Time,
+    /// The batch that holds the last tick.
+    last_batch: u64,
+}
+
+impl TimerDriver {
+    fn tick(&mut self, replica: &Replica, registry: &SessionRegistry) {
+        let (due, known) = {
+            let state = replica.store.state_machine.lock();
+            (state.next_due(), state.time())
+        };
+        let now = replica.clock.now();
+        let is_time = due.is_some_and(|due| due <= now || now.0 >= known.0 + CLOCK_PERSIST_INTERVAL_MS);
+        // Use the absolute difference: a new leader can set the clock back after an outage.
+        if is_time && now.0.abs_diff(self.last.0) >= TICK_INTERVAL_MIN_MS {
+            self.last = now;
+            registry.propose_unless_pending(&mut self.last_batch, &Command::Tick);
+        }
+    }
+}
+/// Reports resource usage to the simulator's leak checks.
+fn report_sizes(replica: &Replica, registry: &SessionRegistry, backups: &BackupSlots) {
+    // One more frame is admitted as long as any capacity is left.
+    let max = replica.settings.max_pending_bytes + limits::CLIENT_FRAME_BYTES_MAX;
+    runtime::observe(|| Event::PendingBytes { bytes: registry.lock().batcher.bytes(), limit: max });
+    runtime::observe(|| {
+        let mut resources = registry.resources(&replica.store.state_machine.lock());
+        resources.backups = backups.in_progress();
+        resources.others.push(("obsolete_segments", replica.wal.obsolete_segments() as u64));
+        resources.others.push(("excess_payload_bytes", excess_payload_bytes(replica)));
+        Event::Resources(resources)
+    });
+    runtime::observe(|| Event::PooledProducers(registry.pooled_producer_ids()));
+}

@@ -1,0 +1,151 @@
+//! The page that Prometheus scrapes.
+
+use prometheus_client::registry::Unit;
+use restante_proto::client::Status;
+
+use crate::metrics::Metrics;
+use crate::metrics::limits::Limit;
+use crate::metrics::page::MetricsPage;
+use crate::monitoring::usage::Usage;
+use crate::replica::Replica;
+
+/// Renders all metrics in the OpenMetrics text format. `replica` is `None` until the server belongs to a cluster.
+pub(crate) fn render_page(metrics: &Metrics, replica: Option<&Replica>, status: &Status, usage: &Usage) -> String {
+    let mut page = MetricsPage::default();
+    put_messages(&mut page, metrics, replica);
+    put_server(&mut page, status, usage);
+    put_network(&mut page, metrics, status, usage);
+    page.text()
+}
+
+fn put_messages(page: &mut MetricsPage, metrics: &Metrics, replica: Option<&Replica>) {
+    page.counter(
+        "messages_accepted",
+        "Sends received by this server and accepted, excluding duplicates.",
+        metrics.accepted.get(),
+    );
+    page.counter(
+        "messages_deduplicated",
+        "Duplicate sends received by this server and answered with their original outcome.",
+        metrics.duplicates.get(),
+    );
+    page.counter(
+        "messages_rejected",
+        "Sends received by this server and rejected or not stored.",
+        metrics.rejected.get(),
+    );
+    page.counter(
+        "messages_delivered",
+        "Messages delivered to consumers on this server, including redeliveries.",
+        metrics.delivered.get(),
+    );
+    page.counter("messages_acked", "Messages acked by consumers attached to this server.", metrics.acked.get());
+    let help = "Time from starting a command batch on this server to applying it, which is the latency of a \
+             publish ack.";
+    page.histogram("publish_ack_latency", help, &metrics.publish_ack_latency);
+    let help = "Time from a message being accepted, or its delay ending, to its delivery on this server. \
+             Sampled once per frame.";
+    page.histogram("delivery_latency", help, &metrics.delivery_latency);
+    if let Some(replica) = replica {
+        let help = "Time to write and fsync one WAL batch, including the wait for a thread.";
+        page.histogram("wal_sync", help, &replica.wal.sync_latency());
+    }
+    page.counter("elections", "Completed elections observed by this server.", metrics.elections.get());
+    page.counter("elections_won", "Elections won by this server.", metrics.elections_won.get());
+    let hits = Limit::ALL.map(|limit| (vec![("limit", limit.name().to_owned())], metrics.limits.hits(limit)));
+    page.counters("limit_hits", "Number of times each limit was reached.", None, hits);
+}
+
+fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage: &Usage) {
+    let kinds =
+        [("session", status.sessions), ("http", usage.http_connections as u64), ("all", usage.connections as u64)];
+    let help = "Open inbound connections. The kind all includes peers.";
+    page.gauges("connections", help, None, kinds.map(|(kind, count)| (vec![("kind", kind.to_owned())], count)));
+    page.gauge(
+        "push_connections",
+        "Open server-sent event and WebSocket connections.",
+        None,
+        usage.push_connections as u64,
+    );
+    let requests =
+        (1..=5).zip(&metrics.requests).map(|(digit, counter)| (vec![("status", format!("{digit}xx"))], counter.get()));
+    page.counters("http_requests", "HTTP responses by status class.", None, requests);
+    let mut bytes = Vec::new();
+    let mut put = |connections: &str, counted: &crate::metrics::traffic::ByteCounts| {
+        for (direction, count) in [("received", counted.received()), ("sent", counted.sent())] {
+            let labels = vec![("connections", connections.to_owned()), ("direction", direction.to_owned())];
+            bytes.push((labels, count));
+        }
+    };
+    put("accepted", metrics.traffic.accepted());
+    for (address, counted) in metrics.traffic.opened() {
+        let name = status.servers.iter().find(|row| row.server.address == address);
+        put(name.map_or(&address, |row| row.server.name.as_str()), &counted);
+    }
+    let help = "Bytes transferred on inbound connections and on outbound connections to each peer.";
+    page.counters("network", help, Some(Unit::Bytes), bytes);
+}
+
+fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
+    let info = vec![("server", status.server.to_string()), ("version", env!("CARGO_PKG_VERSION").to_owned())];
+    page.gauges("server_info", "Server name and version.", None, [(info, 1)]);
+    page.gauge("uptime", "Time since the server started.", Some(Unit::Seconds), usage.uptime.as_secs());
+    let roles = ["leader", "follower", "candidate", "learner", "joining", "bootstrapping", "starting", "stopping"];
+    let roles = roles.map(|role| (vec![("role", role.to_owned())], u64::from(role == status.role)));
+    page.gauges("role", "1 for the server's current role.", None, roles);
+    page.gauge("ready", "1 if the server is serving clients.", None, u64::from(status.ready));
+    page.gauge("has_leader", "1 if the server is in contact with a leader.", None, u64::from(status.leader.is_some()));
+    page.gauge("term", "Current Raft term.", None, status.term);
+    page.gauge("log_last_index", "Index of the last entry in the log.", None, status.last_index);
+    page.gauge("log_committed_index", "Index of the last committed entry.", None, status.committed_index);
+    page.gauge("applied_index", "Index of the last applied entry.", None, status.applied_index);
+    page.gauge("checkpoint_index", "Last index covered by a durable checkpoint.", None, status.checkpoint_index);
+    page.gauge("wal_size", "Size of the WAL on disk.", Some(Unit::Bytes), status.log_bytes);
+    if let Some(disk) = &status.disk {
+        page.gauge("checkpoint_size", "Size of the checkpoint on disk.", Some(Unit::Bytes), disk.checkpoint_bytes);
+        if let Some(free) = disk.free_bytes {
+            page.gauge("disk_free", "Free disk space.", Some(Unit::Bytes), free);
+        }
+        let now = disk.condition.name();
+        let all =
+            ["healthy", "full", "stalled", "damaged"].map(|c| (vec![("condition", c.to_owned())], u64::from(c == now)));
+        page.gauges("disk_condition", "1 for the disk's current condition.", None, all);
+        page.gauge(
+            "quarantined",
+            "Quarantined data sets still in the data directory.",
+            None,
+            disk.quarantine.len() as u64,
+        );
+    }
+    let lags = status.servers.iter().filter_map(|row| Some((vec![("server", row.server.name.to_string())], row.lag?)));
+    page.gauges(
+        "replication_lag",
+        "Entries by which each server trails the leader.",
+        Some(Unit::Other("entries".to_owned())),
+        lags,
+    );
+    let reachable =
+        status.servers.iter().map(|row| (vec![("server", row.server.name.to_string())], u64::from(row.reachable)));
+    page.gauges("server_reachable", "1 if this server had recent contact with the labelled server.", None, reachable);
+    page.gauge("clients", "Registered clients.", None, usage.totals.clients);
+    page.gauge("producers", "Open producers.", None, usage.totals.producers);
+    page.gauge("backlog_messages", "Unacked messages in all inboxes.", None, usage.totals.backlog);
+    page.gauge(
+        "backlog_size",
+        "Size of the unacked messages in all inboxes.",
+        Some(Unit::Bytes),
+        usage.totals.backlog_bytes,
+    );
+    page.gauge("delayed_messages", "Messages waiting for their delay to end.", None, usage.totals.scheduled);
+    let help = "Size of the log entries kept in memory for their payloads.";
+    page.gauge("payload_cache", help, Some(Unit::Bytes), usage.totals.content_bytes_in_memory);
+    let help = "Size of this server's commands that are not yet applied.";
+    page.gauge("pending", help, Some(Unit::Bytes), usage.pending_bytes as u64);
+    page.gauge(
+        "http_bodies",
+        "Size of the HTTP request and response bodies in memory.",
+        Some(Unit::Bytes),
+        usage.http_body_bytes as u64,
+    );
+    page.gauge("http_requests_in_progress", "HTTP requests in progress.", None, usage.requests as u64);
+}

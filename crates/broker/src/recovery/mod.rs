@@ -1,0 +1,103 @@
+//! Recovers a member's WAL, checkpoint and state at startup.
+
+mod restored;
+
+use std::sync::Arc;
+
+use restante_proto::frame;
+use restante_proto::peer::BootstrapRecord;
+use restante_runtime as runtime;
+use restante_runtime::Disk;
+use restante_state::StateMachine;
+use restante_storage::{Checkpoint, MetaKey, RestoreInfo, Wal, WalSettings};
+
+use crate::config::settings::Settings;
+use crate::error::StartError;
+use crate::raft;
+use crate::raft::{CheckpointMeta, LogId};
+
+use self::restored::{initialize_log, install_membership};
+
+/// A WAL and checkpoint that are consistent with each other.
+#[derive(Debug)]
+pub struct RecoveredState {
+    /// The write-ahead log.
+    pub log: Wal,
+    /// Counts starts with this WAL, to tell this run's batches from earlier ones.
+    pub boot: u64,
+    /// The checkpoint on disk.
+    pub checkpoint: Checkpoint,
+    /// The state loaded from the checkpoint.
+    pub state_machine: StateMachine,
+}
+
+impl RecoveredState {
+    /// Opens the WAL and checkpoint and increments the boot counter. `seed` is the backup that the directory was
+    /// restored from, and `bootstrap_record` is present if this disk is an initial member.
+    ///
+    /// # Errors
+    /// [`StartError::Damaged`] if the directory must be quarantined, or an I/O error.
+    pub async fn open(
+        disk: Arc<dyn Disk>,
+        settings: &Settings,
+        seed: Option<&RestoreInfo>,
+        bootstrap_record: Option<BootstrapRecord>,
+    ) -> Result<Self, StartError> {
+        let here = disk.clone();
+        if runtime::blocking(move || here.list("log")).await?.is_empty() {
+            return Err(StartError::Damaged("the data directory has an identity but no WAL".to_owned()));
+        }
+        let log = Wal::open(disk.clone(), log_settings(settings)).await?;
+        if let Some(seed) = seed {
+            initialize_log(&log, seed).await?;
+        }
+        let boot = match log.get(MetaKey::Boot) {
+            Some(bytes) => raft::link::decode_payload::<u64>(&bytes)? + 1,
+            None => 1,
+        };
+        log.put(MetaKey::Boot, frame::encode(&boot)).await?;
+        let cache_bytes = settings.checkpoint_cache_bytes;
+        let loaded = runtime::blocking(move || {
+            let checkpoint = Checkpoint::open_with_cache(disk, cache_bytes)?;
+            install_membership(&checkpoint, bootstrap_record.as_ref())?;
+            let state_machine = raft::load(&checkpoint)?;
+            Ok::<_, StartError>((checkpoint, state_machine))
+        });
+        let loaded = loaded.await.and_then(|(checkpoint, state_machine)| {
+            check_no_gap(&log, &checkpoint)?;
+            Ok((checkpoint, state_machine))
+        });
+        if loaded.is_err() {
+            // Stop the WAL, which may be preallocating a segment, before the directory is reused.
+            log.release().await;
+        }
+        let (checkpoint, state_machine) = loaded?;
+        Ok(Self { log, boot, checkpoint, state_machine })
+    }
+}
+
+pub(crate) fn log_settings(settings: &Settings) -> WalSettings {
+    WalSettings {
+        segment_bytes: settings.segment_bytes,
+        cache_bytes: settings.log_cache_bytes,
+        shard: 0,
+        reserve_bytes: settings.disk_reserve_bytes,
+    }
+}
+
+/// Checks that the checkpoint covers everything purged from the WAL. Purging follows a durable checkpoint, so a gap
+/// means that the checkpoint was lost or replaced.
+fn check_no_gap(log: &Wal, checkpoint: &Checkpoint) -> Result<(), StartError> {
+    let Some(purged) = log.get(MetaKey::Purged) else { return Ok(()) };
+    let purged: LogId = raft::link::decode_payload(&purged)?;
+    let covered = match checkpoint.meta()? {
+        Some(meta) => CheckpointMeta::decode(&meta)?.applied.map_or(0, |id| id.index),
+        None => 0,
+    };
+    if covered < purged.index {
+        let reason =
+            format!("the WAL was truncated up to entry {}, but the checkpoint ends at entry {covered}", purged.index);
+        return Err(StartError::Damaged(reason));
+    }
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! Prepares the first start of a server restored from a backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use restante_proto::peer::{BootstrapMember, BootstrapRecord};
+use restante_proto::{ReplicaId, frame};
+use restante_storage::{Checkpoint, MetaKey, RestoreInfo, Wal};
+
+use crate::error::StartError;
+use crate::raft::{CheckpointMeta, Member, Membership, StoredMembership, restored_at};
+
+/// Marks the log as purged up to the restored state, so that a later loss of the checkpoint is detected. Idempotent.
+///
+/// # Errors
+/// The disk failed.
+pub(crate) async fn initialize_log(log: &Wal, seed: &RestoreInfo) -> io::Result<()> {
+    if log.get(MetaKey::Purged).is_some() {
+        return Ok(());
+    }
+    log.put(MetaKey::Purged, frame::encode(&restored_at(seed.applied))).await
+}
+
+/// Writes the initial membership into a restored checkpoint, which has none. This replaces the first log entry of a
+/// normal bootstrap; the quotas come from the restored state. Idempotent and blocking.
+///
+/// # Errors
+/// The checkpoint is damaged, or the disk failed.
+pub(crate) fn install_membership(
+    checkpoint: &Checkpoint,
+    bootstrap_record: Option<&BootstrapRecord>,
+) -> Result<(), StartError> {
+    let (Some(bootstrap_record), Some(meta)) = (bootstrap_record, checkpoint.meta()?) else { return Ok(()) };
+    let meta = CheckpointMeta::decode(&meta)?;
+    let Some(applied) = meta.applied else { return Ok(()) };
+    if meta.membership.membership().nodes().next().is_some() {
+        return Ok(());
+    }
+    let member =
+        |f: &BootstrapMember| Member { name: f.server.name.clone(), address: f.server.address.clone(), quotas: None };
+    let nodes: BTreeMap<ReplicaId, Member> =
+        bootstrap_record.members.iter().map(|f| (f.replica_id, member(f))).collect();
+    let voters: BTreeSet<ReplicaId> = nodes.keys().copied().collect();
+    let membership = Membership::new(vec![voters], nodes)
+        .map_err(|error| StartError::Damaged(format!("the bootstrap record has an invalid membership: {error}")))?;
+    let meta = CheckpointMeta { applied: Some(applied), membership: StoredMembership::new(Some(applied), membership) };
+    checkpoint.flush(&[], &meta.encode())?;
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Resource accounting for leak checks: every count must return to zero once all clients have left.
+
+use restante_proto::client::ClientInfo;
+use restante_proto::command::Command;
+use restante_proto::{Epoch, RegistrationId};
+use restante_runtime::event::Resources;
+use restante_state::StateMachine;
+
+use crate::registry::{RegistryState, SessionRegistry};
+
+impl SessionRegistry {
+    /// Counts what the registry holds, for the simulator's leak checks.
+    pub fn resources(&self, state: &StateMachine) -> Resources {
+        let registry = self.lock();
+        let is_idle = registry.sessions.is_empty() && registry.sessionless.requests == 0;
+        let unanswered: usize =
+            registry.sessionless.producers.unanswered().iter().map(|(_, sequences)| sequences.len()).sum();
+        let counts = [
+            ("routes", registry.producers.len()),
+            ("closed_producers", registry.closed.len()),
+            ("waiters", registry.waiters.len() + registry.sessionless.abandoned.len()),
+            ("consumers", registry.consumers.len()),
+            ("barriers", registry.barriers.len()),
+            ("sends", registry.sessionless.pending_sends()),
+            ("watched", registry.sessionless.watched()),
+            ("opening", registry.sessionless.producers.opening().len()),
+            ("unanswered", unanswered),
+            ("stale_consumers", if is_idle { registry.stale_consumers(state) } else { 0 }),
+        ];
+        Resources {
+            clients: registry.sessions.len() + registry.sessionless.requests,
+            backups: 0,
+            removed_servers_with_clients: state.assigned_servers().filter(|name| state.server(name).is_none()).count(),
+            lost_leader_contact: registry.unavailable == Some(restante_proto::ErrorCode::NoLeader),
+            others: counts.map(|(name, count)| (name, count as u64)).to_vec(),
+        }
+    }
+
+    /// Returns the ids of the pooled producers.
+    pub fn pooled_producer_ids(&self) -> Vec<u64> {
+        self.lock().sessionless.producers.ids().map(|id| id.0).collect()
+    }
+
+    /// Reports as lost those of `attached` that have no session here, and returns whether there were any. `last` works
+    /// as in [`Self::propose_unless_pending`].
+    pub fn detach_stale_consumers(&self, last: &mut u64, attached: &[(RegistrationId, Epoch)]) -> bool {
+        let mut registry = self.lock();
+        let RegistryState { consumers, batcher, server_name: server, .. } = &mut *registry;
+        if !batcher.is_applied(*last) {
+            return false;
+        }
+        let mut found = false;
+        for (registration, epoch) in attached {
+            if !consumers.contains_key(registration) {
+                *last =
+                    batcher.push(&Command::ConsumerLost { registration: *registration, epoch: *epoch, server: server });
+                found = true;
+            }
+        }
+        drop(registry);
+        if found {
+            self.forward.notify_one();
+        }
+        found
+    }
+}
+
+impl RegistryState {
+    /// Counts clients that are online in the state, at this server or an unknown one, but have no session here.
+    fn stale_consumers(&self, state: &StateMachine) -> usize {
+        let (clients, _) = state.list_clients(None, usize::MAX);
+        let is_stale = |client: &&ClientInfo| {
+            let is_elsewhere = client.server != self.server_name && state.server(&client.server).is_some();
+            client.online && !is_elsewhere && !self.consumers.contains_key(&client.registration)
+        };
+        clients.iter().filter(is_stale).count()
+    }
+}

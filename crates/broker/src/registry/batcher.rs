@@ -1,0 +1,458 @@
+//! Batches this server's commands on their way into the Raft log.
+//!
+//! Commands accumulate in one open batch. It is sealed when it is full or when fewer than [`MAX_IN_FLIGHT`] batches are
+//! in flight, so batching adds no latency on an idle server. Sealed batches are kept until they are applied, and are
+//! resent in order whenever they may have been lost.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use restante_proto::batch::{Batch, BatchHeader};
+use restante_proto::command::Command;
+use restante_proto::{Origin, RequestId, command, frame, limits};
+use restante_runtime::Instant;
+use restante_state::BatchOutcome;
+
+/// With this many batches in flight, the open batch keeps accumulating commands.
+const MAX_IN_FLIGHT: usize = 4;
+/// How long a non-urgent command may wait for other commands to share its batch. Every log entry costs each server a
+/// write, an fsync and messages, however small it is.
+const LINGER: Duration = Duration::from_millis(5);
+/// Initial capacity of the open batch's buffer. Consecutive small batches share one allocation.
+const INITIAL_BUFFER_BYTES: usize = 64 << 10;
+
+/// The open batch and the sealed batches that are not yet applied.
+#[derive(Debug)]
+pub(crate) struct Batcher {
+    /// The replica and boot that these batches come from.
+    pub origin: Origin,
+    /// Maximum number of commands per batch.
+    commands_max: usize,
+    /// Sequence of the last sealed batch.
+    sequence: u64,
+    open: BytesMut,
+    open_commands: u32,
+    /// Whether a caller is waiting for a command in the open batch.
+    urgent: bool,
+    /// When the first non-urgent command entered the open batch.
+    linger_since: Option<Instant>,
+    /// Sealed but not yet applied, with contiguous sequences.
+    sealed: VecDeque<Batch>,
+    sealed_bytes: usize,
+    /// Batch sequence and request id of each unapplied [`is_replay_unsafe`] command, in order.
+    cancellable: VecDeque<(u64, RequestId)>,
+    /// Sequence of the next batch to forward. At most `sequence + 1`.
+    cursor: u64,
+    /// A batch with this origin was applied before it was sealed here, so a copy of this disk must have sent it.
+    pub foreign_batch_seen: bool,
+}
+
+impl Batcher {
+    /// Creates a batcher. `commands_max` is clamped to the protocol limit.
+    pub fn new(origin: Origin, commands_max: usize) -> Self {
+        Self {
+            origin,
+            commands_max: commands_max.clamp(1, limits::BATCH_COMMANDS_MAX),
+            sequence: 0,
+            open: BytesMut::with_capacity(INITIAL_BUFFER_BYTES),
+            open_commands: 0,
+            urgent: false,
+            linger_since: None,
+            sealed: VecDeque::new(),
+            sealed_bytes: 0,
+            cancellable: VecDeque::new(),
+            cursor: 1,
+            foreign_batch_seen: false,
+        }
+    }
+
+    /// Appends an encoded command and marks the batch urgent.
+    fn push_frame(&mut self, payload: &[u8]) {
+        self.append(payload);
+        self.urgent = true;
+    }
+
+    /// Appends an encoded command that may wait up to [`LINGER`] for other commands.
+    pub fn push_lingering(&mut self, payload: &[u8], now: Instant) {
+        self.append(payload);
+        self.linger_since.get_or_insert(now);
+    }
+
+    /// Ends the linger period of the open batch.
+    pub fn flush(&mut self) {
+        self.urgent |= self.open_commands > 0;
+    }
+
+    fn append(&mut self, payload: &[u8]) {
+        let bytes = frame::HEADER_BYTES + payload.len();
+        if self.open_commands > 0
+            && (self.open.len() + bytes > limits::BATCH_BYTES_MAX || self.open_commands as usize >= self.commands_max)
+        {
+            self.seal();
+        }
+        self.open.reserve(bytes);
+        self.open.put_u32_le((payload.len() + 1) as u32);
+        self.open.put_u8(command::KIND);
+        self.open.put_slice(payload);
+        self.open_commands += 1;
+    }
+
+    /// Encodes and appends a command. Returns the sequence of its batch.
+    pub fn push(&mut self, command: &Command<'_>) -> u64 {
+        let mut payload = BytesMut::new();
+        frame::put_postcard(&mut payload, command);
+        self.push_encoded(command, &payload);
+        self.next_sequence()
+    }
+
+    /// Appends a command that is already encoded as `payload`.
+    pub fn push_encoded(&mut self, command: &Command<'_>, payload: &[u8]) {
+        self.push_frame(payload);
+        if let Some(request_id) = command.request_id().filter(|_| is_replay_unsafe(command)) {
+            self.cancellable.push_back((self.next_sequence(), request_id));
+        }
+    }
+
+    /// Appends a send command followed by its content. Returns the sequence of its batch.
+    pub fn push_content(&mut self, send: &Command<'_>, content: &[u8]) -> u64 {
+        let mut payload = BytesMut::with_capacity(content.len() + 128);
+        frame::put_postcard(&mut payload, send);
+        payload.put_slice(content);
+        self.push_frame(&payload);
+        self.next_sequence()
+    }
+
+    /// The sequence that the open batch will have.
+    pub fn next_sequence(&self) -> u64 {
+        self.sequence + 1
+    }
+
+    fn seal(&mut self) {
+        if self.open_commands == 0 {
+            return;
+        }
+        self.urgent = false;
+        self.linger_since = None;
+        self.sequence += 1;
+        let frames: Bytes = self.open.split().freeze();
+        let header = BatchHeader {
+            origin: self.origin,
+            sequence: self.sequence,
+            bytes: frames.len() as u32,
+            commands: std::mem::take(&mut self.open_commands),
+        };
+        self.sealed_bytes += frames.len();
+        self.sealed.push_back(Batch { header, frames });
+    }
+
+    /// Sequence of the oldest unapplied batch, which may be the open one.
+    fn first_unapplied(&self) -> u64 {
+        self.sealed.front().map_or(self.sequence + 1, |batch| batch.header.sequence)
+    }
+
+    /// When the open batch must be forwarded if it holds only non-urgent commands.
+    pub fn linger_deadline(&self) -> Option<Instant> {
+        self.linger_since.filter(|_| !self.urgent).map(|since| since + LINGER)
+    }
+
+    /// Number of batches forwarded but not yet applied.
+    fn in_flight(&self) -> usize {
+        (self.cursor - self.first_unapplied()) as usize
+    }
+
+    /// Whether a batch can be forwarded, now or after lingering, without waiting for another to be applied.
+    pub fn can_forward(&self) -> bool {
+        let in_flight = self.in_flight();
+        in_flight < self.sealed.len() || (self.open_commands > 0 && in_flight < MAX_IN_FLIGHT)
+    }
+
+    /// Returns the next batch to forward. The batcher keeps a copy until it is applied.
+    pub fn next(&mut self, now: Instant) -> Option<Batch> {
+        let in_flight = self.in_flight();
+        let is_due = self.urgent || self.linger_deadline().is_some_and(|until| until <= now);
+        if is_due && in_flight == self.sealed.len() && in_flight < MAX_IN_FLIGHT {
+            self.seal();
+        }
+        let batch = self.sealed.get(in_flight)?.clone();
+        self.cursor += 1;
+        Some(batch)
+    }
+
+    /// Restarts forwarding from the oldest unapplied batch.
+    pub fn rewind(&mut self) {
+        self.cursor = self.first_unapplied();
+    }
+
+    pub fn is_applied(&self, sequence: u64) -> bool {
+        sequence < self.first_unapplied()
+    }
+
+    /// Total size of the batches in flight, in bytes.
+    pub fn forwarded_bytes(&self) -> usize {
+        let forwarded = self.sealed.iter().take_while(|batch| batch.header.sequence < self.cursor);
+        forwarded.map(|batch| batch.frames.len()).sum()
+    }
+
+    /// Sequence of the oldest batch in flight.
+    pub fn oldest_forwarded(&self) -> Option<u64> {
+        self.sealed.front().map(|batch| batch.header.sequence).filter(|sequence| *sequence < self.cursor)
+    }
+
+    /// Handles the state machine's verdict on batch `sequence`.
+    pub fn on_verdict(&mut self, sequence: u64, verdict: &BatchOutcome) {
+        match verdict {
+            BatchOutcome::Applied => self.applied_up_to(sequence),
+            BatchOutcome::Duplicate => {}
+            BatchOutcome::Gap { expected } => {
+                let first = self.first_unapplied();
+                assert!(
+                    *expected >= first,
+                    "the state machine expects batch {expected}, but the oldest unapplied batch is {first}"
+                );
+                self.cursor = self.cursor.min(*expected);
+            }
+        }
+    }
+
+    /// Drops all batches up to and including `sequence`.
+    pub fn applied_up_to(&mut self, sequence: u64) {
+        self.foreign_batch_seen |= sequence > self.sequence;
+        while let Some(batch) = self.sealed.front()
+            && batch.header.sequence <= sequence
+        {
+            self.sealed_bytes -= batch.frames.len();
+            self.sealed.pop_front();
+        }
+        while self.cancellable.front().is_some_and(|(at, _)| *at <= sequence) {
+            self.cancellable.pop_front();
+        }
+        self.cursor = self.cursor.max(self.first_unapplied());
+    }
+
+    /// Replaces the selected unapplied [`is_replay_unsafe`] commands with ticks and returns their request ids. A copy
+    /// that was already forwarded may still be applied, but the command is never resent.
+    pub fn cancel(&mut self, should_cancel: impl Fn(RequestId) -> bool) -> Vec<RequestId> {
+        let (mut cancelled, mut batches) = (Vec::new(), Vec::new());
+        self.cancellable.retain(|(sequence, request_id)| {
+            let keep = !should_cancel(*request_id);
+            if !keep {
+                cancelled.push(*request_id);
+                batches.push(*sequence);
+            }
+            keep
+        });
+        batches.dedup();
+        let first = self.first_unapplied();
+        for sequence in batches {
+            let Some(batch) = self.sealed.get_mut((sequence - first) as usize) else {
+                self.open = replace_with_ticks(&self.open, &should_cancel);
+                continue;
+            };
+            let frames = replace_with_ticks(&batch.frames, &should_cancel);
+            self.sealed_bytes = self.sealed_bytes + frames.len() - batch.frames.len();
+            batch.header.bytes = frames.len() as u32;
+            batch.frames = frames.freeze();
+        }
+        cancelled
+    }
+
+    /// Total size of the unapplied commands, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.open.len() + self.sealed_bytes
+    }
+}
+
+/// Whether a delayed copy of `command` could do harm: recreate something that was deleted since, delete a newer object
+/// of the same name, displace a consumer or replica, or undo a later administrative change. The state machine
+/// recognises delayed copies of most other commands by their sequence, epoch or registration.
+pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::Register { .. }
+            | Command::CreateTopic { .. }
+            | Command::DeleteTopic { .. }
+            | Command::Attach { .. }
+            | Command::AttachSessionless { .. }
+            | Command::Join { .. }
+            | Command::AddServer { .. }
+            | Command::RemoveServer { .. }
+            | Command::SetDrained { .. }
+    )
+}
+
+/// Copies `frames`, replacing each selected replay-unsafe command with a tick.
+fn replace_with_ticks(frames: &[u8], should_cancel: impl Fn(RequestId) -> bool) -> BytesMut {
+    let is_cancelled = |whole: &[u8]| {
+        let command = frame::take::<Command<'_>>(&whole[frame::HEADER_BYTES..]);
+        command.is_ok_and(|(command, _)| is_replay_unsafe(&command) && command.request_id().is_some_and(&should_cancel))
+    };
+    let mut kept = BytesMut::with_capacity(frames.len());
+    for whole in whole_frames(frames) {
+        if is_cancelled(whole) {
+            Command::Tick.put(&mut kept, &[]);
+        } else {
+            kept.put_slice(whole);
+        }
+    }
+    kept
+}
+
+/// Splits a batch into frames, headers included.
+fn whole_frames(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let length = u32::from_le_bytes(*rest.first_chunk::<4>()?) as usize;
+        let (whole, tail) = rest.split_at_checked(4 + length)?;
+        rest = tail;
+        Some(whole)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batcher() -> Batcher {
+        Batcher::new(Origin { replica_id: 1, boot: 1 }, usize::MAX)
+    }
+
+    fn now() -> Instant {
+        restante_runtime::now()
+    }
+
+    fn forwarded(batches: &mut Batcher) -> Vec<u64> {
+        std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.sequence).collect()
+    }
+
+    /// Pushes `count` commands, forwarding after each one.
+    fn push_and_forward(batches: &mut Batcher, count: u64) -> Vec<u64> {
+        (0..count)
+            .flat_map(|_| {
+                batches.push(&Command::Tick);
+                forwarded(batches)
+            })
+            .collect()
+    }
+
+    #[test]
+    fn idle_server_forwards_at_once_and_busy_server_batches() {
+        let mut batches = batcher();
+        assert!(!batches.can_forward(), "no commands yet");
+        assert_eq!(push_and_forward(&mut batches, 6), [1, 2, 3, 4]);
+        assert_eq!(batches.push(&Command::Tick), 5, "three commands share batch 5");
+        assert!(!batches.can_forward(), "the in-flight limit is reached");
+        batches.on_verdict(1, &BatchOutcome::Applied);
+        assert!(batches.can_forward());
+        let fifth = batches.next(now()).expect("one batch was applied");
+        assert_eq!((fifth.header.sequence, fifth.header.commands), (5, 3));
+        assert_eq!(batches.next(now()), None);
+    }
+
+    #[test]
+    fn lingering_commands_join_the_next_batch_or_flush_on_timeout() {
+        let mut batches = batcher();
+        let start = now();
+        batches.push_lingering(b"a", start);
+        batches.push_lingering(b"b", start + LINGER / 2);
+        assert!(batches.can_forward(), "forwardable after lingering");
+        assert_eq!(batches.linger_deadline(), Some(start + LINGER));
+        assert_eq!(batches.next(start + LINGER / 2), None);
+        batches.push(&Command::Tick);
+        let batch = batches.next(start + LINGER / 2).expect("the third command is urgent");
+        assert_eq!((batch.header.commands, batches.linger_deadline()), (3, None));
+        batches.push_lingering(b"c", start);
+        assert_eq!(
+            batches.next(start + LINGER).map(|batch| batch.header.commands),
+            Some(1),
+            "the linger period expired"
+        );
+        batches.push_lingering(b"d", start);
+        batches.flush();
+        assert_eq!(batches.next(start).map(|batch| batch.header.commands), Some(1), "flushed");
+        batches.flush();
+        assert_eq!(batches.next(start), None, "no commands left");
+    }
+
+    #[test]
+    fn full_batch_is_sealed_immediately() {
+        let mut batches = batcher();
+        let large = vec![0; limits::BATCH_BYTES_MAX / 2 + 1];
+        for _ in 0..6 {
+            batches.push_frame(&large);
+        }
+        assert_eq!(forwarded(&mut batches), [1, 2, 3, 4, 5], "batch 6 stays open while five are in flight");
+        batches.applied_up_to(2);
+        assert_eq!(forwarded(&mut batches), [6]);
+    }
+
+    #[test]
+    fn rewind_resends_unapplied_batches_in_order() {
+        let mut batches = batcher();
+        push_and_forward(&mut batches, 4);
+        batches.on_verdict(2, &BatchOutcome::Applied);
+        assert_eq!([2, 3].map(|sequence| batches.is_applied(sequence)), [true, false]);
+        assert_eq!(batches.forwarded_bytes(), batches.bytes());
+        batches.rewind();
+        assert_eq!((batches.oldest_forwarded(), batches.forwarded_bytes()), (None, 0));
+        assert_eq!(forwarded(&mut batches), [3, 4]);
+        assert_eq!(batches.oldest_forwarded(), Some(3));
+        batches.on_verdict(4, &BatchOutcome::Gap { expected: 3 });
+        assert_eq!(forwarded(&mut batches), [3, 4]);
+    }
+
+    #[test]
+    fn cancelled_commands_are_not_resent() {
+        let mut batches = batcher();
+        let register = |request_id| Command::Register { request_id, name: "bob", server: "a" };
+        let close = Command::CloseProducer { request_id: 3, producer: restante_proto::Id(7) };
+        for command in [register(1), close.clone(), register(2)] {
+            batches.push(&command);
+        }
+        assert_eq!(forwarded(&mut batches), [1]);
+        batches.push(&register(4));
+        assert_eq!(batches.cancel(|request_id| request_id != 2), [1, 4]);
+        assert_eq!(batches.cancel(|request_id| request_id != 2), [] as [RequestId; 0]);
+        batches.rewind();
+        let (mut left, mut bytes) = (BytesMut::new(), 0);
+        while let Some(Batch { header, frames }) = batches.next(now()) {
+            let counted = (frames.len(), whole_frames(&frames).count());
+            assert_eq!((header.bytes as usize, header.commands as usize), counted);
+            left.extend_from_slice(&frames);
+            bytes += frames.len();
+        }
+        let mut expected = BytesMut::new();
+        for command in [Command::Tick, close, register(2), Command::Tick] {
+            command.put(&mut expected, &[]);
+        }
+        assert_eq!((left, bytes), (expected, batches.bytes()));
+        batches.applied_up_to(2);
+        assert!(batches.cancellable.is_empty(), "applied commands cannot be cancelled");
+    }
+
+    #[test]
+    fn batch_from_a_cloned_disk_is_remembered() {
+        let mut batches = batcher();
+        push_and_forward(&mut batches, 2);
+        batches.rewind();
+        batches.on_verdict(2, &BatchOutcome::Applied);
+        assert!(!batches.foreign_batch_seen, "batch 2 was sent by this server");
+        batches.on_verdict(3, &BatchOutcome::Applied);
+        push_and_forward(&mut batches, 2);
+        assert!(batches.foreign_batch_seen, "batch 3 did not exist when it was applied");
+    }
+
+    #[test]
+    fn stale_verdict_is_ignored() {
+        let mut batches = batcher();
+        push_and_forward(&mut batches, 3);
+        batches.on_verdict(2, &BatchOutcome::Applied);
+        batches.on_verdict(1, &BatchOutcome::Duplicate);
+        batches.on_verdict(1, &BatchOutcome::Applied);
+        assert_eq!(batches.oldest_forwarded(), Some(3));
+        batches.rewind();
+        batches.on_verdict(3, &BatchOutcome::Gap { expected: 4 });
+        assert_eq!(forwarded(&mut batches), [3], "a gap never skips ahead");
+        batches.on_verdict(3, &BatchOutcome::Applied);
+        assert_eq!((batches.bytes(), batches.oldest_forwarded()), (0, None));
+    }
+}

@@ -1,0 +1,44 @@
+//! Cancels abandoned commands so that a partitioned server cannot replay them later.
+//!
+//! A partitioned server keeps its clients' commands until it reconnects. By then the clients have retried elsewhere and
+//! may have undone the result, which a replay-unsafe command would bring back.
+
+use restante_proto::RequestId;
+
+use crate::registry::{RegistryState, SessionRegistry, Waiter};
+
+impl SessionRegistry {
+    /// Cancels the request if it is replay-unsafe and still unapplied.
+    pub fn cancel(&self, request_id: RequestId) {
+        let mut registry = self.lock();
+        if !registry.batcher.cancel(|id| id == request_id).is_empty() {
+            registry.waiters.remove(&request_id);
+        }
+    }
+}
+
+impl RegistryState {
+    /// Cancels the commands of sessions, which are being redirected and will retry elsewhere. Sessionless requests keep
+    /// waiting.
+    pub(crate) fn cancel_session_commands(&mut self) {
+        let Self { batcher, waiters, .. } = self;
+        let cancelled = batcher.cancel(|request_id| !matches!(waiters.get(&request_id), Some(Waiter::Server(_))));
+        cancelled.iter().for_each(|request_id| drop(waiters.remove(request_id)));
+    }
+}
+
+/// Cancels an unanswered replay-unsafe command when its caller times out or disconnects, since the caller may retry
+/// elsewhere.
+pub(crate) struct CancelOnDrop<'a> {
+    pub registry: &'a SessionRegistry,
+    /// `None` if there is nothing to cancel.
+    pub request_id: Option<RequestId>,
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(request_id) = self.request_id {
+            self.registry.cancel(request_id);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Puts commands into the batcher, and hands its batches to the forwarder.
+
+use std::sync::atomic::Ordering;
+
+use restante_proto::batch::Batch;
+use restante_proto::command::Command;
+use restante_proto::{ProducerId, RequestId};
+use restante_runtime as runtime;
+use restante_runtime::{Event, Instant};
+use restante_state::Response;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::RecvError;
+
+use crate::registry::{RegistryState, SessionId, SessionRegistry, Waiter};
+
+/// A validated command together with the bytes it was decoded from.
+pub(crate) type EncodedCommand<'a> = (Command<'a>, &'a [u8]);
+
+impl SessionRegistry {
+    /// Proposes a command and returns a receiver for its answer.
+    pub fn propose(&self, request_id: RequestId, command: &Command<'_>) -> oneshot::Receiver<Response> {
+        let (answer, receiver) = oneshot::channel();
+        let mut registry = self.lock();
+        match registry.waiters.get_mut(&request_id) {
+            Some(Waiter::Server(waiting)) => waiting.push(answer),
+            _ => drop(registry.waiters.insert(request_id, Waiter::Server(vec![answer]))),
+        }
+        // A retry revives an abandoned request.
+        registry.sessionless.abandoned.remove(&request_id);
+        registry.batcher.push(command);
+        drop(registry);
+        self.forward.notify_one();
+        receiver
+    }
+
+    /// Proposes a command without waiting for an answer.
+    pub fn propose_and_forget(&self, command: &Command<'_>) {
+        self.lock().batcher.push(command);
+        self.forward.notify_one();
+    }
+
+    /// Proposes a periodically repeated command unless its previous copy is still unapplied, so that copies do not pile
+    /// up without a quorum. `last` tracks that copy's batch and starts at 0.
+    pub fn propose_unless_pending(&self, last: &mut u64, command: &Command<'_>) {
+        let mut registry = self.lock();
+        if registry.batcher.is_applied(*last) {
+            *last = registry.batcher.push(command);
+            drop(registry);
+            self.forward.notify_one();
+        }
+    }
+
+    /// Waits until every operation acked before now is applied here, which makes a following read linearizable.
+    ///
+    /// # Errors
+    /// The server became unavailable, or a snapshot replaced the state.
+    pub async fn read_barrier(&self) -> Result<(), RecvError> {
+        let barrier_id = self.read_barriers.fetch_add(1, Ordering::Relaxed);
+        runtime::observe(|| Event::ReadBarrierStarted { id: barrier_id });
+        self.barrier().await?;
+        runtime::observe(|| Event::ReadBarrierPassed { id: barrier_id });
+        Ok(())
+    }
+
+    /// Returns a receiver that resolves once everything committed before this call is applied here, which makes a
+    /// following read linearizable. It works by sending a tick through the log.
+    fn barrier(&self) -> oneshot::Receiver<()> {
+        let (done, receiver) = oneshot::channel();
+        let mut registry = self.lock();
+        let sequence = registry.batcher.push(&Command::Tick);
+        registry.barriers.push((sequence, done));
+        drop(registry);
+        self.forward.notify_one();
+        receiver
+    }
+
+    /// Ends the linger period of the open batch.
+    pub fn flush(&self) {
+        let mut registry = self.lock();
+        registry.batcher.flush();
+        if registry.batcher.can_forward() {
+            self.forward.notify_one();
+        }
+    }
+
+    /// Returns the next batch to forward. The batcher keeps it until it is applied.
+    pub fn next_batch(&self, now: Instant) -> Option<Batch> {
+        self.lock().batcher.next(now)
+    }
+
+    /// When the open batch stops lingering.
+    pub fn linger_deadline(&self) -> Option<Instant> {
+        self.lock().batcher.linger_deadline()
+    }
+
+    /// Resends all unapplied batches, because they may have been lost.
+    pub fn rewind(&self) {
+        self.lock().batcher.rewind();
+        self.forward.notify_one();
+    }
+
+    /// Returns the sequence of the oldest batch in flight and the total bytes in flight.
+    pub fn forwarded(&self) -> (Option<u64>, usize) {
+        let registry = self.lock();
+        (registry.batcher.oldest_forwarded(), registry.batcher.forwarded_bytes())
+    }
+}
+
+impl RegistryState {
+    /// Batches a command of session `id` and routes its result back to that session.
+    ///
+    /// `routed` caches the last route update across a run of commands, which usually share a producer and a batch.
+    pub fn submit(
+        &mut self,
+        id: SessionId,
+        (command, encoded): &EncodedCommand<'_>,
+        routed: &mut Option<(ProducerId, u64)>,
+    ) {
+        match *command {
+            Command::Send { producer, .. }
+            | Command::SendWithOptions { producer, .. }
+            | Command::CollectReceipts { producer, .. } => {
+                let route = (producer, self.batcher.next_sequence());
+                if routed.replace(route) != Some(route) {
+                    self.route_producer(producer, id);
+                }
+            }
+            // Stop delivering immediately, before the detach is applied.
+            Command::Detach { registration, epoch, .. } => self.forget_consumer(registration, epoch),
+            // Most acks are not urgent and can linger.
+            Command::Ack { registration, up_to, ref ranges, .. } => {
+                let consumer = self.consumers.get_mut(&registration);
+                if consumer.is_some_and(|consumer| !consumer.is_ack_urgent(up_to, !ranges.is_empty())) {
+                    return self.batcher.push_lingering(encoded, runtime::now());
+                }
+            }
+            _ => {}
+        }
+        if let Some(request_id) = command.request_id() {
+            self.route_request(request_id, id);
+        }
+        self.batcher.push_encoded(command, encoded);
+    }
+}

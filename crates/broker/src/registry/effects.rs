@@ -1,0 +1,242 @@
+//! Routes the effects of applied entries to waiting sessions.
+
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::command::Command;
+use restante_proto::{ErrorCode, Offset, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_state::{BatchOutcome, Effect, Response, StateMachine};
+
+use crate::registry::consumers::LocalConsumer;
+use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
+use crate::registry::{RegistryState, Route, SessionId, SessionRegistry, Waiter};
+
+impl SessionRegistry {
+    /// Routes one effect of an applied entry.
+    pub fn effect(&self, effect: &Effect<'_>) {
+        self.lock().effect(effect);
+    }
+}
+
+impl RegistryState {
+    pub fn effect(&mut self, effect: &Effect<'_>) {
+        match effect {
+            Effect::Batch { origin, sequence: index, outcome: verdict } => {
+                if *origin == self.batcher.origin {
+                    self.on_batch_applied(*index, verdict);
+                }
+            }
+            Effect::Sent { origin, producer, sequence, result, .. } => {
+                let ours = *origin == self.batcher.origin;
+                if ours {
+                    self.on_sessionless_sent(*producer, *sequence, result);
+                }
+                // An outcome holds for every copy of a send, but a failure only for the copy that failed. Ignore
+                // failures of copies from other servers: ours is still to come.
+                if (ours || result.is_ok())
+                    && let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
+                {
+                    self.on_sent(id, *producer, *sequence, result);
+                }
+            }
+            Effect::Responded { origin, request_id, response: answer } => {
+                // Answer only this server's copy. An attach takes effect here only once the copy that names this server
+                // is applied.
+                if *origin == self.batcher.origin {
+                    self.on_answered(*request_id, answer);
+                }
+            }
+            Effect::Appended { registration, .. } => {
+                if self.consumers.contains_key(registration) {
+                    self.mark_ready(*registration);
+                }
+                self.sessionless.wake(*registration);
+            }
+            Effect::Acked { registration, epoch, up_to } => {
+                // A sessionless consumer may be waiting for prefetch credit.
+                self.sessionless.wake(*registration);
+                if let Some(consumer) = self.consumers.get(registration)
+                    && consumer.epoch == *epoch
+                {
+                    let id = consumer.session;
+                    self.mark_ready(*registration);
+                    let (registration, epoch, up_to) = (*registration, *epoch, *up_to);
+                    self.reply(id, Reply::Acked { registration, epoch, up_to });
+                }
+            }
+            Effect::Fenced { registration, epoch, by } => {
+                self.sessionless.wake(*registration);
+                if let Some(consumer) = self.consumers.get(registration)
+                    && consumer.epoch == *epoch
+                {
+                    let id = consumer.session;
+                    self.remove_consumer(*registration);
+                    self.reply(id, Reply::Fenced { registration: *registration, epoch: *epoch, by: *by });
+                }
+            }
+            Effect::ConsumerLost { registration, epoch, server } => {
+                if *server == self.server_name {
+                    self.on_consumer_left(*registration, *epoch);
+                }
+            }
+            Effect::Withdrawn { registration, offset, .. } => {
+                // Withdrawing a delivered message frees prefetch credit.
+                if let Some(LocalConsumer { session: id, epoch, next, .. }) = self.consumers.get(registration) {
+                    let (id, epoch, was_delivered) = (*id, *epoch, offset < next);
+                    self.mark_ready(*registration);
+                    if was_delivered {
+                        let (registration, offset) = (*registration, *offset);
+                        self.reply(id, Reply::Withdrawn { registration, epoch, offset });
+                    }
+                }
+                self.sessionless.wake(*registration);
+            }
+            Effect::DeliveryReceipt { producer, receipt_index: index, sequence, outcome } => {
+                // Push the receipt to the producer's session unless its outbox is backed up. The client polls again
+                // while it waits, so pushing on every poll would grow the outbox without bound.
+                self.sessionless.wake(*producer);
+                if let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
+                    && self.sessions.get(&id).is_some_and(|session| session.bytes() < OUTBOX_PAUSE_BYTES)
+                {
+                    let (producer, index, sequence, outcome) = (*producer, *index, *sequence, *outcome);
+                    self.reply(id, Reply::DeliveryReceipt { producer, receipt_index: index, sequence, outcome });
+                }
+            }
+            Effect::Presence(event) => self.journal.record(event),
+            Effect::Skipped { origin, reason } => {
+                // Commands are validated before they are forwarded, so this is a bug.
+                tracing::error!(?origin, reason, "skipped a malformed command");
+            }
+            Effect::ProducerClosed { producer } => {
+                // Keep the route until the sends in flight have been answered.
+                if self.producers.contains_key(producer) {
+                    self.closed.insert(*producer);
+                }
+                self.sessionless.producers.remove(*producer);
+                // No more delivery receipts will arrive for this producer.
+                self.sessionless.wake(*producer);
+            }
+        }
+    }
+
+    fn on_batch_applied(&mut self, sequence: u64, verdict: &BatchOutcome) {
+        self.batcher.on_verdict(sequence, verdict);
+        if *verdict == BatchOutcome::Applied {
+            self.applying = sequence;
+            self.forget_closed(sequence);
+            for (at, done) in std::mem::take(&mut self.barriers) {
+                if at <= sequence {
+                    // The caller may have timed out.
+                    let _ = done.send(());
+                } else {
+                    self.barriers.push((at, done));
+                }
+            }
+        }
+    }
+
+    fn on_sent(
+        &mut self,
+        id: SessionId,
+        producer: ProducerId,
+        sequence: Sequence,
+        result: &Result<SendOutcome, SendFailure>,
+    ) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        match result {
+            Ok(outcome) => session.publish_ack(producer, sequence, *outcome),
+            Err(failure) => {
+                let reason = failure.clone();
+                if reason == SendFailure::ProducerClosed {
+                    self.closed.insert(producer);
+                }
+                session.push(Reply::SendFailed { producer, sequence, reason }, Vec::new());
+            }
+        }
+        self.mark_dirty(id);
+    }
+
+    fn on_answered(&mut self, request_id: RequestId, answer: &Response) {
+        let id = match self.waiters.remove(&request_id) {
+            None => return self.on_unclaimed_answer(request_id, answer),
+            Some(Waiter::Server(waiting)) => {
+                for waiter in waiting {
+                    // The caller may have timed out.
+                    let _ = waiter.send(answer.clone());
+                }
+                return;
+            }
+            Some(Waiter::PooledProducer(sender)) => {
+                let opened = match answer {
+                    Response::ProducerOpened { producer, .. } => Ok(*producer),
+                    Response::Rejected(code) => Err(code.clone()),
+                    other => Err(ErrorCode::Malformed(format!("unexpected answer to opening a producer: {other:?}"))),
+                };
+                return self.sessionless.producers.opened(&sender, request_id, opened);
+            }
+            Some(Waiter::Session(id)) => id,
+        };
+        if !self.sessions.contains_key(&id) {
+            // The session closed while its attach was in flight, so report the consumer as lost. Skip that if it has
+            // reattached here. If it reattached elsewhere, the state machine ignores the report.
+            if let Response::Attached { registration, epoch, .. } = answer
+                && self.consumers.get(registration).is_none_or(|consumer| consumer.epoch != *epoch)
+            {
+                let (registration, epoch, server_name) = (*registration, *epoch, self.server_name.clone());
+                self.batcher.push(&Command::ConsumerLost { registration, epoch, server: &server_name });
+            }
+            return;
+        }
+        let reply = match answer {
+            Response::Registered { registration } => Reply::Registered { request_id, registration: *registration },
+            Response::Deregistered => Reply::Deregistered { request_id },
+            Response::ProducerOpened { producer, registration } => {
+                self.route_producer(*producer, id);
+                Reply::ProducerOpened { request_id, producer: *producer, registration: *registration }
+            }
+            Response::ProducerClosed => Reply::ProducerClosed { request_id },
+            Response::Attached { registration, epoch, acked } => {
+                if self.is_held_by_newer_session(*registration, *epoch, id) {
+                    return;
+                }
+                let next = Offset(acked.0 + 1);
+                self.remove_consumer(*registration);
+                self.consumers.insert(*registration, LocalConsumer::new(id, *epoch, next));
+                if let Some(session) = self.sessions.get_mut(&id) {
+                    session.registrations.insert(*registration);
+                }
+                self.mark_ready(*registration);
+                Reply::Attached { request_id, registration: *registration, epoch: *epoch, acked: *acked }
+            }
+            Response::Detached => Reply::Detached { request_id },
+            Response::Done => Reply::Done { request_id },
+            // Only servers propose the commands that have these answers.
+            Response::Joined { .. }
+            | Response::ServerAdded
+            | Response::ServerRemoved
+            | Response::ServerDrained
+            | Response::ServerAssigned { .. }
+            | Response::Acked { .. } => return,
+            Response::Rejected(code) => Reply::Rejected { request_id: Some(request_id), error_code: code.clone() },
+        };
+        self.reply(id, reply);
+    }
+
+    /// Handles a snapshot that covers this server's batches up to `applied`. Their effects are lost, so sessions are
+    /// redirected; their retries are deduplicated and return the original answers.
+    pub fn on_snapshot_installed(&mut self, applied: u64, state: &StateMachine) {
+        self.batcher.applied_up_to(applied);
+        self.waiters.clear();
+        self.sessionless.on_snapshot_installed(applied, state);
+        for (sender, request_id) in self.sessionless.producers.opening() {
+            self.batcher.push(&Command::OpenProducer { request_id, name: &sender });
+            self.waiters.insert(request_id, Waiter::PooledProducer(sender));
+        }
+        for (request_id, (sender, _)) in &self.sessionless.abandoned {
+            self.batcher.push(&Command::OpenProducer { request_id: *request_id, name: sender });
+        }
+        self.barriers.clear();
+        self.consumers.clear();
+
+        self.redirect_sessions(&ErrorCode::NoLeader);
+        self.wake();
+    }
+}

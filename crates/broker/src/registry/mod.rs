@@ -1,0 +1,272 @@
+//! The session registry: takes commands from this server's sessions and routes the results back to them.
+//!
+//! Commands from all sessions go into one [`Batcher`]. The effects of applied entries are routed by producer for sends,
+//! by request id for other commands, and by registration for consumers. Routing only queues typed events and wakes
+//! sessions; it encodes nothing and reads no messages.
+//!
+//! One mutex guards the registry, because a command must be batched and its route recorded in one step. It is never
+//! held across an await. When the state machine lock is also needed, take that one first.
+
+pub(crate) mod accounting;
+pub(crate) mod backpressure;
+pub(crate) mod batcher;
+pub(crate) mod cancel;
+pub(crate) mod commands;
+pub(crate) mod consumers;
+pub(crate) mod effects;
+pub(crate) mod outbox;
+pub(crate) mod presence;
+pub(crate) mod producer_pool;
+pub(crate) mod routes;
+pub(crate) mod sessionless;
+pub(crate) mod throttle;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::{Mutex, MutexGuard};
+use restante_proto::client::Reply;
+use restante_proto::command::Command;
+use restante_proto::{
+    ClusterId, ErrorCode, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress, limits,
+};
+use restante_state::Response;
+use rustc_hash::FxHashMap;
+use tokio::sync::{Notify, Semaphore, oneshot};
+
+use crate::config::batch_limits::BatchLimits;
+use crate::registry::batcher::Batcher;
+use crate::registry::consumers::LocalConsumer;
+use crate::registry::outbox::Outbox;
+use crate::registry::presence::PresenceJournal;
+use crate::registry::sessionless::SessionlessWaiters;
+use crate::registry::throttle::Throttle;
+
+/// Identifies a session on this server. Later sessions have larger ids.
+pub(crate) type SessionId = u64;
+
+/// The registry's state and the notifications that tasks wait on.
+pub(crate) struct SessionRegistry {
+    state: Mutex<RegistryState>,
+    /// Notified when there may be a batch to forward.
+    pub forward: Notify,
+    /// Notified after each applied entry, which may free a slot on a pooled producer.
+    pub applied: Notify,
+    /// Notified when the pending bytes may have dropped below their limit.
+    capacity_freed: Notify,
+    /// Queues sessions that wait for capacity in FIFO order.
+    capacity_queue: tokio::sync::Mutex<()>,
+    /// Notified when a session whose reads were paused has drained its outbox.
+    pub outbox_drained: Notify,
+    /// Notified on presence changes.
+    pub presence: Notify,
+    /// Slows sends down while checkpoints cannot keep up.
+    pub throttle: Throttle,
+    /// Numbers read barriers for runtime events.
+    read_barriers: AtomicU64,
+}
+
+/// The state behind the registry's mutex.
+pub(crate) struct RegistryState {
+    /// Commands that are not yet applied.
+    pub batcher: Batcher,
+    /// Backpressure starts when unapplied commands exceed this many bytes.
+    pending_bytes_max: usize,
+    server_name: Name,
+    next_session: SessionId,
+    sessions: BTreeMap<SessionId, Outbox>,
+    producers: FxHashMap<ProducerId, Route>,
+    /// Closed producers whose routes are kept because sends may still be in flight.
+    closed: BTreeSet<ProducerId>,
+    waiters: FxHashMap<RequestId, Waiter>,
+    /// Consumers attached through this server's sessions.
+    pub consumers: BTreeMap<RegistrationId, LocalConsumer>,
+    barriers: Vec<(u64, oneshot::Sender<()>)>,
+    /// Waiters that belong to sessionless requests.
+    pub sessionless: SessionlessWaiters,
+    /// Recent presence changes.
+    pub journal: PresenceJournal,
+    /// Size limits for deliveries.
+    pub batch_limits: BatchLimits,
+    /// Memory budget for large replies and messages in all outboxes, one permit per byte.
+    pub outbox_budget: Arc<Semaphore>,
+    /// Sequence of this server's batch that is being applied.
+    applying: u64,
+    /// Sessions with new output, to be woken by `wake`.
+    dirty: Vec<SessionId>,
+    /// Why this server is not serving clients, or `None` if it is.
+    pub unavailable: Option<ErrorCode>,
+    /// The server list published to clients.
+    servers: Vec<ServerAddress>,
+}
+
+/// The session that receives a producer's publish acks.
+#[derive(Debug, Clone, Copy)]
+struct Route {
+    session: SessionId,
+    /// An upper bound on the batch that holds the producer's last send.
+    last: u64,
+}
+
+enum Waiter {
+    Session(SessionId),
+    /// Callers inside this server. Several may wait for the same request id.
+    Server(Vec<oneshot::Sender<Response>>),
+    /// The pooled producer being opened for this sender.
+    PooledProducer(Name),
+}
+
+impl SessionRegistry {
+    pub fn new(
+        origin: Origin,
+        server_name: Name,
+        pending_bytes_max: usize,
+        batch_commands: usize,
+        batch_limits: BatchLimits,
+    ) -> Self {
+        let state = RegistryState {
+            batcher: Batcher::new(origin, batch_commands),
+            pending_bytes_max,
+            server_name,
+            next_session: 1,
+            sessions: BTreeMap::new(),
+            producers: FxHashMap::default(),
+            closed: BTreeSet::new(),
+            waiters: FxHashMap::default(),
+            consumers: BTreeMap::new(),
+
+            barriers: Vec::new(),
+            sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),
+            journal: PresenceJournal::default(),
+
+            batch_limits,
+            outbox_budget: Arc::new(Semaphore::new(limits::OUTBOXES_BYTES_MAX)),
+            applying: 0,
+            dirty: Vec::new(),
+            unavailable: None,
+            servers: Vec::new(),
+        };
+        let [forward, applied, capacity_freed, outbox_drained, presence] = [(); 5].map(|()| Notify::new());
+        Self {
+            state: Mutex::new(state),
+            forward,
+            applied,
+            capacity_freed,
+            capacity_queue: tokio::sync::Mutex::default(),
+            outbox_drained,
+            presence,
+            throttle: Throttle::default(),
+            read_barriers: AtomicU64::new(0),
+        }
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, RegistryState> {
+        self.state.lock()
+    }
+
+    /// Opens a session and queues its welcome, or fails if the server is unavailable.
+    pub fn open_session(&self, cluster: ClusterId) -> Result<(SessionId, Arc<Notify>), ErrorCode> {
+        let mut registry = self.lock();
+        if let Some(reason) = &registry.unavailable {
+            return Err(reason.clone());
+        }
+        let welcome = registry.welcome(cluster);
+        let id = registry.next_session;
+        registry.next_session += 1;
+        let wake = Arc::new(Notify::new());
+        let session = Outbox::new(wake.clone());
+        registry.sessions.insert(id, session);
+        registry.reply(id, welcome);
+        registry.wake();
+        Ok((id, wake))
+    }
+
+    /// Closes a session and reports its consumers as lost, since it is unknown what they received.
+    pub fn close_session(&self, id: SessionId) {
+        let mut registry = self.lock();
+        let Some(session) = registry.sessions.remove(&id) else { return };
+        for producer in session.producers {
+            if registry.producers.get(&producer).is_some_and(|route| route.session == id) {
+                registry.producers.remove(&producer);
+                registry.closed.remove(&producer);
+            }
+        }
+        for registration in session.registrations {
+            if let Some(consumer) = registry.consumers.get(&registration)
+                && consumer.session == id
+            {
+                let epoch = consumer.epoch;
+                registry.consumers.remove(&registration);
+                let server_name = registry.server_name.clone();
+                registry.batcher.push(&Command::ConsumerLost { registration, epoch, server: &server_name });
+            }
+        }
+        drop(registry);
+        self.forward.notify_one();
+    }
+
+    pub fn sessions(&self) -> usize {
+        self.lock().sessions.len()
+    }
+
+    /// With `Some`, redirects all sessions and stops serving. With `None`, resumes serving.
+    pub fn set_unavailable(&self, reason: Option<ErrorCode>) {
+        let mut registry = self.lock();
+        if let Some(reason) = &reason {
+            if *reason == ErrorCode::NoLeader {
+                registry.cancel_session_commands();
+            }
+            registry.redirect_sessions(reason);
+            registry.wake();
+            // Fail pending read barriers immediately.
+            registry.barriers.clear();
+        }
+        registry.unavailable = reason;
+        registry.sessionless.wake_all();
+        self.presence.notify_waiters();
+    }
+
+    /// Pushes a changed server list to all sessions, so that clients can find the cluster even after all its original
+    /// servers are replaced.
+    pub fn set_servers(&self, servers: Vec<ServerAddress>) {
+        let mut registry = self.lock();
+        if registry.servers == servers {
+            return;
+        }
+        registry.servers = servers;
+        let reply = Reply::Servers { servers: registry.servers.clone() };
+        let ids: Vec<_> = registry.sessions.keys().copied().collect();
+        ids.into_iter().for_each(|id| registry.reply(id, reply.clone()));
+        registry.wake();
+    }
+}
+
+impl RegistryState {
+    /// The server list published to clients.
+    pub fn servers(&self) -> &[ServerAddress] {
+        &self.servers
+    }
+
+    /// Builds the first reply of a session. The cluster id is omitted without leader contact: the bootstrap record may
+    /// exist only on this disk, whereas a leader proves that a majority has it.
+    pub fn welcome(&self, cluster: ClusterId) -> Reply {
+        let cluster = (self.unavailable != Some(ErrorCode::NoLeader)).then_some(cluster);
+        Reply::Welcome { cluster, server: self.server_name.clone(), servers: self.servers.clone() }
+    }
+
+    pub fn redirect_session(&mut self, id: SessionId, reason: &ErrorCode) {
+        self.reply(id, Reply::Redirect { reason: reason.clone() });
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.ending = true;
+        }
+    }
+
+    pub fn redirect_sessions(&mut self, reason: &ErrorCode) {
+        let ids: Vec<_> = self.sessions.keys().copied().collect();
+        ids.into_iter().for_each(|id| self.redirect_session(id, reason));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,177 @@
+//! The queue of events waiting for each session.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::client::Reply;
+use restante_proto::{ProducerId, RegistrationId, SendOutcome, Sequence, limits};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+
+use crate::registry::{RegistryState, SessionId};
+
+/// Reads from a session pause when its outbox holds this many bytes. The limit is lower when there are many sessions.
+pub(crate) const OUTBOX_PAUSE_BYTES: usize = 4 << 20;
+
+/// Maximum publish acks per event.
+const ACKS_PER_EVENT: usize = 1024;
+/// Allowance for the names that a listed row owns on the heap.
+const ROW_HEAP_BYTES: usize = 32;
+
+/// A memory reservation for a response or delivery. `None` if it is small enough not to need one.
+pub type Permit = Option<OwnedSemaphorePermit>;
+
+/// Something that a client must be told. The protocol adapter encodes it.
+#[derive(Debug)]
+pub struct SessionEvent {
+    /// What happened.
+    pub reply: Reply,
+    /// The contents of the messages, or the backup part, that `reply` describes.
+    pub contents: Vec<Bytes>,
+}
+
+impl SessionEvent {
+    /// Estimates the memory that this event occupies.
+    fn bytes(&self) -> usize {
+        fn rows<T>(rows: &[T]) -> usize {
+            size_of_val(rows) + rows.len() * ROW_HEAP_BYTES
+        }
+        let listed = match &self.reply {
+            Reply::Deliver { deliveries, .. } | Reply::Retained { messages: deliveries, .. } => {
+                size_of_val(&deliveries[..])
+            }
+            Reply::PublishAcks { outcomes, .. } => size_of_val(&outcomes[..]),
+            Reply::Clients { clients, .. } => rows(clients),
+            Reply::Topics { topics, .. } => rows(topics),
+            Reply::Subscribers { subscribers, .. } => rows(subscribers),
+            Reply::Presence { events: Some(events), .. } => rows(events),
+            Reply::Welcome { servers, .. } | Reply::Servers { servers } => rows(servers),
+            Reply::Status { status, .. } => size_of_val(&**status) + rows(&status.servers),
+            _ => 0,
+        };
+        size_of::<Self>() + listed + self.contents.iter().map(Bytes::len).sum::<usize>()
+    }
+}
+
+/// The outgoing side of one session.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    events: Vec<SessionEvent>,
+    /// Estimated memory of `events`.
+    bytes: usize,
+    pub wake: Arc<Notify>,
+    /// Producers whose publish acks are routed here. One connection may send for many clients.
+    pub producers: BTreeSet<ProducerId>,
+    /// Inboxes consumed through this session.
+    pub registrations: BTreeSet<RegistrationId>,
+    /// Consumers that may have messages to pull, served round-robin.
+    pub ready: VecDeque<RegistrationId>,
+    /// Whether reads are paused until the events are written.
+    pub reads_paused: bool,
+    /// Permits for the large events.
+    pub permits: Vec<OwnedSemaphorePermit>,
+    /// Whether the session ends once the events are written.
+    pub ending: bool,
+}
+
+/// Everything that was in an outbox.
+#[derive(Default)]
+pub(crate) struct Drained {
+    pub events: Vec<SessionEvent>,
+    pub ending: bool,
+    /// Reads were paused until these events are written.
+    pub reads_paused: bool,
+    /// Hold these until the events are written.
+    pub permits: Vec<OwnedSemaphorePermit>,
+}
+
+impl Outbox {
+    pub fn new(wake: Arc<Notify>) -> Self {
+        Self { wake, ..Self::default() }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Queues an event and returns its estimated size.
+    pub fn push(&mut self, reply: Reply, contents: Vec<Bytes>) -> usize {
+        let event = SessionEvent { reply, contents };
+        let bytes = event.bytes();
+        self.bytes += bytes;
+        self.events.push(event);
+        bytes
+    }
+
+    /// Queues a publish ack. Acks for consecutive sequences share an event.
+    pub fn publish_ack(&mut self, producer: ProducerId, sequence: Sequence, outcome: SendOutcome) {
+        if let Some(SessionEvent { reply: Reply::PublishAcks { producer: last, first, outcomes }, .. }) =
+            self.events.last_mut()
+            && *last == producer
+            && first.0 + outcomes.len() as u64 == sequence.0
+            && outcomes.len() < ACKS_PER_EVENT
+        {
+            outcomes.push(outcome);
+            self.bytes += size_of::<SendOutcome>();
+        } else {
+            self.push(Reply::PublishAcks { producer, first: sequence, outcomes: vec![outcome] }, Vec::new());
+        }
+    }
+
+    /// Queued bytes that are covered by permits, capped at the size of one message.
+    pub fn reserved_bytes(&self) -> usize {
+        let bytes: usize = self.permits.iter().map(OwnedSemaphorePermit::num_permits).sum();
+        bytes.min(limits::CONTENT_BYTES_MAX)
+    }
+}
+
+impl RegistryState {
+    pub fn session(&mut self, id: SessionId) -> Option<&mut Outbox> {
+        self.sessions.get_mut(&id)
+    }
+
+    /// Queues a reply without contents.
+    pub fn reply(&mut self, id: SessionId, reply: Reply) {
+        self.push(id, reply, Vec::new(), None);
+    }
+
+    /// Queues an event, keeping as much of `permit` as the event uses until it is written.
+    pub fn push(&mut self, id: SessionId, reply: Reply, contents: Vec<Bytes>, permit: Permit) {
+        let Some(outbox) = self.sessions.get_mut(&id) else { return };
+        let bytes = outbox.push(reply, contents);
+        outbox.permits.extend(permit.and_then(|mut permit| permit.split(bytes.min(permit.num_permits()))));
+        self.mark_dirty(id);
+    }
+
+    /// Empties a session's outbox. A closed session counts as ending.
+    pub fn drain(&mut self, id: SessionId) -> Drained {
+        let Some(outbox) = self.sessions.get_mut(&id) else { return Drained { ending: true, ..Drained::default() } };
+        outbox.bytes = 0;
+        Drained {
+            events: std::mem::take(&mut outbox.events),
+            ending: outbox.ending,
+            reads_paused: std::mem::take(&mut outbox.reads_paused),
+            permits: std::mem::take(&mut outbox.permits),
+        }
+    }
+
+    /// Marks a session as having new output.
+    pub fn mark_dirty(&mut self, id: SessionId) {
+        if self.dirty.last() != Some(&id) {
+            self.dirty.push(id);
+        }
+    }
+
+    /// Wakes the writers of all sessions with new output.
+    pub fn wake(&mut self) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.sort_unstable();
+        dirty.dedup();
+        for id in dirty.drain(..) {
+            if let Some(session) = self.sessions.get_mut(&id) {
+                session.wake.notify_one();
+            }
+        }
+        self.dirty = dirty;
+    }
+}

@@ -1,0 +1,346 @@
+//! Waiters of sessionless requests: for the outcome of a send, or for a change to an inbox.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use restante_proto::client::SendFailure;
+use restante_proto::command::Command;
+use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence};
+use restante_state::{Response, StateMachine};
+use tokio::sync::{Notify, oneshot};
+
+use crate::message::OutgoingMessage;
+use crate::registry::producer_pool::{ProducerPool, Reservation};
+use crate::registry::{RegistryState, SessionRegistry, Waiter};
+use crate::trace::SendId;
+
+/// The state machine's result for one send.
+pub(crate) type SendResult = Result<SendOutcome, SendFailure>;
+
+/// The batch that holds a send, and the caller waiting for its result.
+type SendWaiter = (u64, oneshot::Sender<SendResult>);
+
+/// Everything that sessionless requests are waiting for.
+#[derive(Debug)]
+pub(crate) struct SessionlessWaiters {
+    /// Waiters by producer and sequence, in submission order. A batch is applied once and its effects follow command
+    /// order, so each result matches the first waiter.
+    sends: BTreeMap<(ProducerId, Sequence), VecDeque<SendWaiter>>,
+    /// Watchers of an inbox by registration id, and of delivery receipts by producer id. The two id spaces do not
+    /// overlap.
+    inboxes: BTreeMap<RegistrationId, Watched>,
+    /// Producers for senders that do not manage their own.
+    pub producers: ProducerPool,
+    /// Producers to close as soon as they open, by the request id that opens them: the sender and the request id for
+    /// the close.
+    pub abandoned: BTreeMap<RequestId, (Name, RequestId)>,
+    /// Number of requests in progress.
+    pub requests: usize,
+}
+
+#[derive(Debug, Default)]
+struct Watched {
+    wake: Arc<Notify>,
+    watchers: usize,
+}
+
+impl SessionlessWaiters {
+    pub fn new(producers: usize) -> Self {
+        Self {
+            sends: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
+            producers: ProducerPool::new(producers),
+            abandoned: BTreeMap::new(),
+            requests: 0,
+        }
+    }
+
+    /// Registers a waiter for a send in batch `batch`.
+    pub fn track_send(
+        &mut self,
+        producer: ProducerId,
+        sequence: Sequence,
+        batch: u64,
+    ) -> oneshot::Receiver<SendResult> {
+        let (tx, rx) = oneshot::channel();
+        self.sends.entry((producer, sequence)).or_default().push_back((batch, tx));
+        rx
+    }
+
+    /// Reports the result of a send in batch `batch`.
+    pub fn sent(&mut self, batch: u64, producer: ProducerId, sequence: Sequence, result: &SendResult) {
+        let Some(waiters) = self.sends.get_mut(&(producer, sequence)) else { return };
+        if waiters.front().is_some_and(|(at, _)| *at == batch)
+            && let Some((_, tx)) = waiters.pop_front()
+        {
+            // The caller may have timed out.
+            let _ = tx.send(result.clone());
+        }
+        if waiters.is_empty() {
+            self.sends.remove(&(producer, sequence));
+        }
+    }
+
+    /// Drops all waiters of a producer that a native session has taken over, because their results could be confused.
+    pub fn abandon_sends(&mut self, producer: ProducerId) {
+        let sequences = (producer, Sequence(0))..=(producer, Sequence(u64::MAX));
+        let given_up: Vec<_> = self.sends.range(sequences).map(|(key, _)| *key).collect();
+        given_up.iter().for_each(|key| drop(self.sends.remove(key)));
+    }
+
+    /// Returns a notifier for changes to an inbox, or for a producer's delivery receipts. Pair with [`Self::unwatch`].
+    pub fn watch(&mut self, registration: RegistrationId) -> Arc<Notify> {
+        let watched = self.inboxes.entry(registration).or_default();
+        watched.watchers += 1;
+        watched.wake.clone()
+    }
+
+    pub fn unwatch(&mut self, registration: RegistrationId) {
+        if let Some(watched) = self.inboxes.get_mut(&registration) {
+            watched.watchers -= 1;
+            if watched.watchers == 0 {
+                self.inboxes.remove(&registration);
+            }
+        }
+    }
+
+    /// Wakes the watchers of an inbox or producer.
+    pub fn wake(&self, registration: RegistrationId) {
+        if let Some(watched) = self.inboxes.get(&registration) {
+            watched.wake.notify_waiters();
+        }
+    }
+
+    pub fn pending_sends(&self) -> usize {
+        self.sends.len()
+    }
+
+    pub fn watched(&self) -> usize {
+        self.inboxes.len()
+    }
+
+    /// Wakes all watchers.
+    pub fn wake_all(&self) {
+        self.inboxes.values().for_each(|watched| watched.wake.notify_waiters());
+    }
+
+    /// Handles a snapshot that covers batches up to `applied`. Outcomes on pooled producers can be looked up in the
+    /// state, because each sequence number has one content. All others become unknown.
+    pub fn on_snapshot_installed(&mut self, applied: u64, state: &StateMachine) {
+        for (producer, sequences) in self.producers.unanswered() {
+            let all_known = sequences.iter().all(|sequence| state.outcome(producer, *sequence).is_some());
+            for sequence in sequences {
+                if let Some(outcome) = state.outcome(producer, sequence) {
+                    self.producers.answered(producer, sequence);
+                    for (_, tx) in self.sends.remove(&(producer, sequence)).into_iter().flatten() {
+                        let _ = tx.send(Ok(outcome));
+                    }
+                }
+            }
+            // A sequence without an outcome is in flight or was not stored. In the latter case it and its successors
+            // never get one, and the producer could stay full forever, so replace it.
+            let open = state.producer(producer);
+            if (!all_known || open.is_none())
+                && let Some(request_id) = self.producers.remove(producer)
+                && let Some(open) = open
+            {
+                // The producer counts against the sender's quota, so close it after the sends in flight.
+                self.abandoned.insert(request_id, (open.name, request_id));
+            }
+        }
+        self.sends.retain(|_, waiters| {
+            waiters.retain(|(batch, _)| *batch > applied);
+            !waiters.is_empty()
+        });
+        self.wake_all();
+    }
+}
+
+/// The result of trying to send on a pooled producer.
+pub(crate) enum PooledSend {
+    /// The send was submitted.
+    Sent(SendId, oneshot::Receiver<SendResult>),
+    /// The producer must open first.
+    Opening(oneshot::Receiver<Result<(), ErrorCode>>),
+    /// The producer or the pool is full until other sends complete.
+    Full,
+}
+
+impl SessionRegistry {
+    /// Submits a sessionless send on the caller's own producer. Returns `None` while a native session uses that
+    /// producer.
+    pub fn send_sessionless(&self, send: &Command<'_>, content: &[u8]) -> Option<oneshot::Receiver<SendResult>> {
+        let (Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. }) = send
+        else {
+            return None;
+        };
+        let mut registry = self.lock();
+        if registry.producers.get(producer).is_some_and(|route| registry.sessions.contains_key(&route.session)) {
+            return None;
+        }
+        let batch = registry.batcher.push_content(send, content);
+        let rx = registry.sessionless.track_send(*producer, *sequence, batch);
+        drop(registry);
+        self.forward.notify_one();
+        Some(rx)
+    }
+
+    /// Submits a send on the pooled producer of `sender`. `request_ids` are used if a producer must be opened and
+    /// another evicted.
+    pub fn send_pooled(
+        &self,
+        sender: &Name,
+        message: &OutgoingMessage,
+        max_in_flight: u64,
+        request_ids: [RequestId; 2],
+    ) -> PooledSend {
+        let mut registry = self.lock();
+        let sent = match registry.sessionless.producers.reserve(sender, max_in_flight, request_ids[0]) {
+            Reservation::Sequence { producer, sequence, confirmed } => {
+                let send = message.command(producer, sequence, confirmed);
+                let batch = registry.batcher.push_content(&send, &message.content);
+                PooledSend::Sent(SendId(producer, sequence), registry.sessionless.track_send(producer, sequence, batch))
+            }
+            Reservation::Open { request_id, evicted, opened } => {
+                if let Some(producer) = evicted {
+                    registry.batcher.push(&Command::CloseProducer { request_id: request_ids[1], producer });
+                }
+                registry.waiters.insert(request_id, Waiter::PooledProducer(sender.clone()));
+                registry.batcher.push(&Command::OpenProducer { request_id, name: sender });
+                PooledSend::Opening(opened)
+            }
+            Reservation::Opening(opened) => PooledSend::Opening(opened),
+            Reservation::Full => PooledSend::Full,
+        };
+        drop(registry);
+        self.forward.notify_one();
+        sent
+    }
+
+    /// Closes the producer opened by `request_id`, whether it is already open or opens later.
+    pub fn close_once_opened(&self, sender: &Name, request_id: RequestId, closing: RequestId) {
+        let mut registry = self.lock();
+        let is_pending = registry.waiters.remove(&request_id).is_some();
+        registry.sessionless.abandoned.insert(request_id, (sender.clone(), closing));
+        // The answer was missed or hidden by a snapshot. Repeating the open returns the same producer.
+        if !is_pending {
+            registry.batcher.push(&Command::OpenProducer { request_id, name: sender });
+        }
+        drop(registry);
+        self.forward.notify_one();
+    }
+
+    /// Number of sessionless requests in progress.
+    pub fn requests(&self) -> usize {
+        self.lock().sessionless.requests
+    }
+}
+
+impl RegistryState {
+    /// Handles an answer without a waiter: closes the producer if it was abandoned.
+    pub(crate) fn on_unclaimed_answer(&mut self, request_id: RequestId, answer: &Response) {
+        if let Some((_, request_id)) = self.sessionless.abandoned.remove(&request_id)
+            && let Response::ProducerOpened { producer, .. } = answer
+        {
+            self.batcher.push(&Command::CloseProducer { request_id, producer: *producer });
+        }
+    }
+
+    /// Reports the result of a send in one of this server's batches to its sessionless waiter.
+    pub(crate) fn on_sessionless_sent(&mut self, producer: ProducerId, sequence: Sequence, result: &SendResult) {
+        self.sessionless.sent(self.applying, producer, sequence, result);
+        self.sessionless.producers.answered(producer, sequence);
+        if let Err(failure) = result {
+            // The sequence was not stored, so later ones would fail with a gap. Replace the producer, and close it to
+            // free the sender's quota.
+            let dropped = self.sessionless.producers.remove(producer);
+            if let Some(request_id) = dropped.filter(|_| *failure != SendFailure::ProducerClosed) {
+                self.batcher.push(&Command::CloseProducer { request_id, producer });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+    use restante_proto::{Id, Offset, Origin, Time};
+
+    use super::*;
+
+    const AT: (ProducerId, Sequence) = (Id(1), Sequence(1));
+
+    fn accepted(offset: u64) -> SendResult {
+        Ok(SendOutcome::Accepted(Offset(offset)))
+    }
+
+    #[test]
+    fn each_send_gets_its_own_outcome() {
+        let mut sessionless = SessionlessWaiters::new(1);
+        let mut first = sessionless.track_send(AT.0, AT.1, 3);
+        let mut other = sessionless.track_send(AT.0, AT.1, 4);
+        let mut again = sessionless.track_send(AT.0, AT.1, 4);
+        sessionless.sent(2, AT.0, AT.1, &accepted(9));
+        assert!(first.try_recv().is_err(), "the result belongs to another copy");
+        sessionless.sent(3, AT.0, AT.1, &accepted(1));
+        sessionless.sent(4, AT.0, AT.1, &Err(SendFailure::ContentMismatch));
+        sessionless.sent(4, AT.0, AT.1, &accepted(1));
+        assert_eq!(first.try_recv(), Ok(accepted(1)));
+        assert_eq!(other.try_recv(), Ok(Err(SendFailure::ContentMismatch)));
+        assert_eq!(again.try_recv(), Ok(accepted(1)));
+        assert!(sessionless.sends.is_empty());
+    }
+
+    #[test]
+    fn outcomes_covered_by_a_snapshot_become_unknown() {
+        let mut sessionless = SessionlessWaiters::new(1);
+        let mut hidden = sessionless.track_send(AT.0, AT.1, 3);
+        let mut still = sessionless.track_send(AT.0, AT.1, 4);
+        sessionless.on_snapshot_installed(3, &StateMachine::new());
+        assert!(matches!(hidden.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
+        sessionless.sent(4, AT.0, AT.1, &accepted(1));
+        assert_eq!(still.try_recv(), Ok(accepted(1)));
+        let mut given_up = sessionless.track_send(AT.0, AT.1, 5);
+        sessionless.abandon_sends(Id(1));
+        assert!(matches!(given_up.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
+    }
+
+    #[test]
+    fn snapshot_replaces_a_producer_with_unknown_outcomes() {
+        let mut frames = BytesMut::new();
+        Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut frames, b"");
+        Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut frames, b"");
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let header = BatchHeader { origin, sequence: 1, bytes: frames.len() as u32, commands: 2 };
+        let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
+        let mut state = StateMachine::new();
+        state.apply_entry(1, &entry, &mut |_| {}).expect("valid entry");
+        let producer = Id::at(1, 1);
+        assert!(state.producer(producer).is_some());
+        let (mut sessionless, alice) = (SessionlessWaiters::new(1), Name::new("alice").expect("a name"));
+        let begin = |sessionless: &mut SessionlessWaiters| sessionless.producers.reserve(&alice, 1, 2);
+        assert!(matches!(begin(&mut sessionless), Reservation::Open { .. }));
+        sessionless.producers.opened(&alice, 2, Ok(producer));
+        assert!(matches!(begin(&mut sessionless), Reservation::Sequence { .. }));
+        assert!(matches!(begin(&mut sessionless), Reservation::Full));
+        sessionless.on_snapshot_installed(1, &state);
+        assert!(matches!(begin(&mut sessionless), Reservation::Open { .. }));
+        assert_eq!(
+            sessionless.abandoned,
+            BTreeMap::from([(2, (alice.clone(), 2))]),
+            "the producer is scheduled for closing"
+        );
+    }
+
+    #[test]
+    fn unwatch_removes_the_last_watcher() {
+        let mut sessionless = SessionlessWaiters::new(1);
+        let wakes = [sessionless.watch(Id(1)), sessionless.watch(Id(1))];
+        assert!(Arc::ptr_eq(&wakes[0], &wakes[1]));
+        sessionless.unwatch(Id(1));
+        assert_eq!(sessionless.inboxes.len(), 1);
+        sessionless.unwatch(Id(1));
+        assert!(sessionless.inboxes.is_empty());
+    }
+}

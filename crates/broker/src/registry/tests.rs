@@ -1,0 +1,270 @@
+use restante_proto::client::SendFailure;
+use restante_proto::{Epoch, Id, Offset, SendOutcome, Sequence, frame};
+use restante_state::{Effect, StateMachine};
+
+use super::*;
+use crate::message::OutgoingMessage;
+use crate::registry::sessionless::PooledSend;
+
+const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
+const OTHER: Origin = Origin { replica_id: 2, boot: 1 };
+const INBOX: RegistrationId = Id(7);
+const REQUEST_ID: RequestId = 5;
+
+fn name(text: &str) -> Name {
+    Name::new(text).expect("a name")
+}
+
+/// The registry of server `a`, with one session that has requested an attach.
+fn attaching_session() -> (SessionRegistry, SessionId) {
+    let registry = SessionRegistry::new(ORIGIN, name("a"), 1 << 20, usize::MAX, BatchLimits::default());
+    let (id, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    registry.lock().route_request(REQUEST_ID, id);
+    assert!(matches!(replies(&registry, id)[..], [Reply::Welcome { .. }]));
+    (registry, id)
+}
+
+fn attached(origin: Origin, epoch: u64) -> Effect<'static> {
+    let answer = Response::Attached { registration: INBOX, epoch: Epoch(epoch), acked: Offset(0) };
+    Effect::Responded { origin, request_id: REQUEST_ID, response: answer }
+}
+
+fn left(server: &str, epoch: u64) -> Effect<'static> {
+    Effect::ConsumerLost { registration: INBOX, epoch: Epoch(epoch), server: name(server) }
+}
+
+/// Drains the session's outbox.
+fn replies(registry: &SessionRegistry, id: SessionId) -> Vec<Reply> {
+    registry.lock().drain(id).events.into_iter().map(|event| event.reply).collect()
+}
+
+/// Drains the commands waiting to be forwarded.
+fn proposed(registry: &SessionRegistry) -> Vec<String> {
+    let now = restante_runtime::now() + std::time::Duration::from_secs(1);
+    let mut commands = Vec::new();
+    while let Some(mut batch) = registry.next_batch(now) {
+        while let Some(frame) = frame::split_bytes(&mut batch.frames).expect("whole frames") {
+            let (command, _) = frame::take::<Command<'_>>(&frame.payload).expect("a command");
+            commands.push(format!("{command:?}"));
+        }
+    }
+    commands
+}
+
+#[test]
+fn consumer_attached_after_its_session_closed_is_reported_lost() {
+    let (registry, id) = attaching_session();
+    registry.close_session(id);
+    assert_eq!(proposed(&registry), [] as [String; 0]);
+    registry.effect(&attached(ORIGIN, 3));
+    let commands = proposed(&registry);
+    assert!(
+        matches!(&commands[..], [one] if one.starts_with("ConsumerLost") && one.contains("epoch: Epoch(3)")),
+        "{commands:?}"
+    );
+}
+
+#[test]
+fn abandoned_producer_is_closed_once_opened() {
+    let (registry, _) = attaching_session();
+    let open = |request_id| drop(registry.propose(request_id, &Command::OpenProducer { request_id, name: "alice" }));
+    let opened = |request_id| {
+        let answer = Response::ProducerOpened { producer: Id(request_id as u64), registration: INBOX };
+        registry.effect(&Effect::Responded { origin: ORIGIN, request_id, response: answer });
+    };
+    [8, 9].into_iter().for_each(open);
+    registry.close_once_opened(&name("alice"), 9, 10);
+    assert_eq!(proposed(&registry).len(), 2);
+    // The answer may be hidden by a snapshot or missed by the caller, so the open is repeated.
+    registry.lock().on_snapshot_installed(1, &StateMachine::new());
+    assert!(
+        matches!(&proposed(&registry)[..], [one] if one.starts_with("OpenProducer") && one.contains("request_id: 9"))
+    );
+    [8, 9].into_iter().for_each(opened);
+    let commands = proposed(&registry);
+    assert!(matches!(&commands[..], [one] if one.starts_with("CloseProducer") && one.contains("9")), "{commands:?}");
+    registry.close_once_opened(&name("alice"), 8, 11);
+    assert!(
+        matches!(&proposed(&registry)[..], [one] if one.starts_with("OpenProducer") && one.contains("request_id: 8"))
+    );
+    open(8);
+    proposed(&registry);
+    [8, 8].into_iter().for_each(opened);
+    assert_eq!(proposed(&registry), [] as [String; 0], "the retry revived the producer");
+}
+
+#[test]
+fn losing_the_leader_cancels_replay_unsafe_session_commands() {
+    let (registry, id) = attaching_session();
+    let register = |request_id| Command::Register { request_id, name: "bob", server: "a" };
+    registry.lock().route_request(6, id);
+    registry.lock().batcher.push(&register(6));
+    let _waits = registry.propose(7, &register(7));
+    // A delayed copy of this attach would fence the current consumer, although its own client may be gone.
+    let (expected, resumes) = (Epoch(4), None);
+    registry.lock().batcher.push(&Command::Attach {
+        request_id: REQUEST_ID,
+        name: "bob",
+        server: "a",
+        expected,
+        resumes,
+        prefetch: 1,
+    });
+    registry.set_unavailable(Some(ErrorCode::NoLeader));
+    assert_eq!(proposed(&registry), [Command::Tick, register(7), Command::Tick].map(|command| format!("{command:?}")));
+    registry.cancel(7);
+    registry.rewind();
+    assert_eq!(proposed(&registry), ["Tick", "Tick", "Tick"]);
+}
+
+#[test]
+fn only_the_local_copy_of_an_attach_takes_effect() {
+    let (registry, id) = attaching_session();
+    registry.effect(&attached(OTHER, 1));
+    assert_eq!(replies(&registry, id), []);
+    assert!(registry.lock().consumers.is_empty(), "the attach went through another server");
+    registry.effect(&attached(ORIGIN, 1));
+    assert!(matches!(replies(&registry, id)[..], [Reply::Attached { request_id: REQUEST_ID, epoch: Epoch(1), .. }]));
+    assert!(registry.lock().consumers.contains_key(&INBOX));
+    registry.effect(&attached(ORIGIN, 1));
+    assert_eq!(replies(&registry, id), [], "answered only once");
+}
+
+#[test]
+fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
+    let (registry, old) = attaching_session();
+    let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    replies(&registry, new);
+    // The client reconnected and retried before its request on the old connection was read.
+    registry.lock().route_request(REQUEST_ID, new);
+    registry.effect(&attached(ORIGIN, 1));
+    assert!(matches!(replies(&registry, new)[..], [Reply::Attached { epoch: Epoch(1), .. }]));
+    registry.lock().route_request(REQUEST_ID, old);
+    registry.effect(&attached(ORIGIN, 1));
+    assert_eq!(replies(&registry, old), [], "the stale attach is ignored");
+    assert_eq!(registry.lock().consumers[&INBOX].session, new);
+    registry.close_session(old);
+    assert_eq!(registry.lock().consumers[&INBOX].session, new, "closing the old session keeps the consumer");
+}
+
+#[test]
+fn fetch_for_an_older_session_is_discarded() {
+    let (registry, old) = attaching_session();
+    registry.effect(&attached(ORIGIN, 1));
+    assert!(registry.lock().consumer_on(INBOX, old, Epoch(1)).is_some());
+    // The connection died before the client read the answer. It retries and gets the same epoch.
+    let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    registry.lock().route_request(REQUEST_ID, new);
+    registry.effect(&attached(ORIGIN, 1));
+    assert!(registry.lock().consumer_on(INBOX, old, Epoch(1)).is_none());
+    assert!(registry.lock().consumer_on(INBOX, new, Epoch(1)).is_some());
+    assert!(registry.lock().consumer_on(INBOX, new, Epoch(2)).is_none());
+}
+
+#[test]
+fn newer_epoch_wins_over_newer_session() {
+    let (registry, old) = attaching_session();
+    let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    registry.lock().route_request(REQUEST_ID, new);
+    registry.effect(&attached(ORIGIN, 1));
+    registry.lock().route_request(REQUEST_ID, old);
+    registry.effect(&attached(ORIGIN, 2));
+    assert!(matches!(replies(&registry, old)[..], [Reply::Attached { epoch: Epoch(2), .. }]));
+    assert_eq!(registry.lock().consumers[&INBOX].session, old);
+}
+
+#[test]
+fn send_failures_are_reported_only_for_the_local_copy() {
+    let (registry, id) = attaching_session();
+    let producer = Id(9);
+    registry.lock().route_producer(producer, id);
+    let sent = |origin, result| Effect::Sent { origin, producer, sequence: Sequence(1), result, duplicate: false };
+    let failure = SendFailure::TooManyInFlight { max_in_flight: 2 };
+    registry.effect(&sent(OTHER, Err(failure.clone())));
+    assert_eq!(replies(&registry, id), []);
+    registry.effect(&sent(ORIGIN, Err(failure.clone())));
+    assert_eq!(replies(&registry, id), [Reply::SendFailed { producer, sequence: Sequence(1), reason: failure }]);
+    let outcome = SendOutcome::Accepted(Offset(1));
+    registry.effect(&sent(OTHER, Ok(outcome)));
+    registry.lock().wake();
+    assert_eq!(replies(&registry, id), [Reply::PublishAcks { producer, first: Sequence(1), outcomes: vec![outcome] }]);
+}
+
+#[test]
+fn consumer_that_left_this_server_is_redirected() {
+    let (registry, id) = attaching_session();
+    registry.effect(&attached(ORIGIN, 2));
+    replies(&registry, id);
+    registry.effect(&left("b", 2));
+    registry.effect(&left("a", 1));
+    assert_eq!(replies(&registry, id), [], "different server or epoch");
+    assert!(registry.lock().consumers.contains_key(&INBOX));
+    registry.effect(&left("a", 2));
+    assert!(registry.lock().consumers.is_empty());
+    assert_eq!(replies(&registry, id), [Reply::Redirect { reason: ErrorCode::AttachedElsewhere }]);
+    assert!(registry.lock().drain(id).ending);
+    registry.close_session(id);
+    assert!(
+        registry.next_batch(restante_runtime::now()).is_none(),
+        "the consumer already left, so it is not reported lost"
+    );
+}
+
+#[test]
+fn ack_wakes_inbox_watchers() {
+    let (registry, _) = attaching_session();
+    let wake = registry.lock().sessionless.watch(INBOX);
+    let mut changed = std::pin::pin!(wake.notified());
+    changed.as_mut().enable();
+    registry.effect(&Effect::Acked { registration: INBOX, epoch: Epoch(1), up_to: Offset(1) });
+    assert!(futures::FutureExt::now_or_never(changed).is_some());
+}
+
+#[test]
+fn delivery_receipt_wakes_only_watchers_of_its_producer() {
+    let (registry, _) = attaching_session();
+    let wakes = [8, 9].map(|producer| registry.lock().sessionless.watch(Id(producer)));
+    let mut changed = wakes.each_ref().map(|wake| Box::pin(wake.notified()));
+    for changed in &mut changed {
+        changed.as_mut().enable();
+    }
+    registry.effect(&Effect::DeliveryReceipt {
+        producer: Id(8),
+        receipt_index: 1,
+        sequence: Sequence(1),
+        outcome: Default::default(),
+    });
+    let woken = changed.map(|changed| futures::FutureExt::now_or_never(changed).is_some());
+    assert_eq!(woken, [true, false]);
+}
+
+#[test]
+fn pooled_producer_is_closed_after_a_failed_send() {
+    let (registry, _) = attaching_session();
+    let (sender, to) = (name("alice"), restante_proto::sharing::Recipients::Client(name("bob")));
+    let outgoing = OutgoingMessage { to, options: Default::default(), content: Default::default() };
+    let send = || registry.send_pooled(&sender, &outgoing, 4, [8, 9]);
+    assert!(matches!(send(), PooledSend::Opening(_)));
+    let answer = Response::ProducerOpened { producer: Id(7), registration: INBOX };
+    registry.effect(&Effect::Responded { origin: ORIGIN, request_id: 8, response: answer });
+    assert!(matches!((send(), send()), (PooledSend::Sent(..), PooledSend::Sent(..))));
+    assert_eq!(proposed(&registry).len(), 3);
+    let failed = |sequence, failure| {
+        let result = Err(failure);
+        registry.effect(&Effect::Sent {
+            origin: ORIGIN,
+            producer: Id(7),
+            sequence: Sequence(sequence),
+            result,
+            duplicate: false,
+        });
+    };
+    failed(1, SendFailure::Unavailable(ErrorCode::Busy));
+    failed(2, SendFailure::Gap { expected: Sequence(1) });
+    let commands = proposed(&registry);
+    assert!(
+        matches!(&commands[..], [one] if one.starts_with("CloseProducer") && one.contains("Id(7)")),
+        "{commands:?}"
+    );
+    assert!(matches!(send(), PooledSend::Opening(_)), "the next send opens a new producer");
+}

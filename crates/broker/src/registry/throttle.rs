@@ -1,0 +1,87 @@
+//! Throttles sends when checkpoints fall behind.
+//!
+//! Payloads can leave memory only once they are in a checkpoint. If unconsumed messages arrive faster than checkpoints
+//! are written, the process eventually runs out of memory. While cached payloads far exceed `--payload-cache`, sends
+//! are therefore admitted at a rate that a slow disk can sustain.
+//!
+//! Sends never wait for the checkpoint itself: a damaged checkpoint is never written, and a full disk can delay one
+//! indefinitely.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+use tokio::sync::Mutex;
+
+use crate::config::settings::Settings;
+
+/// Admission rate while throttled, shared by all clients.
+const BYTES_PER_SECOND: u64 = 8 << 20;
+/// Upper bound on one send's delay. With very many waiters the rate is exceeded instead.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A rate limiter for sends, active only under memory pressure.
+#[derive(Debug, Default)]
+pub(crate) struct Throttle {
+    is_active: AtomicBool,
+    /// Bytes admitted since the last pause. The mutex also queues waiters in FIFO order.
+    admitted_bytes: Mutex<u64>,
+}
+
+impl Throttle {
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Turns the throttle on or off according to `cached`, the payload bytes in memory.
+    pub fn update(&self, settings: &Settings, cached: u64) {
+        let (limit, log) = (settings.payload_cache_bytes, settings.checkpoint_interval_bytes);
+        // Allow for payloads that arrive while a checkpoint is written or its file is compacted.
+        let max = limit.saturating_mul(2).saturating_add(log.saturating_mul(4));
+
+        let was_active = self.is_active.swap(cached > max, Ordering::Relaxed);
+        if cached > max && !was_active {
+            runtime::probe(Probe::SendsThrottled);
+            tracing::warn!(cached, "checkpoints cannot keep up with incoming messages; throttling sends");
+        }
+    }
+
+    /// Waits until `bytes` may be admitted.
+    pub async fn wait(&self, bytes: usize) {
+        let turn = async {
+            let mut admitted = self.admitted_bytes.lock().await;
+            *admitted += bytes as u64;
+            let pause = Duration::from_millis(*admitted * 1000 / BYTES_PER_SECOND);
+            if !pause.is_zero() {
+                *admitted = 0;
+                if self.is_active() {
+                    runtime::sleep(pause).await;
+                }
+            }
+        };
+        let _ = runtime::timeout(WAIT_MAX, turn).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn active_throttle_limits_the_rate_and_bounds_the_wait() {
+        const PART: usize = BYTES_PER_SECOND as usize / 8;
+        let throttle = Throttle::default();
+        let start = runtime::now();
+        let passed = || (runtime::now() - start).as_secs_f64();
+        throttle.wait(PART).await;
+        assert!(passed() < 0.01, "the throttle is inactive");
+        throttle.is_active.store(true, Ordering::Relaxed);
+        for _ in 0..4 {
+            throttle.wait(PART).await;
+        }
+        assert!((0.5..0.6).contains(&passed()), "{}", passed());
+        futures::future::join_all((0..100).map(|_| throttle.wait(PART))).await;
+        assert!((2.5..2.7).contains(&passed()), "{}", passed());
+    }
+}

@@ -1,0 +1,119 @@
+//! Observing and transferring leadership.
+
+use std::time::Duration;
+
+use openraft_rt::watch::WatchReceiver as _;
+use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
+use restante_proto::ReplicaId;
+use restante_runtime as runtime;
+use restante_runtime::{Event, Probe};
+
+use crate::raft::TypeConfig;
+use crate::replica::Replica;
+
+/// How long a stopping leader tries to transfer leadership.
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Returns a watcher of the current leader and term.
+    pub fn leader(&self) -> LeaderWatch {
+        let metrics = self.raft.server_metrics();
+        let seen = LeaderWatch::read(&metrics);
+        LeaderWatch { metrics, seen }
+    }
+
+    /// Picks the most up-to-date voter as the next leader. A drained one is chosen only if no other is reachable.
+    fn successor(&self) -> Option<ReplicaId> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let progress = metrics.replication.as_ref();
+        let membership = metrics.membership_config.membership();
+        let state = self.store.state_machine.lock();
+        let some_drained = state.servers().any(|(_, server)| server.drained);
+        let preference = |v: &ReplicaId| match membership.get_node(v) {
+            Some(member) if some_drained && self.is_reached(*v) => 2 - u8::from(state.is_drained(&member.name)),
+            _ => 0,
+        };
+        let others = membership.voter_ids().filter(|v| *v != self.me.replica_id);
+        let matched = |v: &ReplicaId| progress.and_then(|p| p.get(v)).cloned().flatten().map(|id| id.index);
+        others.max_by_key(|v| (!state.is_retired(*v), preference(v), matched(v)))
+    }
+
+    /// Makes one attempt to transfer leadership. This server stops proposing and sending heartbeats, so if the target
+    /// fails a normal election follows.
+    pub async fn transfer_leadership(&self) {
+        if let Some(target) = self.successor() {
+            // An error means that Raft has stopped, which the node detects.
+            let _ = self.raft.trigger().transfer_leader(target).await;
+        }
+    }
+
+    /// Records and reports changes of term or leadership.
+    pub fn report_role(&self, before: &mut Option<(u64, bool)>) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let role = (metrics.current_term, metrics.state.is_leader());
+        if *before != Some(role) {
+            match (before.is_some_and(|(_, led)| led), role.1) {
+                (false, true) => runtime::probe(Probe::LeaderElected),
+                (true, false) => runtime::probe(Probe::LeaderSteppedDown),
+                _ => {}
+            }
+            *before = Some(role);
+            *self.led_since.lock() = role.1.then(runtime::now);
+            runtime::observe(|| Event::Role { term: role.0, is_leader: role.1 });
+        }
+    }
+
+    /// Transfers leadership, if this server leads, and waits briefly for the successor to take over.
+    pub async fn step_down(&self) {
+        let transfer = async {
+            let metrics = self.raft.metrics();
+            loop {
+                if metrics.borrow_watched().current_leader != Some(self.me.replica_id) || self.successor().is_none() {
+                    break;
+                }
+                self.transfer_leadership().await;
+                // Retry, because the target may have fallen behind or died.
+                runtime::sleep(self.settings.heartbeat).await;
+            }
+        };
+        let _ = runtime::timeout(STEP_DOWN_TIMEOUT, transfer).await;
+    }
+}
+
+/// Watches the leader and term. It uses the server metrics, because the full metrics change several times per entry and
+/// are published later.
+pub(crate) struct LeaderWatch {
+    metrics: RaftWatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>,
+    seen: (Option<ReplicaId>, u64),
+}
+
+impl LeaderWatch {
+    fn read(metrics: &RaftWatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>) -> (Option<ReplicaId>, u64) {
+        let metrics = metrics.borrow_watched();
+        (metrics.current_leader, metrics.vote.leader_id.term)
+    }
+
+    /// Reloads the leader and term, and returns whether they changed.
+    pub fn refresh(&mut self) -> bool {
+        let now = Self::read(&self.metrics);
+        std::mem::replace(&mut self.seen, now) != now
+    }
+
+    /// The leader as of the last refresh.
+    pub fn current(&self) -> Option<ReplicaId> {
+        self.seen.0
+    }
+
+    /// Waits for the leader or term to change. Returns `false` if Raft has stopped.
+    pub async fn changed(&mut self) -> bool {
+        loop {
+            if self.refresh() {
+                return true;
+            }
+            if self.metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+    }
+}

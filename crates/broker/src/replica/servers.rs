@@ -1,0 +1,157 @@
+//! The cluster's servers as this replica sees them.
+
+use std::collections::BTreeSet;
+
+use openraft::ServerState;
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::client::ServerInfo;
+use restante_proto::{Name, ReplicaId, ServerAddress};
+use restante_runtime as runtime;
+use restante_runtime::Event;
+use restante_state::ServerEntry;
+
+use crate::raft::{Member, TypeConfig};
+use crate::replica::Replica;
+
+/// A replica at most this many entries behind counts as caught up. Promotion measures against the log of one interval
+/// ago, because under load more entries than this can be in flight to a slow or distant replica.
+pub(crate) const CAUGHT_UP_LAG: u64 = 64;
+
+impl Replica {
+    /// The cluster's servers as this one knows them, sorted by name.
+    pub fn servers(&self) -> Vec<ServerInfo> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let membership = metrics.membership_config.membership().clone();
+        let voters = voters_of(&metrics);
+        let listed: Vec<(Name, ServerEntry)> = {
+            let state = self.store.state_machine.lock();
+            state.servers().map(|(name, server)| (name.clone(), server.clone())).collect()
+        };
+        let is_drained = |name: &Name| listed.iter().any(|(known, server)| known == name && server.drained);
+        // Prefer the listed address: the server may have moved since it became a member.
+        let address_of = |id, member: &Member| {
+            let is = |server: &&(Name, ServerEntry)| server.0 == member.name && server.1.replica_id == Some(id);
+            listed.iter().find(is).map_or(&member.address, |(_, server)| &server.address).clone()
+        };
+        let mut rows: Vec<ServerInfo> = Vec::new();
+        for (&id, member) in membership.nodes() {
+            let me = id == self.me.replica_id;
+            let (reached, problem) = self.reachability.status(id);
+            // A follower knows only whether it hears the leader. The leader knows about all servers.
+            let heard =
+                metrics.current_leader == Some(id) && self.leader_contact.last().is_some_and(|at| self.is_recent(at));
+            let reachable = me || heard || reached.is_some_and(|at| self.is_recent(at));
+            let matched = metrics.replication.as_ref().and_then(|r| r.get(&id)).cloned().flatten();
+            let lag = metrics
+                .replication
+                .as_ref()
+                .filter(|_| !me)
+                .map(|_| metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index)));
+            let row = ServerInfo {
+                server: ServerAddress { name: member.name.clone(), address: address_of(id, member) },
+                replica_id: Some(id),
+                voter: voters.contains(&id),
+                reachable,
+                lag: if me && metrics.state == ServerState::Leader { Some(0) } else { lag },
+                // Report only recent errors: a follower rarely contacts its peers.
+                problem: problem.filter(|(at, _)| !reachable && self.is_recent(*at)).map(|(_, text)| text),
+                drained: is_drained(&member.name),
+            };
+            // A server has two replica ids while a new disk catches up. Report the newer.
+            match rows.iter_mut().find(|r| r.server.name == row.server.name) {
+                Some(known) if known.replica_id < row.replica_id => *known = row,
+                Some(_) => {}
+                None => rows.push(row),
+            }
+        }
+        // Servers that were added but never started.
+        for (name, server) in &listed {
+            if rows.iter().all(|row| row.server.name != *name) {
+                let address = ServerAddress { name: name.clone(), address: server.address.clone() };
+                rows.push(unstarted_server(address, server.drained));
+            }
+        }
+        if rows.is_empty() {
+            rows = self.settings.servers().into_iter().map(|server| unstarted_server(server, false)).collect();
+        }
+        rows.sort_by(|a, b| a.server.cmp(&b.server));
+        rows
+    }
+
+    /// Whether the replica responded recently.
+    pub fn is_reached(&self, replica_id: ReplicaId) -> bool {
+        self.reachability.status(replica_id).0.is_some_and(|at| self.is_recent(at))
+    }
+
+    /// Whether `at` is within the contact timeout.
+    pub fn is_recent(&self, at: restante_runtime::Instant) -> bool {
+        runtime::now().saturating_duration_since(at) <= self.settings.contact_timeout()
+    }
+
+    /// A member's name and address.
+    pub fn member(&self, replica_id: ReplicaId) -> Option<Member> {
+        self.raft.server_metrics().borrow_watched().membership_config.membership().get_node(&replica_id).cloned()
+    }
+
+    /// Whether this replica is a voter in the committed membership that it knows.
+    pub fn has_vote(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.committed_membership_config.membership().voter_ids().any(|id| id == self.me.replica_id)
+    }
+
+    /// Counts, as the leader, the voters other than `server` that could lead and serve immediately.
+    pub fn ready_voters_except(&self, server: &Name) -> usize {
+        let rows = self.servers();
+        let others = rows.iter().filter(|row| row.server.name != *server && !row.drained);
+        let able = others.filter(|row| row.voter && row.reachable);
+        able.filter(|row| row.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG)).count()
+    }
+
+    /// Reports changes of this replica's voter status.
+    pub fn report_member_status(&self, before: &mut Option<bool>) {
+        let votes = self.has_vote();
+        if *before != Some(votes) {
+            *before = Some(votes);
+            let replica_id = self.me.replica_id;
+            runtime::observe(|| Event::MemberStatus { replica_id, is_voter: votes });
+        }
+    }
+}
+
+/// A listed server about which nothing else is known.
+pub(crate) fn unstarted_server(server: ServerAddress, drained: bool) -> ServerInfo {
+    ServerInfo { server, replica_id: None, voter: false, reachable: false, lag: None, problem: None, drained }
+}
+
+/// The replicas that vote however a pending membership change ends. A replacement counts only once the change is
+/// complete.
+fn voters_of(metrics: &openraft::RaftMetrics<TypeConfig>) -> BTreeSet<ReplicaId> {
+    let effective = metrics.membership_config.membership();
+    let committed = metrics.committed_membership_config.membership();
+    intersection(committed.get_joint_config().iter().chain(effective.get_joint_config()))
+}
+
+/// Intersects the non-empty configurations. A server that just started has an empty committed membership.
+fn intersection<'a>(configs: impl Iterator<Item = &'a BTreeSet<ReplicaId>>) -> BTreeSet<ReplicaId> {
+    let mut configs = configs.filter(|config| !config.is_empty());
+    let first = configs.next().cloned().unwrap_or_default();
+    configs.fold(first, |both, config| &both & config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_replica_votes_only_after_the_change_completes() {
+        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<ReplicaId>>();
+        let (before, after, none) = (set(&[1, 2, 3]), set(&[1, 3, 9]), set(&[]));
+        let votes = |configs: &[&BTreeSet<ReplicaId>]| intersection(configs.iter().copied());
+        assert_eq!(votes(&[&before, &before, &after]), set(&[1, 3]), "an uncommitted joint configuration");
+        assert_eq!(votes(&[&none, &before, &after]), set(&[1, 3]), "no committed configuration is known");
+        assert_eq!(votes(&[&before, &after]), set(&[1, 3]));
+        assert_eq!(votes(&[&after, &after]), after);
+        assert_eq!(votes(&[&none]), none);
+    }
+}

@@ -1,0 +1,82 @@
+//! Routes the effects of applied entries to sessions and metrics.
+
+use std::sync::Arc;
+
+use restante_proto::Origin;
+use restante_runtime as runtime;
+use restante_state::{BatchOutcome, Effect, StateMachine};
+
+use crate::metrics::Metrics;
+use crate::metrics::counters::Counters;
+use crate::raft::LogId;
+use crate::registry::SessionRegistry;
+use crate::replica::clock::ClusterClock;
+
+/// Receives callbacks from the Raft apply task.
+pub(crate) struct EffectRouter {
+    origin: Origin,
+    registry: Arc<SessionRegistry>,
+    clock: Arc<ClusterClock>,
+
+    metrics: Arc<Metrics>,
+    counters: Counters,
+}
+
+impl EffectRouter {
+    /// Creates the listener for the server whose batches carry `origin`.
+    pub fn new(
+        origin: Origin,
+        registry: Arc<SessionRegistry>,
+        clock: Arc<ClusterClock>,
+
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self { origin, registry, clock, metrics, counters: Counters::new(origin) }
+    }
+}
+
+impl crate::raft::ApplyListener for EffectRouter {
+    fn effect(&self, effect: Effect<'_>) {
+        if let Effect::Batch { origin, sequence, outcome: BatchOutcome::Applied } = effect
+            && origin == self.origin
+        {
+            self.metrics.batch_applied(sequence, runtime::now());
+        }
+        self.counters.effect(&self.metrics, &effect);
+        self.registry.effect(&effect);
+    }
+
+    fn applied(&self, state: &StateMachine, id: LogId) {
+        self.clock.applied(state.time(), id.leader_id.term);
+        self.counters.applied(&self.metrics);
+        let mut registry = self.registry.lock();
+
+        registry.wake();
+        let presence = registry.journal.applied(id.index);
+        // Wake the forwarder only if it can send a batch or must update its resend timer.
+        let forward = registry.batcher.can_forward() || registry.batcher.oldest_forwarded().is_some();
+        drop(registry);
+        if presence {
+            self.registry.presence.notify_waiters();
+        }
+        if forward {
+            self.registry.forward.notify_one();
+        }
+        self.registry.applied.notify_waiters();
+        self.registry.notify_capacity();
+    }
+
+    fn installed(&self, state: &StateMachine, last: Option<LogId>) {
+        self.clock.applied(state.time(), last.map_or(0, |id| id.leader_id.term));
+        self.counters.installed();
+        let mut registry = self.registry.lock();
+        let applied = state.last_sequence(registry.batcher.origin);
+        registry.on_snapshot_installed(applied, state);
+        registry.journal.installed(state.applied());
+        drop(registry);
+        self.registry.presence.notify_waiters();
+        self.registry.forward.notify_one();
+        self.registry.applied.notify_waiters();
+        self.registry.notify_capacity();
+    }
+}

@@ -1,0 +1,271 @@
+//! The leader's proposer: combines queued batches into log entries and stamps them with cluster time.
+//!
+//! Batches that arrive while [`MAX_IN_FLIGHT`] entries are replicating form the next entry.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+use openraft::impls::OneshotResponder;
+use openraft_rt::Instant as _;
+use openraft_rt::watch::WatchReceiver as _;
+use parking_lot::Mutex;
+use restante_proto::batch::Batch;
+use restante_proto::{Origin, batch, frame, limits, peer};
+use restante_runtime as runtime;
+use restante_runtime::{Event, Probe, WatchReceiver, WatchSender, watch};
+use tokio::sync::mpsc;
+
+use crate::raft::EntryBody;
+use crate::raft::link::Link;
+use crate::registry::SessionRegistry;
+use crate::replica::Replica;
+use crate::trace;
+
+/// Maximum uncommitted entries.
+const MAX_IN_FLIGHT: usize = 4;
+/// Pause after an entry was lost.
+const LOSS_BACKOFF: Duration = Duration::from_millis(20);
+/// How often to check for isolation while waiting for entries to commit.
+const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Capacity of the batch queue. When it is full, backpressure reaches the forwarding connections.
+const QUEUE_CAPACITY: usize = 64;
+
+/// The handle through which batches reach the proposer task.
+pub(crate) struct Proposer {
+    batches: mpsc::Sender<Batch>,
+    queue: Mutex<Option<mpsc::Receiver<Batch>>>,
+    lost: WatchSender<u64>,
+    losses: WatchReceiver<u64>,
+}
+
+impl Proposer {
+    pub fn new() -> Self {
+        let (batches, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let (lost, losses) = watch(0);
+        Self { batches, queue: Mutex::new(Some(queue)), lost, losses }
+    }
+
+    /// Queues a batch, waiting if the queue is full.
+    pub async fn propose(&self, batch: Batch) {
+        // The receiver is dropped only when the node stops.
+        let _ = self.batches.send(batch).await;
+    }
+
+    /// Returns a watch that changes when entries are lost and forwarders must resend.
+    pub fn lost(&self) -> WatchReceiver<u64> {
+        let mut losses = self.losses.clone();
+        // Ignore earlier losses.
+        drop(losses.borrow_and_update());
+        losses
+    }
+}
+
+/// Runs the proposer until Raft stops.
+pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
+    let Some(mut queue) = proposer.queue.lock().take() else { return };
+    let mut in_flight = FuturesOrdered::new();
+    // The batch ids and size of each entry in flight.
+    let mut proposed = VecDeque::new();
+    let mut left_over: Option<Batch> = None;
+    let mut losses = 0;
+    loop {
+        // Handle results first: after a loss, the queued batches are useless.
+        let first = tokio::select! {
+            biased;
+            Some(is_committed) = in_flight.next(), if !in_flight.is_empty() => {
+                proposed.pop_front();
+                let is_committed: bool = is_committed;
+                if !is_committed {
+                    left_over = None;
+                    discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
+                }
+                continue;
+            }
+            batch = next(&mut left_over, &mut queue), if in_flight.len() < MAX_IN_FLIGHT => match batch {
+                Some(batch) => batch,
+                None => return,
+            },
+            // Entries never complete while the leader is isolated. Discard the queue, or every forwarder's retry would
+            // stay blocked here with its connection.
+            () = runtime::sleep(ISOLATION_CHECK_INTERVAL), if in_flight.len() >= MAX_IN_FLIGHT => {
+                if is_isolated(&replica) {
+                    left_over = None;
+                    discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
+                }
+                continue;
+            }
+        };
+        let mut bytes = first.frames.len();
+        let mut commands = first.header.commands as usize;
+        let mut batches = vec![first];
+        while let Ok(batch) = queue.try_recv() {
+            bytes += batch.frames.len() + 64;
+            commands += batch.header.commands as usize;
+            if bytes > limits::ENTRY_BYTES_MAX - 1024 || commands > limits::ENTRY_COMMANDS_MAX {
+                left_over = Some(batch);
+                break;
+            }
+            batches.push(batch);
+        }
+        drop_duplicates(&replica, &proposed, &mut batches);
+        if batches.is_empty() {
+            continue;
+        }
+        // Raft would reject the entry.
+        if is_isolated(&replica) {
+            left_over = None;
+            discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
+            continue;
+        }
+        // Check disk space again: earlier entries may have used it, and a failed append poisons the WAL. Batches that
+        // do not fit are resent by their servers.
+        let mut bytes = size(&batches);
+        let held_back = !replica.can_append(bytes + proposed.iter().map(|(_, bytes)| bytes).sum::<u64>());
+        if held_back {
+            runtime::probe(Probe::DiskFullDelayedEntry);
+            let mut all_committed = true;
+            while !in_flight.is_empty() && !is_isolated(&replica) {
+                if let Ok(Some(is_committed)) = runtime::timeout(ISOLATION_CHECK_INTERVAL, in_flight.next()).await {
+                    proposed.pop_front();
+                    all_committed = all_committed && is_committed;
+                }
+            }
+            if !all_committed || !in_flight.is_empty() {
+                batches.clear();
+            }
+            while !batches.is_empty() && !replica.can_append(bytes) {
+                batches.pop();
+                bytes = size(&batches);
+            }
+            left_over = None;
+            if batches.is_empty() {
+                discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
+                continue;
+            }
+        }
+        trace::proposed(&batches);
+        let term = own_term(&replica);
+        let time = replica.clock.stamp(term);
+        runtime::observe(|| Event::EntryStamped { time_ms: time.0, term });
+        let entry = batch::encode_entry(time, &batches);
+        let (responder, result) = OneshotResponder::new_pair();
+        if replica.raft.client_write_ff(EntryBody(entry), Some(responder)).await.is_err() {
+            // Raft has stopped, which the node detects.
+            return;
+        }
+        proposed.push_back((batches.iter().map(id).collect(), bytes));
+        in_flight.push_back(async move { matches!(result.await, Ok(Ok(_))) });
+        if held_back {
+            discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
+        }
+    }
+}
+
+/// Whether this leader has had no quorum contact for so long that Raft rejects writes.
+fn is_isolated(replica: &Replica) -> bool {
+    let led_since = *replica.led_since.lock();
+    let metrics = replica.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let answered = metrics.last_quorum_acked.map(|at| runtime::now() - at.elapsed()).or(led_since);
+    let timeout = replica.settings.contact_timeout();
+    answered.is_some_and(|at| runtime::now().saturating_duration_since(at) > timeout)
+        && metrics.membership_config.membership().voter_ids().count() > 1
+}
+
+/// The term in which this server leads or campaigns, or 0 if it voted for another.
+fn own_term(replica: &Replica) -> u64 {
+    let leader = replica.raft.server_metrics().borrow_watched().vote.leader_id;
+    if leader.voted_for == replica.me.replica_id { leader.term } else { 0 }
+}
+
+fn size(batches: &[Batch]) -> u64 {
+    batches.iter().map(|batch| batch.frames.len() as u64 + 64).sum()
+}
+
+fn id(batch: &Batch) -> (Origin, u64) {
+    (batch.header.origin, batch.header.sequence)
+}
+
+/// Drops batches that are already applied or in flight. Servers resend after a timeout, and logging the duplicates
+/// would worsen the overload that caused it. A dropped batch that turns out to be lost is resent again.
+fn drop_duplicates(replica: &Replica, in_flight: &VecDeque<(Vec<(Origin, u64)>, u64)>, batches: &mut Vec<Batch>) {
+    let state = replica.store.state_machine.lock();
+    let mut taken = Vec::with_capacity(batches.len());
+    batches.retain(|batch| {
+        let id = id(batch);
+        let is_known = state.last_sequence(id.0) >= id.1
+            || taken.contains(&id)
+            || in_flight.iter().any(|(entry, _)| entry.contains(&id));
+        if is_known {
+            runtime::probe(Probe::DuplicateBatchNotProposed);
+        }
+        taken.push(id);
+        !is_known
+    });
+}
+
+/// Returns the next batch. Cancel-safe.
+async fn next(left_over: &mut Option<Batch>, queue: &mut mpsc::Receiver<Batch>) -> Option<Batch> {
+    match left_over.take() {
+        Some(batch) => Some(batch),
+        None => queue.recv().await,
+    }
+}
+
+/// Handles a lost entry: discards the queue and tells all forwarders to resend. The pause keeps an isolated leader from
+/// spinning.
+async fn discard_queued(
+    proposer: &Proposer,
+    registry: &SessionRegistry,
+    losses: &mut u64,
+    queue: &mut mpsc::Receiver<Batch>,
+) {
+    *losses += 1;
+    let _ = proposer.lost.send(*losses);
+    while queue.try_recv().is_ok() {}
+    runtime::sleep(LOSS_BACKOFF).await;
+    registry.rewind();
+}
+
+/// An idle peer connection is closed after this long, since it may be half-open. The peer reconnects on demand.
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Passes a peer's forwarded batches to the proposer while this server leads.
+pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut link: Link) -> io::Result<()> {
+    // An entry larger than a peer frame could never be replicated, and would block the log.
+    link.reader.set_max(limits::ENTRY_BYTES_MAX);
+    let mut lost = proposer.lost();
+    loop {
+        let rejection = tokio::select! {
+            biased;
+            _ = lost.changed() => Some("leadership was lost with entries in flight"),
+            () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
+            frame = link.reader.next() => {
+                let Some(frame) = frame? else { return Ok(()) };
+                if frame.kind != peer::FORWARD {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {}", frame.kind)));
+                }
+                let mut bytes: Bytes = frame.payload;
+                let batch = batch::take_batch(&mut bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+                if !replica.can_append(batch.frames.len() as u64) {
+                    Some("the leader's disk is full or stalled")
+                } else if replica.raft.is_leader() {
+                    proposer.propose(batch).await;
+                    None
+                } else {
+                    Some("this server is not the leader")
+                }
+            }
+        };
+        if let Some(reason) = rejection {
+            let mut buffer = BytesMut::new();
+            frame::put(&mut buffer, peer::FORWARD_REJECTED, &reason, &[]);
+            return link.writer.send(&mut buffer).await;
+        }
+    }
+}

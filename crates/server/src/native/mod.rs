@@ -1,0 +1,9 @@
+//! The native client protocol, as an adapter over a broker pipeline.
+
+mod backup;
+pub(crate) mod handshake;
+mod reader;
+mod rejection;
+mod requests;
+mod timeouts;
+mod writer;

@@ -1,0 +1,187 @@
+//! Reads a client's frames and passes them to its pipeline.
+
+use std::future::Future;
+use std::io;
+use std::time::Duration;
+
+use restante_broker::metrics::limits::Limit;
+use restante_broker::raft::link::{FrameReader, decode_payload};
+use restante_broker::{Broker, Pipeline, Replier, SubmitError};
+use restante_proto::client::{REQUEST_KIND, Reply, Request};
+use restante_proto::frame::Frame;
+use restante_proto::{ErrorCode, command, limits};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::native::requests::RequestHandler;
+use crate::native::timeouts::{IDLE_TIMEOUT, MIN_PROGRESS_BYTES};
+
+/// How often to send a keepalive while reads are paused: a third of the client's silence timeout.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
+
+const READ_CHUNK_BYTES: usize = 64 << 10;
+
+/// Why the reader stops.
+enum Stop {
+    /// The client said goodbye or closed the connection.
+    Disconnected,
+    Io(io::Error),
+    /// The pipeline is closing, and the client will retry elsewhere.
+    Closed,
+    /// The client broke the protocol.
+    Rejected(ErrorCode),
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::Rejected(ErrorCode::Malformed(error.to_string())),
+            _ => Self::Io(error),
+        }
+    }
+}
+
+impl From<SubmitError> for Stop {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::Closed => Self::Closed,
+            SubmitError::Rejected(code) => Self::Rejected(code),
+        }
+    }
+}
+
+fn malformed(reason: impl ToString) -> Stop {
+    Stop::Rejected(ErrorCode::Malformed(reason.to_string()))
+}
+
+/// Reads until the client disconnects. If the server ends the session instead, this never returns: the writer closes
+/// the connection after it has sent the reason.
+pub(crate) async fn read_frames(
+    broker: &Broker,
+    pipeline: &Pipeline,
+    frame_budget: &Semaphore,
+    mut frames: FrameReader,
+) -> io::Result<()> {
+    let reader = Reader { broker, pipeline, frame_budget, replier: pipeline.replier() };
+    let mut requests = RequestHandler::new(broker, pipeline);
+    let stop = loop {
+        if let Err(stop) = reader.read_available(&mut frames, &mut requests).await {
+            break stop;
+        }
+    };
+    match stop {
+        Stop::Disconnected => return Ok(()),
+        Stop::Io(error) => return Err(error),
+        Stop::Closed => {}
+        Stop::Rejected(error_code) => {
+            tracing::debug!(%error_code, "rejected a client");
+            if matches!(error_code, ErrorCode::Malformed(_)) {
+                broker.metrics().hit(Limit::Frames);
+            }
+            reader.replier.close_with(Reply::Rejected { request_id: None, error_code });
+        }
+    }
+    std::future::pending().await
+}
+
+struct Reader<'a> {
+    broker: &'a Broker,
+    pipeline: &'a Pipeline,
+    frame_budget: &'a Semaphore,
+    replier: Replier,
+}
+
+impl Reader<'_> {
+    /// Waits for a frame, then handles it and all frames that arrived with it.
+    async fn read_available(&self, frames: &mut FrameReader, requests: &mut RequestHandler<'_>) -> Result<(), Stop> {
+        let (first, mut permit) = self.next_frame(frames).await?.ok_or(Stop::Disconnected)?;
+        let mut next = Ok(Some(first));
+        loop {
+            // Submit consecutive commands as one run, so that they share a batch.
+            let mut run = Vec::new();
+            let other = loop {
+                match next {
+                    Ok(Some(Frame { kind: command::KIND, payload })) => run.push(payload),
+                    other => break other,
+                }
+                next = frames.buffered();
+            };
+            if !run.is_empty() {
+                self.with_keepalive(self.pipeline.submit(&run)).await?;
+            }
+            drop(run);
+            let Some(frame) = other? else { return Ok(()) };
+            let request = match frame.kind {
+                REQUEST_KIND => decode_payload::<Request>(&frame.payload).map_err(malformed)?,
+                kind => return Err(malformed(format!("unknown frame kind {kind}"))),
+            };
+            drop((frame, permit.take()));
+            self.with_keepalive(self.pipeline.ready()).await?;
+            match request {
+                Request::Ping(sequence) => self.replier.send(Reply::Pong(sequence)),
+                Request::Flush => self.pipeline.flush(),
+                Request::Goodbye => return Err(Stop::Disconnected),
+                Request::Hello { .. } => return Err(malformed("duplicate hello")),
+                // Boxed, so that idle connections do not pay for the size of this future.
+                request => self.with_keepalive(Box::pin(requests.handle(request))).await,
+            }
+            next = frames.buffered();
+        }
+    }
+
+    /// Reads the next frame. For a large frame it first acquires a memory permit, because many clients could each send
+    /// half of one.
+    async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<SemaphorePermit<'_>>)>> {
+        let mut permit = None;
+        // The progress that a large frame must reach, and the deadline for it.
+        let mut due = (0, runtime::now());
+        loop {
+            if let Some(frame) = reader.buffered()? {
+                return Ok(Some((frame, permit)));
+            }
+            let length = reader.frame_len();
+            let (mut max, mut timeout) = (READ_CHUNK_BYTES, IDLE_TIMEOUT);
+            if length > limits::FRAME_SMALL_BYTES {
+                if permit.is_none() {
+                    permit = self.reserve_frame(length).await;
+                }
+                // Do not read past this frame: the next one has no permit.
+                max = length - reader.buffered_len();
+                // Require steady progress instead of a fixed timeout. A large message on a slow link would otherwise
+                // fail on every retry, while a trickle would hold the permit forever.
+                if reader.buffered_len() >= due.0 {
+                    due = (reader.buffered_len() + MIN_PROGRESS_BYTES, runtime::now() + IDLE_TIMEOUT);
+                }
+                timeout = due.1.saturating_duration_since(runtime::now());
+            }
+            match runtime::timeout(timeout, reader.read_more(max)).await {
+                Ok(Ok(true)) => {}
+                Ok(Ok(false)) => return Ok(None),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client timed out")),
+            }
+        }
+    }
+
+    async fn reserve_frame(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        if let Ok(permit) = self.frame_budget.try_acquire_many(bytes as u32) {
+            return Some(permit);
+        }
+        self.broker.metrics().hit(Limit::Pending);
+        self.with_keepalive(self.frame_budget.acquire_many(bytes as u32)).await.ok()
+    }
+
+    /// Runs `work` while reads are paused, sending keepalives. Otherwise the client would fail over and overload the
+    /// next server.
+    async fn with_keepalive<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            if let Ok(output) = runtime::timeout(KEEPALIVE_INTERVAL, work.as_mut()).await {
+                return output;
+            }
+            runtime::probe(Probe::ClientBackpressured);
+            self.replier.send(Reply::Pong(0));
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Translates native requests into session calls, and their results into replies.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_broker::{AdminRequest, Broker, Pipeline, PresenceChanges, Replier, RequestError, Session};
+use restante_proto::RequestId;
+use restante_proto::client::{Reply, Request};
+use restante_runtime as runtime;
+use tokio::sync::Semaphore;
+
+use crate::native::backup::{BackupRequest, BackupWorker};
+use crate::native::rejection::rejection;
+
+/// How long a request waits for memory for its reply. The client's later frames, including acks, are not read
+/// meanwhile.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum concurrent presence polls per session.
+const POLLS_PER_SESSION: usize = 16;
+
+/// Handles the requests of one connection.
+pub(crate) struct RequestHandler<'a> {
+    broker: &'a Broker,
+    pipeline: &'a Pipeline,
+    replier: Replier,
+    /// One permit per presence poll.
+    poll_slots: Arc<Semaphore>,
+    /// Started by the first backup request.
+    backups: Option<BackupWorker>,
+}
+
+impl<'a> RequestHandler<'a> {
+    pub fn new(broker: &'a Broker, pipeline: &'a Pipeline) -> Self {
+        Self {
+            broker,
+            pipeline,
+            replier: pipeline.replier(),
+            poll_slots: Arc::new(Semaphore::new(POLLS_PER_SESSION)),
+            backups: None,
+        }
+    }
+
+    /// Answers a request. Presence polls and backups continue in the background, so that they do not block the client's
+    /// other requests.
+    pub async fn handle(&mut self, request: Request) {
+        let max_rows = self.broker.settings().batch_limits.response_rows;
+        let rows = |limit: u32| max_rows.min(limit as usize);
+        match request {
+            Request::Status { request_id, detail } => {
+                let mut status = Box::new(self.broker.status_with(detail).await);
+                // Exclude the requesting session.
+                status.sessions = status.sessions.saturating_sub(1);
+                self.replier.send(Reply::Status { request_id, status });
+            }
+            Request::ListClients { request_id, after, limit } => {
+                let query = |session: Session| async move {
+                    let (clients, more) = session.clients(after.as_ref(), rows(limit), false).await?;
+                    Ok((Reply::Clients { request_id, clients, more }, Vec::new()))
+                };
+                self.answer_large(request_id, query).await;
+            }
+            Request::ListTopics { request_id, after, limit } => {
+                let query = |session: Session| async move {
+                    let (topics, more) = session.topics(after.as_ref(), rows(limit)).await?;
+                    Ok((Reply::Topics { request_id, topics, more }, Vec::new()))
+                };
+                self.answer_large(request_id, query).await;
+            }
+            Request::ListSubscribers { request_id, topic, after, limit } => {
+                let query = |session: Session| async move {
+                    let (subscribers, more) = session.subscribers(&topic, after, rows(limit)).await?;
+                    Ok((Reply::Subscribers { request_id, subscribers, more }, Vec::new()))
+                };
+                self.answer_large(request_id, query).await;
+            }
+            Request::ListRetained { request_id, client, from, limit } => {
+                let query = |session: Session| async move {
+                    let (registration, page, more, _) = session.retained(&client, from, limit.max(1) as usize).await?;
+                    let (messages, contents) = page.into_iter().unzip();
+                    Ok((Reply::Retained { request_id, registration, messages, more }, contents))
+                };
+                self.answer_large(request_id, query).await;
+            }
+            Request::Inbox { request_id, client } => {
+                let reply = match self.pipeline.session().inbox(&client).await {
+                    Ok((registration, settings, retained)) => {
+                        Reply::Inbox { request_id, registration, settings, retained }
+                    }
+                    Err(error) => rejection(request_id, error),
+                };
+                self.replier.send(reply);
+            }
+            Request::AddServer { request_id, server } => {
+                self.administer(request_id, AdminRequest::AddServer { server }).await
+            }
+            Request::RemoveServer { request_id, server, force } => {
+                self.administer(request_id, AdminRequest::RemoveServer { server, force }).await
+            }
+            Request::SetDrained { request_id, server, drained } => {
+                self.administer(request_id, AdminRequest::SetDrained { server, drained }).await
+            }
+            Request::TransferLeadership { request_id, server } => {
+                self.administer(request_id, AdminRequest::TransferLeadership { server }).await
+            }
+            Request::Presence { request_id, since, wait_ms } => {
+                self.poll_presence(request_id, since, Duration::from_millis(wait_ms.into()))
+            }
+            Request::Backup { request_id } => {
+                let start = BackupRequest::Start(self.pipeline.session());
+                self.submit_backup(request_id, start);
+            }
+            Request::ReadBackup { request_id, backup, offset } => {
+                self.submit_backup(request_id, BackupRequest::Read { backup, offset })
+            }
+            // The reader handles these.
+            Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => {}
+        }
+    }
+
+    /// Runs a query whose reply may be large, after reserving memory for it.
+    async fn answer_large<F>(&self, request_id: RequestId, query: impl FnOnce(Session) -> F)
+    where
+        F: Future<Output = Result<(Reply, Vec<Bytes>), RequestError>>,
+    {
+        let Ok(permit) = runtime::timeout(RESERVE_TIMEOUT, self.replier.reserve()).await else {
+            return self.replier.send(rejection(request_id, RequestError::Busy));
+        };
+        match query(self.pipeline.session()).await {
+            Ok((reply, contents)) => self.replier.send_with(reply, contents, permit),
+            Err(error) => self.replier.send(rejection(request_id, error)),
+        }
+    }
+
+    async fn administer(&self, request_id: RequestId, request: AdminRequest) {
+        self.replier.send(match self.pipeline.session().administer(request_id, request).await {
+            Ok(()) => Reply::Done { request_id },
+            Err(error) => rejection(request_id, error),
+        });
+    }
+
+    fn poll_presence(&self, request_id: RequestId, since: Option<u64>, wait: Duration) {
+        let Ok(slot) = self.poll_slots.clone().try_acquire_owned() else {
+            return self.replier.send(rejection(request_id, RequestError::Busy));
+        };
+        let (session, replier) = (self.pipeline.session(), self.replier.clone());
+        drop(runtime::spawn(async move {
+            let PresenceChanges { up_to, events } = session.presence(since, wait).await;
+            drop(slot);
+            replier.send(Reply::Presence { request_id, up_to, events });
+        }));
+    }
+
+    fn submit_backup(&mut self, request_id: RequestId, request: BackupRequest) {
+        let idle_timeout = self.broker.settings().backup_idle_timeout;
+        let worker = self.backups.get_or_insert_with(|| BackupWorker::spawn(self.replier.clone(), idle_timeout));
+        worker.submit(request_id, request);
+    }
+}

@@ -1,0 +1,47 @@
+//! Encodes a pipeline's events and writes them to the socket.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use restante_broker::raft::link::FrameWriter;
+use restante_broker::{Pipeline, SessionEvent};
+use restante_proto::client::REPLY_KIND;
+use restante_proto::frame;
+use restante_runtime as runtime;
+
+use crate::native::timeouts::{MIN_PROGRESS_BYTES, WRITE_TIMEOUT};
+
+const INITIAL_BUFFER_BYTES: usize = 16 << 10;
+/// An empty buffer larger than this is freed, so that idle sessions do not keep the memory of a past burst.
+const RETAINED_BUFFER_BYTES: usize = 64 << 10;
+
+/// Writes events until the pipeline closes. Deliveries are pulled only as fast as the socket takes them.
+pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -> io::Result<()> {
+    let mut buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
+    loop {
+        let mut batch = pipeline.take_events();
+        if batch.events.is_empty() {
+            if batch.closing {
+                return Ok(());
+            }
+            drop(batch);
+            if buffer.capacity() > RETAINED_BUFFER_BYTES {
+                buffer = BytesMut::new();
+            }
+            pipeline.woken().await;
+            continue;
+        }
+        for event in std::mem::take(&mut batch.events) {
+            encode(&event, &mut buffer);
+        }
+        let timeout = WRITE_TIMEOUT * (1 + buffer.len() / MIN_PROGRESS_BYTES) as u32;
+        runtime::timeout(timeout, writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT)).await??;
+    }
+}
+
+fn encode(SessionEvent { reply, contents }: &SessionEvent, buffer: &mut BytesMut) {
+    let bytes = contents.iter().map(Bytes::len).sum();
+    frame::put_head(buffer, REPLY_KIND, reply, bytes);
+    buffer.reserve(bytes);
+    contents.iter().for_each(|content| buffer.extend_from_slice(content));
+}
