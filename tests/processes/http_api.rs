@@ -489,3 +489,56 @@ fn cross_site_request_cannot_collect_receipts() {
     expect_status(&ask(&format!("{target}?collected=0"), "same-origin"), 200);
     assert_eq!(expect_status(&ask(&format!("{target}?collected=9"), "cross-site"), 403)["code"], "foreign_origin");
 }
+
+#[test]
+fn servers_are_administered_over_http() {
+    let cluster = ready_cluster(3, &[], &[]);
+    let leader = cluster.wait_for_leader();
+    let (address, other) = (cluster.address(leader), cluster.name((leader + 1) % 3));
+    let server = |name: &str| {
+        let status = expect_status(&call(&address, "GET", "/status", None), 200);
+        status["servers"].as_array().expect("a list").iter().find(|server| server["name"] == name).cloned()
+    };
+
+    let drain = format!("/servers/{other}/drain");
+    expect_status(&call(&address, "PUT", &drain, None), 204);
+    assert_eq!(server(&other).expect("a server")["drained"], true);
+    let transfer = || call(&address, "PUT", "/leader", Some(json!({ "server": other })));
+    assert_eq!(expect_status(&transfer(), 409)["code"], "drained_cannot_lead");
+    expect_status(&call(&address, "DELETE", &drain, None), 204);
+    assert_eq!(expect_status(&call(&address, "PUT", "/servers/missing/drain", None), 404)["code"], "no_such_server");
+
+    let add = |at: &str| call(&address, "POST", "/servers", Some(json!({ "name": "new", "address": at })));
+    assert_eq!(expect_status(&add(&address), 409)["code"], "address_taken");
+    expect_status(&add("127.0.0.1:1"), 204);
+    assert!(server("new").is_some());
+    expect_status(&call(&address, "DELETE", "/servers/new", None), 204);
+    assert!(server("new").is_none());
+
+    // The transfer is rejected until the server has caught up with the changes above.
+    wait_for("the transfer", || (transfer().status == 204).then_some(()));
+    assert_eq!(cluster.name(cluster.wait_for_leader()), other);
+}
+
+#[test]
+fn backup_downloaded_over_http_passes_verification() {
+    use std::io::Read as _;
+
+    let cluster = ready_cluster(1, &["alice", "bob"], &[]);
+    let address = cluster.address(0);
+    // Large enough for several parts.
+    for _ in 0..5 {
+        expect_status(&call(&address, "POST", "/messages", message("alice", "bob", &"x".repeat(1 << 20))), 201);
+    }
+    // HTTP/1.0 has no chunked encoding, so the rest of the connection is the file.
+    let mut http = Http::connect(&address);
+    http.write(b"POST /v1/backups HTTP/1.0\r\n\r\n");
+    let mut response = Vec::new();
+    http.into_stream().read_to_end(&mut response).expect("a response");
+    assert!(response.starts_with(b"HTTP/1.0 200"), "{}", String::from_utf8_lossy(&response));
+    let head_end = response.windows(4).position(|window| window == b"\r\n\r\n").expect("a head") + 4;
+    let file = cluster.directory().join("http.backup");
+    std::fs::write(&file, &response[head_end..]).expect("a writable directory");
+    let verified = cluster.run(&["backup", "--verify", file.to_str().expect("a UTF-8 path"), "--json"]).json();
+    assert_eq!(verified["backlog"], 5);
+}

@@ -3,7 +3,7 @@
 //! hyper copies the data it is given and keeps that buffer for the life of the connection. Handing it small chunks
 //! keeps the buffer small, so a large response exists in memory only once.
 
-use std::convert::Infallible;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -23,7 +23,7 @@ pub(crate) struct ResponseBody {
     /// Data not yet handed to hyper.
     rest: Bytes,
     /// The source of further data, if the body is streamed.
-    stream: Option<BoxStream<'static, Bytes>>,
+    stream: Option<BoxStream<'static, io::Result<Bytes>>>,
     /// Counts the body against the server's buffer budget until it is dropped.
     _permit: BufferPermit,
 }
@@ -35,7 +35,7 @@ impl ResponseBody {
     }
 
     /// A streamed body.
-    pub fn stream(stream: impl Stream<Item = Bytes> + Send + 'static) -> Self {
+    pub fn stream(stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
         Self { rest: Bytes::new(), stream: Some(stream.boxed()), _permit: None }
     }
 
@@ -47,14 +47,14 @@ impl ResponseBody {
 
 impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = io::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let this = self.get_mut();
         while this.rest.is_empty() {
             let Some(stream) = &mut this.stream else { return Poll::Ready(None) };
             match ready!(stream.poll_next_unpin(cx)) {
-                Some(bytes) => this.rest = bytes,
+                Some(bytes) => this.rest = bytes?,
                 None => this.stream = None,
             }
         }
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn streamed_body_ends_with_its_source() {
-        let texts = ["one", "", "two"].map(|text| Bytes::from_static(text.as_bytes()));
+        let texts = ["one", "", "two"].map(|text| Ok(Bytes::from_static(text.as_bytes())));
         let mut body = ResponseBody::stream(futures::stream::iter(texts));
         assert_eq!((body.is_end_stream(), body.size_hint().exact()), (false, None));
         assert_eq!(chunks(&mut body), ["one", "two"]);

@@ -32,6 +32,7 @@ macro_rules! path_extractor {
 
 path_extractor!(ClientPath(Name), "name", parse_name);
 path_extractor!(TopicPath(Name), "topic", parse_name);
+path_extractor!(ServerPath(Name), "server", parse_name);
 path_extractor!(FilterPath(String), "filter", |text: &str| Ok(text.to_owned()));
 path_extractor!(OffsetPath(Offset), "offset", |text| parse_integer(text, "offset").map(Offset));
 path_extractor!(ProducerPath(ProducerId), "producer", |text| parse_integer(text, "producer id").map(Id));

@@ -133,9 +133,18 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::ServerMismatch { .. }
             | ErrorCode::TopicExists
             | ErrorCode::TopicFull { .. }
+            | ErrorCode::AddressMismatch { .. }
+            | ErrorCode::AddressTaken { .. }
+            | ErrorCode::TooManyServers { .. }
+            | ErrorCode::LastServer
+            | ErrorCode::WouldLoseQuorum { .. }
+            | ErrorCode::CannotLead
+            | ErrorCode::DrainedCannotLead
+            | ErrorCode::NoOtherServer { .. }
             | ErrorCode::Malformed(_) => StatusCode::CONFLICT,
             ErrorCode::TooManyClients { .. }
             | ErrorCode::TooManyProducers { .. }
+            | ErrorCode::TooManyBackups { .. }
             | ErrorCode::TooManyTopics { .. }
             | ErrorCode::TooManySubscriptions { .. } => StatusCode::TOO_MANY_REQUESTS,
             _ => StatusCode::SERVICE_UNAVAILABLE,

@@ -1,10 +1,13 @@
 //! Builds the responses of `/v1` and of the pages.
 
+use std::io;
+
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
 use serde::Serialize;
 
 use super::problem::Problem;
@@ -46,10 +49,19 @@ impl Reply {
         Self { status: StatusCode::NO_CONTENT, headers: HeaderMap::new(), body: ResponseBody::complete(Bytes::new()) }
     }
 
+    /// A streamed body. An error from `chunks` aborts the connection, so that the client notices the truncation.
+    pub fn stream(
+        status: StatusCode,
+        content_type: &str,
+        chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) -> Self {
+        Self::new(status, content_type, ResponseBody::stream(chunks))
+    }
+
     /// A stream of server-sent events.
-    pub fn events(events: impl futures::Stream<Item = Bytes> + Send + 'static) -> Self {
+    pub fn events(events: impl Stream<Item = Bytes> + Send + 'static) -> Self {
         // `x-accel-buffering` stops nginx from buffering the stream.
-        Self::new(StatusCode::OK, "text/event-stream", ResponseBody::stream(events))
+        Self::stream(StatusCode::OK, "text/event-stream", events.map(Ok))
             .with_header(HeaderName::from_static("x-accel-buffering"), "no")
     }
 

@@ -1,5 +1,6 @@
 //! The route table and the handlers of `/v1`.
 
+mod admin;
 mod clients;
 pub(super) mod events;
 mod inbox;
@@ -22,6 +23,11 @@ pub(crate) fn routes() -> Router {
         .route("/v1/openapi.json", get(openapi::document))
         .route("/v1/status", get(clients::status))
         .route("/v1/events", get(events::watch))
+        .route("/v1/servers", post(admin::add_server))
+        .route("/v1/servers/{server}", delete(admin::remove_server))
+        .route("/v1/servers/{server}/drain", put(admin::drain).delete(admin::undrain))
+        .route("/v1/leader", put(admin::transfer_leadership))
+        .route("/v1/backups", post(admin::backup))
         .route("/v1/presence", get(presence::get))
         .route("/v1/presence/events", get(presence::watch))
         .route("/v1/clients", get(clients::list).post(clients::register))

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
 
-use super::{clients, events, inbox, messages, presence, requests, retention, topics, websocket};
+use super::{admin, clients, events, inbox, messages, presence, requests, retention, topics, websocket};
 use crate::v1::model;
 use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
@@ -52,6 +52,7 @@ use crate::v1::reply::Reply;
         presence::watch,
         clients::status,
         events::watch,
+        admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership, admin::backup,
     ),
     components(schemas(ServerEvent, model::status::TrafficSample, model::Message)),
     tags(
@@ -60,7 +61,7 @@ use crate::v1::reply::Reply;
         (name = "producers", description = "Sends deduplicated by sequence."),
         (name = "topics", description = "Topics and subscriptions."),
         (name = "clients", description = "Registration and presence."),
-        (name = "cluster", description = "Server status and events."),
+        (name = "cluster", description = "Status, events, administration and backups."),
     ),
 )]
 struct Document;
@@ -99,6 +100,6 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 35, "the number of documented operations changed");
+        assert_eq!(operations, 41, "the number of documented operations changed");
     }
 }

@@ -1,0 +1,183 @@
+//! Cluster administration and backups.
+
+use std::io;
+
+use axum::Extension;
+use axum::http::StatusCode;
+use futures::{StreamExt as _, stream};
+use restante_broker::{AdminRequest, BackupReader, Broker};
+use restante_proto::ServerAddress;
+use restante_runtime as runtime;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use crate::v1::extract::{Json, ServerPath};
+use crate::v1::model::name;
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
+
+/// A request to add a server.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AddServerRequest {
+    /// The new server's name.
+    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "d")]
+    name: String,
+    /// Its address, as `host:port`.
+    #[schema(min_length = 1, max_length = 255, example = "10.0.0.4:8080")]
+    address: String,
+}
+
+/// A request to transfer leadership.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TransferRequest {
+    /// The server that should lead.
+    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "b")]
+    server: String,
+}
+
+/// Adds a server to the cluster. It joins once it is started.
+#[utoipa::path(
+    post, path = "/v1/servers", tag = "cluster", operation_id = "addServer",
+    request_body(content = AddServerRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The server was added."),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`address_mismatch`, `address_taken`, `too_many_servers`; `malformed`: invalid address.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn add_server(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<AddServerRequest>,
+) -> Result<Reply, Problem> {
+    let server = ServerAddress { name: name("name", &body.name)?, address: body.address };
+    administer(&broker, AdminRequest::AddServer { server }).await
+}
+
+/// Removes a server from the cluster. The server exits and keeps its data.
+#[utoipa::path(
+    delete, path = "/v1/servers/{server}", tag = "cluster", operation_id = "removeServer",
+    params(
+        ("server" = String, Path, description = "The server's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("force" = Option<bool>, Query, description = "Skip the check that a quorum remains reachable."),
+    ),
+    responses(
+        (status = 204, description = "The server was removed."),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`last_server`, `would_lose_quorum`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn remove_server(
+    Extension(broker): Extension<Broker>,
+    ServerPath(server): ServerPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    administer(&broker, AdminRequest::RemoveServer { server, force: query.flag("force")? }).await
+}
+
+/// Drains a server, so that it neither leads nor serves clients. Idempotent.
+#[utoipa::path(
+    put, path = "/v1/servers/{server}/drain", tag = "cluster", operation_id = "drainServer",
+    params(
+        ("server" = String, Path, description = "The server's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+    ),
+    responses(
+        (status = 204, description = "The server is drained."),
+        (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`no_other_server`: no other server could serve the clients.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn drain(
+    Extension(broker): Extension<Broker>,
+    ServerPath(server): ServerPath,
+) -> Result<Reply, Problem> {
+    administer(&broker, AdminRequest::SetDrained { server, drained: true }).await
+}
+
+/// Ends a server's drain. Send the request to a server that is not drained. Idempotent.
+#[utoipa::path(
+    delete, path = "/v1/servers/{server}/drain", tag = "cluster", operation_id = "undrainServer",
+    params(
+        ("server" = String, Path, description = "The server's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+    ),
+    responses(
+        (status = 204, description = "The server is no longer drained."),
+        (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn undrain(
+    Extension(broker): Extension<Broker>,
+    ServerPath(server): ServerPath,
+) -> Result<Reply, Problem> {
+    administer(&broker, AdminRequest::SetDrained { server, drained: false }).await
+}
+
+/// Transfers leadership to a server.
+#[utoipa::path(
+    put, path = "/v1/leader", tag = "cluster", operation_id = "transferLeadership",
+    request_body(content = TransferRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The server is the leader."),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`cannot_lead`, `drained_cannot_lead`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn transfer_leadership(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<TransferRequest>,
+) -> Result<Reply, Problem> {
+    administer(&broker, AdminRequest::TransferLeadership { server: name("server", &body.server)? }).await
+}
+
+async fn administer(broker: &Broker, request: AdminRequest) -> Result<Reply, Problem> {
+    let request_id = rand::RngExt::random(&mut runtime::rng());
+    broker.connect()?.administer(request_id, request).await?;
+    Ok(Reply::no_content())
+}
+
+/// Streams a backup that contains everything acked before the request, in the format of `restante backup`.
+///
+/// If the backup fails midway, the connection is closed before the final chunk. Check the file with
+/// `restante backup --verify`.
+#[utoipa::path(
+    post, path = "/v1/backups", tag = "cluster", operation_id = "createBackup",
+    responses(
+        (status = 200, description = "The backup file.", content_type = "application/octet-stream"),
+        (status = 429, description = "`too_many_backups`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn backup(Extension(broker): Extension<Broker>) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let mut reader = session.start_backup().await?;
+    drop(session);
+    // Wait for the first bytes before responding, so that a failed checkpoint gets a proper HTTP status.
+    let (first, is_last) = loop {
+        let (part, is_last) = reader.read(0).await?;
+        if is_last || !part.is_empty() {
+            break (part, is_last);
+        }
+    };
+    let next = (!is_last).then_some((reader, first.len() as u64));
+    let rest = stream::try_unfold(next, |next: Option<(BackupReader, u64)>| async move {
+        let Some((mut reader, offset)) = next else { return Ok(None) };
+        let (part, is_last) = reader.read(offset).await.map_err(io::Error::other)?;
+        let next = (!is_last).then_some((reader, offset + part.len() as u64));
+        Ok(Some((part, next)))
+    });
+    Ok(Reply::stream(StatusCode::OK, "application/octet-stream", stream::iter([Ok(first)]).chain(rest)))
+}
