@@ -500,8 +500,8 @@ mod tests {
         let leaves = updating("client3", 2, ClientChange::Unsubscribe("news".into()));
         let [asks, left] = leaves.clone();
         passes(vec![asks, to_topic(1), reached(1, 1), left, got(1, "client2", 1, 1)]);
-        let unjust = [leaves.to_vec(), vec![to_topic(1), reached(1, 2), got(2, "client3", 1, 1)]].concat();
-        assert_violation(unjust, Guarantee::Honest, "delivered to client3");
+        let unsubscribed = [leaves.to_vec(), vec![to_topic(1), reached(1, 2), got(2, "client3", 1, 1)]].concat();
+        assert_violation(unsubscribed, Guarantee::Honest, "delivered to client3");
     }
 
     #[test]

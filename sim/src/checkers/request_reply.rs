@@ -169,9 +169,9 @@ impl<'a> Check<'a> {
         };
         let stages = &self.history.stages;
         let in_service =
-            stages.iter().enumerate().filter(|(_, (_, stage))| stage.is_service()).map(|(n, (begun, _))| {
+            stages.iter().enumerate().filter(|(_, (_, stage))| stage.is_service()).map(|(n, (started, _))| {
                 let ended = stages.get(n + 1).map_or(Duration::MAX, |(at, _)| *at);
-                (*begun..ended, Duration::from(self.plan.service_timeout))
+                (*started..ended, Duration::from(self.plan.service_timeout))
             });
         let quiet = self.plan.healthy_periods(&entry.process.client).into_iter();
         let quiet = quiet.map(|time| (time, Duration::from(self.plan.stall_timeout)));

@@ -371,8 +371,9 @@ pub(super) async fn connect(ctx: &mut ClientContext) -> Result<Client, String> {
     servers.truncate(ctx.rng.random_range(1..=servers.len()));
     let mut settings = ClientSettings::new(servers.iter().flat_map(|server| addresses(&ctx.plan, server)));
     if ctx.rng.random_bool(0.7) {
-        let home = ctx.plan.servers.choose(&mut ctx.rng);
-        settings.preferred_server = home.map(|home| Name::new(home)).transpose().map_err(|error| error.to_string())?;
+        let preferred = ctx.plan.servers.choose(&mut ctx.rng);
+        settings.preferred_server =
+            preferred.map(|preferred| Name::new(preferred)).transpose().map_err(|error| error.to_string())?;
     }
     if chance(&mut ctx.rng, ctx.plan.mix.odd_settings) {
         tune(&mut settings, &mut ctx.rng);

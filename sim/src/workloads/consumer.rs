@@ -26,11 +26,11 @@ const CLEAN_CLOSE_LIMIT: Duration = Duration::from_millis(1500);
 const MAX_IDLE_BEFORE_LEAVE_MS: u64 = 300;
 
 pub(super) async fn run(mut ctx: ClientContext, first: Client, profile: Arc<Profile>) -> Result<(), String> {
-    let begun = runtime::now();
+    let started = runtime::now();
     let changes = ctx.rng.random_range(0..=if profile.is_contended { 8 } else { 2 });
     let mut moments: Vec<u64> = (0..changes).map(|_| draw_moment(&mut ctx)).collect();
     moments.sort_unstable();
-    let mut moments = moments.into_iter().map(|at| begun + Duration::from_millis(at));
+    let mut moments = moments.into_iter().map(|at| started + Duration::from_millis(at));
     let mut has_own = ctx.rng.random_bool(0.3);
     let mut client = if has_own { connect(&mut ctx).await? } else { first.clone() };
     let mut tasks = Vec::new();
@@ -266,10 +266,10 @@ impl ConsumerWorkload {
             self.inbox.ack_up_to(Offset(to));
             self.acked = to;
         }
-        let begun = runtime::now();
+        let started = runtime::now();
         client.close().await;
         // A close that did not time out has made all acks durable, unless another consumer attached in between.
-        if runtime::now() < begun + CLEAN_CLOSE_LIMIT && !self.profile.reregisters && !self.profile.is_contended {
+        if runtime::now() < started + CLEAN_CLOSE_LIMIT && !self.profile.reregisters && !self.profile.is_contended {
             self.write(Observation::Confirmed { session, inbox: self.name(), to: self.acked });
         }
         write(ended);

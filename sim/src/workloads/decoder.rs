@@ -37,7 +37,7 @@ impl FrameDecoder for FrameInterpreter {
     }
 
     fn summarize(&mut self, connection: &str, _: bool, frame: &Frame) -> FrameSummary {
-        let said = match frame.kind {
+        let summary = match frame.kind {
             command::KIND => {
                 let mut sends = Vec::new();
                 self.command(&frame.payload, &mut sends)
@@ -49,7 +49,7 @@ impl FrameDecoder for FrameInterpreter {
             peer::FORWARD => self.forward(&frame.payload),
             _ => self.peer_frame(connection, frame),
         };
-        said.unwrap_or_else(|problem| {
+        summary.unwrap_or_else(|problem| {
             FrameSummary::new(Traffic::Other, format!("malformed (kind {}): {problem}", frame.kind))
         })
     }
@@ -98,9 +98,9 @@ impl FrameInterpreter {
                 format!("Ack {} up to {up_to}{ranges}, epoch {epoch}", self.owner(registration))
             }
             Command::Confirm { confirmed, .. } => format!("Confirm publish acks up to {confirmed}"),
-            Command::Register { request_id, name, server: home } => {
+            Command::Register { request_id, name, server } => {
                 self.record_requester(request_id, name);
-                format!("Register {name} at {home}")
+                format!("Register {name} at {server}")
             }
             Command::Deregister { request_id, name, .. } => {
                 self.record_requester(request_id, name);
@@ -111,21 +111,21 @@ impl FrameInterpreter {
                 format!("Open a producer for {name}")
             }
             Command::CloseProducer { producer, .. } => format!("Close producer {producer}"),
-            Command::Attach { request_id, name, server: home, expected, resumes, prefetch } => {
+            Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
                 self.record_requester(request_id, name);
                 let how = if resumes.is_some() { "resumes" } else { "new" };
-                format!("Attach to {name} at {home}, after epoch {expected}, {how}, prefetch {prefetch}")
+                format!("Attach to {name} at {server}, after epoch {expected}, {how}, prefetch {prefetch}")
             }
             Command::Detach { registration, epoch, .. } => {
                 format!("Detach from {}, epoch {epoch}", self.owner(registration))
             }
-            Command::ConsumerLost { registration, epoch, server: home } => {
-                format!("Consumer of {} lost at {home}, epoch {epoch}", self.owner(registration))
+            Command::ConsumerLost { registration, epoch, server } => {
+                format!("Consumer of {} lost at {server}, epoch {epoch}", self.owner(registration))
             }
             Command::Join { server, .. } => format!("Join a new replica of {server}"),
             Command::AddServer { server, address, .. } => format!("Add server {server} at {address}"),
             Command::RemoveServer { server, .. } => format!("Remove server {server}"),
-            Command::AssignServer { name, server: home, .. } => format!("Assign {name} to {home}"),
+            Command::AssignServer { name, server, .. } => format!("Assign {name} to {server}"),
             Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),
             Command::AttachSessionless { request_id, name, expected, prefetch, .. } => {
                 self.record_requester(request_id, name);

@@ -25,9 +25,9 @@ use crate::rng::SeededRng;
 use crate::scenario::{ClientContext, Stage};
 
 /// Only a few names, so that commands interact.
-pub(super) const NAMES: [&str; 4] = ["wild1", "wild2", "wild3", "wild4"];
-const TOPICS: [&str; 3] = ["wild", "wild.a", "wild.b.c"];
-const FILTERS: [&str; 4] = ["wild.*", "wild.>", "*.a", "wild"];
+pub(super) const NAMES: [&str; 4] = ["fuzz1", "fuzz2", "fuzz3", "fuzz4"];
+const TOPICS: [&str; 3] = ["fuzz", "fuzz.a", "fuzz.b.c"];
+const FILTERS: [&str; 4] = ["fuzz.*", "fuzz.>", "*.a", "fuzz"];
 /// Number of actions during the fault stage.
 const STEP_COUNT: u32 = 120;
 /// How long to read replies after each action.

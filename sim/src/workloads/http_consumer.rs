@@ -23,11 +23,11 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(3500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 
 pub(super) async fn run(mut ctx: ClientContext, profile: Arc<Profile>) -> Result<(), String> {
-    let begun = runtime::now();
+    let started = runtime::now();
     let changes = ctx.rng.random_range(0..=if profile.is_contended { 8 } else { 3 });
     let mut moments: Vec<u64> = (0..changes).map(|_| ctx.rng.random_range(0..=ctx.plan.duration.0)).collect();
     moments.sort_unstable();
-    let mut moments = moments.into_iter().map(|at| begun + Duration::from_millis(at));
+    let mut moments = moments.into_iter().map(|at| started + Duration::from_millis(at));
     let mut tasks = Vec::new();
     loop {
         let attached = match profile.uses_websockets && ctx.rng.random_bool(0.5) {

@@ -171,9 +171,9 @@ impl PrivateInbox {
         let network = self.http.ctx.host.network.clone();
         let peek = async {
             runtime::sleep(due / 2).await;
-            let looking = async { get(network.connect(&at).await?, &at, &inbox).await };
+            let request = async { get(network.connect(&at).await?, &at, &inbox).await };
             // Only the side effects of the peek matter.
-            drop(runtime::timeout(REQUEST_TIMEOUT, looking).await);
+            drop(runtime::timeout(REQUEST_TIMEOUT, request).await);
         };
         let events = format!("{inbox}/events?after={}", before["offset"]);
         let listening = async {

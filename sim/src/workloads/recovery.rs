@@ -101,9 +101,10 @@ async fn recover(
     replica_id: u64,
     is_committed: &dyn Fn(u64, u64) -> bool,
 ) -> Result<(LogState, Vec<StateDigest>, Vec<StoredMessage>), StartError> {
-    let broker::RecoveredState { log, checkpoint, state_machine: post_office, .. } = stored;
-    let contents = contents(&post_office, &checkpoint)?;
-    let store = StateStore::open(checkpoint, post_office, disk, Arc::new(NoopListener), settings.payload_cache_bytes)?;
+    let broker::RecoveredState { log, checkpoint, state_machine, .. } = stored;
+    let contents = contents(&state_machine, &checkpoint)?;
+    let store =
+        StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), settings.payload_cache_bytes)?;
     let store = Arc::new(store);
     let mut states = Vec::from_iter(state(&store));
     if let Some(state) = states.first().copied()

@@ -115,12 +115,12 @@ impl SocketConsumer {
         let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
         let mut missed_pings = 0;
         loop {
-            let hearing = Box::pin(runtime::timeout(PING_INTERVAL, self.socket.receive()));
-            let heard = match select(leaving.as_mut(), hearing).await {
+            let receiving = Box::pin(runtime::timeout(PING_INTERVAL, self.socket.receive()));
+            let received = match select(leaving.as_mut(), receiving).await {
                 Either::Left(_) => return Ok(Exit::Done),
-                Either::Right((heard, _)) => heard,
+                Either::Right((received, _)) => received,
             };
-            match heard {
+            match received {
                 // Ignore the error responses to `send_invalid`.
                 Ok(Ok(Incoming::Text(frame))) if frame["id"] == 0 => {
                     missed_pings = 0;

@@ -14,8 +14,8 @@ fn passes(text: &str) -> Outcome {
     assert!(plan.warnings().is_empty(), "{:?}", plan.warnings());
     let outcome = run(&plan, &Cluster, TraceOutput::ring(usize::MAX));
     assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
-    let begun: u32 = outcome.faults.values().sum();
-    assert_eq!(begun as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
+    let started: u32 = outcome.faults.values().sum();
+    assert_eq!(started as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
     outcome
 }
 

@@ -58,14 +58,14 @@ fn a_server_that_is_down_does_nothing_and_starts_again() {
 #[test]
 fn a_power_cut_is_silent_and_a_killed_process_is_not() {
     // Counts the connection closes and resets that clients see while the server is down.
-    let hears = |plan: &str| {
+    let disconnects = |plan: &str| {
         let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
         count(&outcome, 1.0, 1.9, |host, kind, rest| {
             host.starts_with("client") && matches!(kind, "net.end" | "net.reset") && rest.contains(">a:8080")
         })
     };
-    assert!(hears("messages 100\nat 1s for 1s bounce a") > 0);
-    assert_eq!(hears("messages 100\nat 1s for 1s power-cut"), 0);
+    assert!(disconnects("messages 100\nat 1s for 1s bounce a") > 0);
+    assert_eq!(disconnects("messages 100\nat 1s for 1s power-cut"), 0);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn unfinished_client_is_a_liveness_failure() {
         })
     };
     let Verdict::Liveness(text) = verdict(&Two(idle_server, lingers)) else { panic!("it passed") };
-    assert!(text.contains("client1, client2 have not closed"), "{text}");
+    assert!(text.contains("client1, client2 have not exited"), "{text}");
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn the_wall_clock_is_the_plans_and_moves_with_simulated_time() {
 
 #[test]
 fn clocks_jump_and_drift_and_are_right_again() {
-    let tells = |ctx: ServerContext| -> BoxFuture<'static, Result<(), String>> {
+    let reads_clocks = |ctx: ServerContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
             let start = runtime::now();
             for n in 1..=12 {
@@ -303,7 +303,7 @@ fn clocks_jump_and_drift_and_are_right_again() {
     };
     let plan = "servers a b c\nclients 0\nduration 4s\n\
         at 1s for 1s clock-jump a -100s\nat 600ms for 300ms clock-jump a +7s\nat 1s for 1s clock-drift b +50%";
-    let outcome = run(&plan.parse().unwrap(), &Two(tells, idle_client), TraceOutput::ring(usize::MAX));
+    let outcome = run(&plan.parse().unwrap(), &Two(reads_clocks, idle_client), TraceOutput::ring(usize::MAX));
     assert_eq!(outcome.verdict, Verdict::Passed);
     // The simulated time, in milliseconds, at which a host observed the given clock reading.
     let at = |host: &str, reading: &str| {

@@ -9,15 +9,15 @@ mod cluster_determinism;
 mod cost;
 mod damage;
 mod determinism;
-mod disk_loss;
 mod environment;
+mod known_incidents;
 mod membership;
 mod random_plans;
 mod report;
 mod shrink;
 mod suite;
-mod teeth;
 mod timeline;
+mod toy_bugs;
 
 /// Simulations make many small allocations, so the tests use the same allocator as the `restante-sim` binary.
 #[global_allocator]

@@ -31,11 +31,11 @@ fn lines_with(outcome: &Outcome, text: &str) -> usize {
 
 /// Returns the final voters. It uses the highest index, because a lagging server may report an older entry later.
 fn voters(outcome: &Outcome) -> String {
-    let told = outcome.lines.iter().filter_map(|line| {
+    let reports = outcome.lines.iter().filter_map(|line| {
         let (index, rest) = line.split_once(" index=")?.1.split_once(" voters=")?;
         Some((index.parse::<u64>().ok()?, rest.split(' ').next()?.to_owned()))
     });
-    told.max_by_key(|(index, _)| *index).expect("a membership was reported").1
+    reports.max_by_key(|(index, _)| *index).expect("a membership was reported").1
 }
 
 #[test]

@@ -31,8 +31,8 @@ fn browser() -> PathBuf {
 
 fn page_of(plan: &Plan, scenario: &dyn Scenario) -> (Verdict, String) {
     let (outcome, record) = record(plan, scenario);
-    let story = Timeline::new(plan, &outcome, &record);
-    let page = report::page(plan, &outcome, &record, &story, "restante-sim replay a.plan").expect("a page");
+    let timeline = Timeline::new(plan, &outcome, &record);
+    let page = report::page(plan, &outcome, &record, &timeline, "restante-sim replay a.plan").expect("a page");
     (outcome.verdict, page)
 }
 

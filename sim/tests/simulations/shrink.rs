@@ -55,15 +55,15 @@ fn proptest_finds_a_flaw_and_makes_its_plan_small() {
 #[test]
 fn failure_message_names_guarantee_plan_and_replay_command() {
     let toy = Toy { flaw: Some(Flaw::NoMark) };
-    let told = std::panic::catch_unwind(|| checks(&toy).seeds(0, 5)).expect_err("it fails");
-    let text = told.downcast_ref::<String>().expect("a text");
+    let panic = std::panic::catch_unwind(|| checks(&toy).seeds(0, 5)).expect_err("it fails");
+    let text = panic.downcast_ref::<String>().expect("a text");
     let part = |word: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(word));
         line.unwrap_or_else(|| panic!("no line begins with {word:?}:\n{text}"))
     };
     assert!(text.contains("\"deduplicated\""), "{text}");
     let path = part("saved ");
-    assert!(part("again ").contains(path), "{text}");
+    assert!(part("replay with: ").contains(path), "{text}");
     #[expect(clippy::disallowed_methods, reason = "the plan file is read from the real file system")]
     let plan: Plan = std::fs::read_to_string(path).expect("the plan").parse().expect("a plan");
     let verdict = run(&plan, &toy, TraceOutput::Discard).verdict;

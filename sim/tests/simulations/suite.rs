@@ -35,9 +35,9 @@ fn fixed_seeds_pass_and_hit_every_required_probe() {
     // Every kind of fault that seeds can generate must have started at least once.
     let drawn: BTreeSet<&str> =
         (0..500).flat_map(|seed| Plan::from_seed(seed).faults).map(|interval| interval.fault.kind()).collect();
-    let begun: BTreeSet<&str> = counters.faults.keys().copied().collect();
+    let started: BTreeSet<&str> = counters.faults.keys().copied().collect();
     assert_eq!(
-        drawn.difference(&begun).collect::<Vec<_>>(),
+        drawn.difference(&started).collect::<Vec<_>>(),
         Vec::<&&str>::new(),
         "faults that never started\n{counters}"
     );

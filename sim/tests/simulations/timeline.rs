@@ -20,21 +20,24 @@ fn recording_preserves_the_run_and_shows_leaders() {
     let plain = run(&plan, &Cluster, TraceOutput::Discard);
     assert_eq!((outcome.hash, outcome.events, &outcome.verdict), (plain.hash, plain.events, &Verdict::Passed));
     assert_eq!(record.events.len() as u64, outcome.events);
-    let story = Timeline::new(&plan, &outcome, &record);
-    assert_eq!(story.lanes.iter().filter(|lane| lane.is_server).count(), 3);
-    assert_eq!(story.faults.len(), 3);
-    assert!(story.faults.iter().any(|fault| fault.is_link && fault.lanes.len() == 3));
-    assert!(story.focuses.is_empty());
+    let timeline = Timeline::new(&plan, &outcome, &record);
+    assert_eq!(timeline.lanes.iter().filter(|lane| lane.is_server).count(), 3);
+    assert_eq!(timeline.faults.len(), 3);
+    assert!(timeline.faults.iter().any(|fault| fault.is_link && fault.lanes.len() == 3));
+    assert!(timeline.focuses.is_empty());
     // Each term has one leader, and all followers agree on it.
-    let leaders: Vec<_> = story.leadership.iter().filter(|rule| rule.leader == Some(rule.lane)).collect();
+    let leaders: Vec<_> = timeline.leadership.iter().filter(|period| period.leader == Some(period.lane)).collect();
     assert!(!leaders.is_empty());
-    for rule in story.leadership.iter().filter(|rule| rule.leader.is_some()) {
-        assert!(leaders.iter().any(|leader| (leader.term, leader.leader) == (rule.term, rule.leader)), "{rule:?}");
+    for period in timeline.leadership.iter().filter(|period| period.leader.is_some()) {
+        assert!(
+            leaders.iter().any(|leader| (leader.term, leader.leader) == (period.term, period.leader)),
+            "{period:?}"
+        );
     }
-    let kinds = |kind: SpanKind| story.spans.iter().filter(move |span| span.kind == kind).count();
+    let kinds = |kind: SpanKind| timeline.spans.iter().filter(move |span| span.kind == kind).count();
     assert_eq!((kinds(SpanKind::Down), kinds(SpanKind::Paused)), (1, 1));
-    assert!(record.logs.iter().any(|logged| logged.text.contains("founding a cluster")), "{:?}", record.logs);
-    assert!(story.moments.is_sorted_by_key(|moment| moment.ordinal));
+    assert!(record.logs.iter().any(|logged| logged.text.contains("bootstrapping a cluster")), "{:?}", record.logs);
+    assert!(timeline.moments.is_sorted_by_key(|moment| moment.ordinal));
 }
 
 #[test]
@@ -42,8 +45,8 @@ fn one_send_is_followed_from_its_sender_to_its_consumer() {
     let plan: Plan = "seed 3\nclients 2\nmessages 5\nduration 3s".parse().unwrap();
     let (outcome, record) = record(&plan, &Cluster);
     assert_eq!(outcome.verdict, Verdict::Passed);
-    let story = Timeline::new(&plan, &outcome, &record);
-    let receipts = story.moments.iter().filter(|moment| moment.kind == Kind::PublishAck);
+    let timeline = Timeline::new(&plan, &outcome, &record);
+    let receipts = timeline.moments.iter().filter(|moment| moment.kind == Kind::PublishAck);
     let sends: Vec<_> = receipts.filter_map(|moment| moment.send.as_ref()).collect();
     assert!(!sends.is_empty());
     for send in sends {
@@ -61,9 +64,9 @@ fn one_send_is_followed_from_its_sender_to_its_consumer() {
 }
 
 fn explanation(plan: &Plan, outcome: &Outcome, record: &Recording, options: &Options) -> String {
-    let story = Timeline::new(plan, outcome, record);
+    let timeline = Timeline::new(plan, outcome, record);
     let mut out = Vec::new();
-    text::write(&mut out, plan, outcome, record, &story, options).unwrap();
+    text::write(&mut out, plan, outcome, record, &timeline, options).unwrap();
     String::from_utf8(out).unwrap()
 }
 
@@ -73,12 +76,12 @@ fn explanation_shows_faults_leaders_and_traffic() {
     let (outcome, record) = record(&plan, &Cluster);
     let text = explanation(&plan, &outcome, &record, &Options::default());
     for part in [
-        "Every promise was kept",
+        "All guarantees held",
         "leads term",
         "fault begins: crash a, for 500ms",
-        "a         loses its power",
-        "starts again (life 2)",
-        "says: every listed server is empty",
+        "a         loses power",
+        "restarts (generation 2)",
+        "logs: all listed servers are empty",
         "client1 sent",
         "the run ends",
     ] {

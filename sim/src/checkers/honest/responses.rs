@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn inbox_full_requires_a_possibly_full_inbox() {
-        let rejected = |number| Observation::Rejected { send: key(number), reason: RejectReason::InboxFull };
+        let rejected = |sequence| Observation::Rejected { send: key(sequence), reason: RejectReason::InboxFull };
         let check = |ops: Vec<Observation>| {
             let history = complete([vec![registered(), invoked(1), invoked(2)], ops].concat());
             inbox_full(&history, &NameHistory::read(&history), 2)

@@ -10,7 +10,7 @@ use super::model::Model;
 use crate::checkers::{Guarantee, Violation};
 
 /// Prefix of the fuzzer's client names, whose claims are arbitrary.
-const FUZZER_PREFIX: &str = "wild";
+const FUZZER_PREFIX: &str = "fuzz";
 
 /// Checks a command before it is applied to the model.
 ///

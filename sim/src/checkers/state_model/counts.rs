@@ -68,19 +68,13 @@ mod tests {
     /// A model with two clients and one pending message that has a TTL.
     fn model() -> Model {
         let (mut model, mut reported) = (Model::default(), Effects::new());
-        let (producer, number, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
-        let terms = SendOptions { receipt: false, ttl_ms: 50, delay_ms: 0 };
+        let (producer, sequence, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
+        let options = SendOptions { receipt: false, ttl_ms: 50, delay_ms: 0 };
         let commands = [
             Command::Register { request_id: 1, name: "alice", server: "a" },
             Command::Register { request_id: 2, name: "bob", server: "a" },
             Command::OpenProducer { request_id: 3, name: "alice" },
-            Command::SendWithOptions {
-                producer,
-                sequence: number,
-                confirmed,
-                to: Target::Client("bob"),
-                options: terms,
-            },
+            Command::SendWithOptions { producer, sequence, confirmed, to: Target::Client("bob"), options },
         ];
         for (index, command) in (1..).zip(commands) {
             model.command(Origin { replica_id: 1, boot: 1 }, Id::at(index, 0), &command, b"hello", &mut reported);

@@ -15,11 +15,11 @@ impl PresenceView {
             let between =
                 |from: &str, to: &str| effect.split_once(from).and_then(|(_, rest)| rest.split_once(to)).map(|it| it.0);
             let registration = between("registration: Id(", ")").and_then(|id| id.parse().ok());
-            let (Some(registration), Some(home)) = (registration, between(" server: \"", "\"")) else { continue };
+            let (Some(registration), Some(server)) = (registration, between(" server: \"", "\"")) else { continue };
             if between("change: ", ",") == Some("Deregistered") {
                 self.0.remove(&registration);
             } else {
-                self.0.insert(registration, (home.to_owned(), effect.contains("online: true")));
+                self.0.insert(registration, (server.to_owned(), effect.contains("online: true")));
             }
         }
     }
@@ -27,16 +27,16 @@ impl PresenceView {
     /// Describes the first difference from the model, if any.
     pub fn difference(&self, model: &Model) -> Option<String> {
         let describe =
-            |(home, online): (&str, bool)| format!("{} at {home}", if online { "online" } else { "offline" });
+            |(server, online): (&str, bool)| format!("{} at {server}", if online { "online" } else { "offline" });
         for client in &model.clients {
             let actual = (client.server(), client.session().is_some());
             match self.0.get(&client.id.0) {
-                Some((home, online)) if (home.as_str(), *online) == actual => {}
-                Some((home, online)) => {
+                Some((server, online)) if (server.as_str(), *online) == actual => {}
+                Some((server, online)) => {
                     return Some(format!(
                         "{} is {}, but it is {}",
                         client.name,
-                        describe((home, *online)),
+                        describe((server, *online)),
                         describe(actual)
                     ));
                 }

@@ -172,8 +172,8 @@ impl ModelChecker {
         for StoredMessage { registration, offset, digest } in contents {
             // The registration may have ended since.
             let Some(client) = model.clients.iter().find(|client| client.id.0 == *registration) else { continue };
-            let mail = offset.checked_sub(1).and_then(|at| client.messages.get(at as usize));
-            if mail.is_none_or(|mail| xxh3_64(&mail.content) != *digest) {
+            let message = offset.checked_sub(1).and_then(|at| client.messages.get(at as usize));
+            if message.is_none_or(|message| xxh3_64(&message.content) != *digest) {
                 return Err(format!(
                     "the stored message at offset {offset} of {} differs from the one that was sent",
                     client.name
@@ -523,7 +523,7 @@ mod tests {
         assert_eq!(verify("alice", confirms(2)), Err(Guarantee::Honest));
         assert_eq!(verify("alice", collects(0)), Ok(()));
         assert_eq!(verify("alice", collects(1)), Err(Guarantee::Durable));
-        assert_eq!(verify("wild1", collects(1)), Ok(()), "the fuzzer's claims are not checked");
+        assert_eq!(verify("fuzz1", collects(1)), Ok(()), "the fuzzer's claims are not checked");
     }
 
     #[test]

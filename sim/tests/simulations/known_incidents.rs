@@ -17,8 +17,8 @@ fn survives(faults: &str) {
         let accepted =
             outcome.history.entries.iter().filter(|entry| matches!(entry.observation, Observation::Accepted { .. }));
         assert!(accepted.count() > 300, "too few sends were accepted with the plan\n{plan}");
-        let begun: u32 = outcome.faults.values().sum();
-        assert_eq!(begun as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
+        let started: u32 = outcome.faults.values().sum();
+        assert_eq!(started as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The oracle sees what the toy does wrong, and names the promise that it breaks.
+//! Checks that the oracle detects each bug of the toy broker and attributes it to the right guarantee.
 
 use restante_sim::checkers::Guarantee;
 use restante_sim::run::{Verdict, run};
@@ -6,47 +6,47 @@ use restante_sim::scenario::Scenario;
 use restante_sim::toy::{Flaw, Toy};
 use restante_sim::trace::TraceOutput;
 
-/// The first seed that catches the flaw, and the verdict.
+/// Returns the first seed that fails with `flaw` enabled, and its verdict.
 fn catch(flaw: Flaw, seeds: u64) -> (u64, Verdict) {
     let toy = Toy { flaw: Some(flaw) };
     let mut verdicts = (0..seeds).map(|seed| (seed, run(&toy.plan_for_seed(seed), &toy, TraceOutput::Discard).verdict));
     verdicts.find(|(_, verdict)| *verdict != Verdict::Passed).expect("no seed caught it")
 }
 
-fn breaks(flaw: Flaw, seeds: u64, guarantee: Guarantee) {
+fn assert_violates(flaw: Flaw, seeds: u64, guarantee: Guarantee) {
     let (seed, verdict) = catch(flaw, seeds);
     let Verdict::Safety(violations) = &verdict else { panic!("seed {seed}: {verdict}") };
     assert!(violations.iter().any(|violation| violation.guarantee == guarantee), "seed {seed}: {verdict}");
 }
 
 #[test]
-fn an_answer_before_the_sync_breaks_durable() {
-    breaks(Flaw::NoSync, 20, Guarantee::Durable);
+fn ack_before_sync_violates_durable() {
+    assert_violates(Flaw::NoSync, 20, Guarantee::Durable);
 }
 
 #[test]
-fn a_forgotten_number_breaks_once() {
-    breaks(Flaw::NoDedup, 20, Guarantee::Deduplicated);
+fn missing_deduplication_violates_deduplicated() {
+    assert_violates(Flaw::NoDedup, 20, Guarantee::Deduplicated);
 }
 
 #[test]
-fn a_reversed_delivery_breaks_order() {
-    breaks(Flaw::NoOrder, 5, Guarantee::Ordered);
+fn reversed_delivery_violates_ordered() {
+    assert_violates(Flaw::NoOrder, 5, Guarantee::Ordered);
 }
 
 #[test]
-fn a_consumer_that_is_not_fenced_breaks_one_consumer() {
-    breaks(Flaw::NoFence, 5, Guarantee::Exclusive);
+fn missing_fencing_violates_exclusive() {
+    assert_violates(Flaw::NoFence, 5, Guarantee::Exclusive);
 }
 
 #[test]
-fn a_missing_mark_breaks_once() {
-    breaks(Flaw::NoMark, 20, Guarantee::Deduplicated);
+fn missing_redelivery_flag_violates_deduplicated() {
+    assert_violates(Flaw::NoMark, 20, Guarantee::Deduplicated);
 }
 
 #[test]
-fn a_changed_body_breaks_honest() {
-    breaks(Flaw::Corrupts, 5, Guarantee::Honest);
+fn corrupted_payload_violates_honest() {
+    assert_violates(Flaw::Corrupts, 5, Guarantee::Honest);
 }
 
 #[test]
