@@ -155,7 +155,8 @@ impl Backup {
         let client = interrupt.race(connect_to_follower(connection)).await.map_err(with_offline_hint)?;
         let bar = progress_bar();
         let saved = {
-            let saving = client.save_backup(disk, &name, |bytes| bar.set_position(bytes));
+            let admin = client.admin();
+            let saving = admin.save_backup(disk, &name, |bytes| bar.set_position(bytes));
             futures::pin_mut!(saving);
             tokio::select! {
                 biased;
@@ -181,9 +182,7 @@ impl From<BackupError> for Failure {
         match error {
             BackupError::Client(error) => with_offline_hint(Self::from(error).context("backup failed")),
             BackupError::File(error) => file_failure(&error),
-            error @ BackupError::Damaged(_) => {
-                Self::new(Exit::Failed, format!("backup failed: {}", with_causes(&error)))
-            }
+            error => Self::new(Exit::Failed, format!("backup failed: {}", with_causes(&error))),
         }
     }
 }
@@ -211,7 +210,7 @@ fn with_offline_hint(failure: Failure) -> Failure {
 /// Connects to the least-lagging follower, to keep the backup's load off the leader. Falls back to the leader.
 async fn connect_to_follower(connection: &ConnectArgs) -> Result<Client, Failure> {
     let client = connection.connect(None).await?;
-    let status = client.status().await?;
+    let status = client.admin().status().await?;
     if status.leader.as_ref() != Some(&status.server) {
         return Ok(client);
     }

@@ -65,7 +65,7 @@ impl Clients {
             return self.watch(&client).await;
         }
         let mut rows = client.clients().await?;
-        let now = client.status().await?.time;
+        let now = client.admin().status().await?.time;
         client.close().await;
         if self.backlog {
             keep_backlogged(&mut rows);

@@ -85,7 +85,7 @@ impl Request {
         let failure = match error {
             RequestError::Send(error) => error.into(),
             RequestError::Client(error) => error.into(),
-            error @ RequestError::NoReply { .. } => Failure::new(Exit::Unavailable, error.to_string()),
+            error => Failure::new(Exit::Unavailable, error.to_string()),
         };
         failure.context(format_args!("request to {} failed", self.to))
     }

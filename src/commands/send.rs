@@ -179,13 +179,13 @@ impl Send {
     async fn submit(&self, producer: &Producer, message: Message) -> Result<PublishAckFuture, Error> {
         match self.recipients() {
             Recipients::Client(to) => producer.send(&to, message).await,
-            others => producer.publish(others, message).await,
+            others => producer.send_to(others, message).await,
         }
     }
 
     /// Sends a message, and prints its publish ack and then its delivery receipt.
     async fn send_and_wait(&self, producer: &Producer, message: Message) -> Result<(), Failure> {
-        let sent = producer.publish_with_receipt(self.recipients(), message).await;
+        let sent = producer.send_with_receipt(self.recipients(), message).await;
         let TrackedSend { ack: accepted, receipt: delivered } = sent.map_err(|error| self.add_context(error.into()))?;
         let ack = accepted.await.map_err(|error| self.rejection_failure(error))?;
         let mut accepted = self.accepted(ack);

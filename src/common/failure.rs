@@ -128,7 +128,7 @@ impl From<client::Error> for Failure {
             Error::Rejected(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => Exit::Rejected,
             Error::Unreachable { .. } | Error::TimedOut { .. } | Error::Unknown { .. } => Exit::Unavailable,
             Error::WrongCluster { .. } => Exit::BadData,
-            Error::ProducerLost { .. } | Error::Closed => Exit::Failed,
+            _ => Exit::Failed,
         };
         let failure = Failure::new(exit, with_causes(&error));
         match error {
@@ -149,7 +149,7 @@ impl From<client::SendError> for Failure {
             SendError::NotSent(AbortReason::Ended(ended)) => {
                 return Failure::from((**ended).clone()).context("not sent");
             }
-            SendError::NotSent(_) => Exit::Failed,
+            _ => Exit::Failed,
         };
         Failure::new(exit, with_causes(&error))
     }

@@ -30,7 +30,7 @@ pub async fn query(address: &str, timeout: Duration, detail: StatusDetail) -> St
             settings.heartbeat_timeout = timeout;
         }
         let client = Client::connect_with(settings).await?;
-        let status = client.status_with(detail).await;
+        let status = client.admin().status_with(detail).await;
         client.close().await;
         status
     };

@@ -155,7 +155,7 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     assert!(!old.directory().join("monday.restante.part").exists(), "only the whole file is left");
     let verified = old.run(&["backup", "--verify", &path, "--json"]).json();
     assert_eq!(verified["digest"], saved["digest"]);
-    let old_cluster = operator.status().await.expect("the cluster answers").cluster.expect("a cluster id");
+    let old_cluster = operator.admin().status().await.expect("the cluster answers").cluster.expect("a cluster id");
     assert_eq!(saved["cluster"], old_cluster.to_string());
     old.kill_all();
 
@@ -167,7 +167,7 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     new.wait_for_leader();
     new.wait_until_equal();
     let reader = client(&new.addresses(), None).await;
-    let status = reader.status().await.expect("the cluster answers");
+    let status = reader.admin().status().await.expect("the cluster answers");
     assert_ne!(status.cluster, Some(old_cluster), "it is another cluster");
     assert_eq!(status.servers.len(), 3);
 
@@ -335,7 +335,8 @@ async fn backup_restarts_on_another_server_after_a_crash() {
     let disk = Arc::new(RealDisk::new(cluster.directory()).expect("a directory"));
     let server = saver.server();
     let mut saved_bytes = 0;
-    let saving = saver.save_backup(disk.clone(), "backup", |bytes| {
+    let admin = saver.admin();
+    let saving = admin.save_backup(disk.clone(), "backup", |bytes| {
         saved_bytes = bytes;
         if bytes > 0 && killed.is_none() {
             let at = server.borrow_watched().as_ref().map(|server| server.name.to_string());
@@ -356,7 +357,7 @@ async fn backup_restarts_on_another_server_after_a_crash() {
     // Without a quorum the backup fails and leaves no file.
     let rest = (0..3).find(|n| cluster.is_started(*n)).expect("two run");
     cluster.kill(rest);
-    let failed = within("the rejection", saver.save_backup(disk, "another", |_| {})).await;
+    let failed = within("the rejection", saver.admin().save_backup(disk, "another", |_| {})).await;
     assert!(matches!(failed, Err(BackupError::Client(_))), "{failed:?}");
     let left: Vec<_> = std::fs::read_dir(cluster.directory()).expect("a directory").flatten().collect();
     assert!(!left.iter().any(|entry| entry.file_name().to_string_lossy().starts_with("another")), "{left:?}");
@@ -365,12 +366,12 @@ async fn backup_restarts_on_another_server_after_a_crash() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_backups_are_limited_and_slow_backup_blocks_no_client() {
     let (cluster, slow) = filled(&["--backups", "1"]).await;
-    let mut backup = slow.backup().await.expect("it begins");
+    let mut backup = slow.admin().backup().await.expect("it begins");
     let first = within("its first part", backup.next()).await.expect("a part").expect("a part");
     assert!(first.starts_with(b"RSTBKUP\n"));
     let server = slow.server().borrow_watched().clone().expect("it is attached");
     let other = client(std::slice::from_ref(&server.address), Some(server.name.clone())).await;
-    let rejected = other.backup().await.expect_err("one is enough");
+    let rejected = other.admin().backup().await.expect_err("one is enough");
     assert_eq!(rejected, Error::Rejected(ErrorCode::TooManyBackups { limit: 1 }));
     assert!(limit_hits(&server.address, "backups") > 0);
     // The same server keeps serving other clients while the backup is stalled.
@@ -385,7 +386,7 @@ async fn concurrent_backups_are_limited_and_slow_backup_blocks_no_client() {
     assert_eq!(backup.summary().expect("it is whole").file_bytes, length);
     // The backup reflects the state at its start.
     let contents = backup.summary().cloned().expect("it is whole");
-    let again = within("another one", other.backup()).await.expect("the backup slot is free");
+    let again = within("another one", other.admin().backup()).await.expect("the backup slot is free");
     drop(again);
     other.close().await;
     let third = back_up_when_slot_is_free(&server.address).await;
@@ -398,7 +399,7 @@ async fn back_up_when_slot_is_free(address: &str) -> restante_broker::backup::Su
     let client = client(&[address.to_owned()], None).await;
     let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
-        match client.backup().await {
+        match client.admin().backup().await {
             Ok(mut backup) => {
                 while within("a part", backup.next()).await.expect("a part").is_some() {}
                 return backup.summary().cloned().expect("it is whole");

@@ -27,7 +27,7 @@ async fn wait_for_voters(cluster: &Cluster, voters: &[usize]) {
     let mut last = None;
     while std::time::Instant::now() < deadline {
         let admin = operator(cluster).await;
-        if let Ok(status) = admin.status().await {
+        if let Ok(status) = admin.admin().status().await {
             let all: Vec<&str> = status.servers.iter().map(|row| row.server.name.as_str()).collect();
             if status.leader.is_some() && all == names && status.servers.iter().all(|row| row.voter) {
                 return admin.close().await;
@@ -43,8 +43,8 @@ async fn wait_for_voters(cluster: &Cluster, voters: &[usize]) {
 async fn add(cluster: &mut Cluster, index: usize) {
     let operator = operator(cluster).await;
     let (server, address) = (name(&cluster.name(index)), cluster.address(index));
-    operator.add_server(&server, address.clone()).await.expect("it can be added");
-    operator.add_server(&server, address).await.expect("it can be added again");
+    operator.admin().add_server(&server, address.clone()).await.expect("it can be added");
+    operator.admin().add_server(&server, address).await.expect("it can be added again");
     operator.close().await;
     if !cluster.is_started(index) {
         cluster.start_server(index);
@@ -55,8 +55,8 @@ async fn add(cluster: &mut Cluster, index: usize) {
 async fn remove(cluster: &mut Cluster, index: usize) {
     let operator = operator(cluster).await;
     let server = name(&cluster.name(index));
-    operator.remove_server(&server).await.expect("it can be removed");
-    operator.remove_server(&server).await.expect("it can be removed again");
+    operator.admin().remove_server(&server).await.expect("it can be removed");
+    operator.admin().remove_server(&server).await.expect("it can be removed again");
     operator.close().await;
     let status = cluster.wait_for_exit(index);
     assert!(!status.success(), "{status}");
@@ -119,11 +119,11 @@ async fn leadership_is_transferred_under_traffic() {
     let operator = operator(&cluster).await;
     for round in 1..=3 {
         let next = name(&cluster.name((cluster.wait_for_leader() + round) % 3));
-        operator.transfer_leadership(&next).await.expect("it can lead");
-        operator.transfer_leadership(&next).await.expect("the transfer is idempotent");
+        operator.admin().transfer_leadership(&next).await.expect("it can lead");
+        operator.admin().transfer_leadership(&next).await.expect("the transfer is idempotent");
         traffic.wait_for_progress(100);
     }
-    let rejected = operator.transfer_leadership(&name("unknown")).await;
+    let rejected = operator.admin().transfer_leadership(&name("unknown")).await;
     assert_eq!(rejected, Err(Error::Rejected(ErrorCode::NoSuchServer)));
     traffic.finish().await;
     cluster.wait_until_equal();
@@ -134,11 +134,11 @@ async fn unsafe_membership_changes_are_rejected() {
     let mut cluster = Cluster::start(3);
     let operator = operator(&cluster).await;
     let [a, b] = ["a", "b"].map(name);
-    let elsewhere = operator.add_server(&a, "127.0.0.1:1").await;
+    let elsewhere = operator.admin().add_server(&a, "127.0.0.1:1").await;
     assert_eq!(elsewhere, Err(Error::Rejected(ErrorCode::AddressMismatch { address: cluster.address(0) })));
-    let taken = operator.add_server(&name("d"), cluster.address(1)).await;
+    let taken = operator.admin().add_server(&name("d"), cluster.address(1)).await;
     assert_eq!(taken, Err(Error::Rejected(ErrorCode::AddressTaken { server: b })));
-    assert_eq!(operator.remove_server(&name("d")).await, Err(Error::Rejected(ErrorCode::NoSuchServer)));
+    assert_eq!(operator.admin().remove_server(&name("d")).await, Err(Error::Rejected(ErrorCode::NoSuchServer)));
     let leader = cluster.wait_for_leader();
     let (down, up) = ((leader + 1) % 3, name(&cluster.name((leader + 2) % 3)));
     cluster.kill(down);
@@ -148,14 +148,14 @@ async fn unsafe_membership_changes_are_rejected() {
         status.servers.iter().any(|row| *row.server.name == *cluster.name(down) && !row.reachable)
     };
     let deadline = std::time::Instant::now() + support::TIMEOUT;
-    while !is_missed(&at_leader.status().await.expect("a status")) {
+    while !is_missed(&at_leader.admin().status().await.expect("a status")) {
         assert!(std::time::Instant::now() < deadline, "the leader did not notice that a server is down");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let expected = Err(Error::Rejected(ErrorCode::WouldLoseQuorum { voters: 2, reachable: 1 }));
-    assert_eq!(operator.remove_server(&up).await, expected, "of the two that would remain one is down");
+    assert_eq!(operator.admin().remove_server(&up).await, expected, "of the two that would remain one is down");
     // Removing the server that is down is safe: both remaining servers are up.
-    operator.remove_server(&name(&cluster.name(down))).await.expect("it can be removed");
+    operator.admin().remove_server(&name(&cluster.name(down))).await.expect("it can be removed");
     let rest: Vec<usize> = (0..3).filter(|index| *index != down).collect();
     wait_for_voters(&cluster, &rest).await;
     cluster.start_server(down);

@@ -14,7 +14,7 @@ use crate::support::mail::{payloads, registered, single_server, take};
 use crate::support::traffic::{client, name, within};
 
 async fn cluster_time(client: &Client) -> Time {
-    client.status().await.expect("the server answers").time
+    client.admin().status().await.expect("the server answers").time
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,10 +27,10 @@ async fn delayed_messages_survive_a_full_restart() {
     let delayed = |body: &str, ms| Message::from(body).delay(Duration::from_millis(ms));
     // Send the later message first, to show that delivery follows due time.
     let TrackedSend { ack: accepted, receipt: delivered } =
-        producer.publish_with_receipt(vec![name("bob"), name("dave")], delayed("third", 4500)).await.unwrap();
+        producer.send_with_receipt(vec![name("bob"), name("dave")], delayed("third", 4500)).await.unwrap();
     let news = restante_client::Recipients::Topic(name("news"));
     // Pipeline both sends, so that a pause between them cannot reorder their due times.
-    let second = producer.publish(news, delayed("second", 4000)).await.unwrap();
+    let second = producer.send_to(news, delayed("second", 4000)).await.unwrap();
     let third = accepted.await.unwrap();
     assert_eq!((third.offset, third.inboxes), (Offset(0), 0));
     let second = second.await.unwrap();
@@ -66,7 +66,7 @@ async fn delayed_message_reserves_capacity_and_its_ttl_starts_when_due() {
     let producer = client.open_producer(&name("alice")).await.unwrap();
     let delayed = Message::from("later").delay(Duration::from_millis(1200));
     let TrackedSend { ack: accepted, receipt: delivered } =
-        producer.publish_with_receipt(&name("bob"), delayed.ttl(Duration::from_millis(300))).await.unwrap();
+        producer.send_with_receipt(&name("bob"), delayed.ttl(Duration::from_millis(300))).await.unwrap();
     // Pipeline the sends, so that the first cannot expire before the last arrives.
     let now = producer.send(&name("bob"), "now").await.unwrap();
     let full = producer.send(&name("bob"), "over capacity").await.unwrap();
@@ -91,7 +91,7 @@ async fn drop_oldest_keeps_the_newest_and_reports_drops() {
     let producer = client.open_producer(&name("alice")).await.unwrap();
     let mut inbox = client.consume(&name("bob"), 1).await.unwrap();
     let TrackedSend { ack: accepted, receipt: delivered } =
-        producer.publish_with_receipt(&name("bob"), "one").await.unwrap();
+        producer.send_with_receipt(&name("bob"), "one").await.unwrap();
     accepted.await.unwrap();
     // The message is dropped after delivery, which frees the consumer's prefetch for the next one.
     assert_eq!(payloads(&take(&mut inbox, 1).await), ["one"]);

@@ -35,8 +35,8 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     let bobs = client.open_producer(&name("bob")).await.unwrap();
     let mut pending = Vec::new();
     for n in 0..60 {
-        pending.push(alice.publish(destination.clone(), format!("a{n}")).await.unwrap());
-        pending.push(bobs.publish(destination.clone(), format!("b{n}")).await.unwrap());
+        pending.push(alice.send_to(destination.clone(), format!("a{n}")).await.unwrap());
+        pending.push(bobs.send_to(destination.clone(), format!("b{n}")).await.unwrap());
         if n == 30 {
             let leader = cluster.wait_for_leader();
             cluster.kill(leader);
@@ -47,7 +47,7 @@ async fn topic_delivers_once_and_in_order_across_failover() {
         assert_eq!((receipt.inboxes, receipt.skipped_full, receipt.offset), (4, 0, Offset(0)));
     }
     client.unsubscribe(&name("bob"), &orders).await.unwrap();
-    let last = alice.publish(destination.clone(), "last").await.unwrap().await.unwrap();
+    let last = alice.send_to(destination.clone(), "last").await.unwrap().await.unwrap();
     assert_eq!(last.inboxes, 3);
     let mut seen: Vec<Vec<String>> = Vec::new();
     for (subscriber, count) in [("alice", 121), ("bob", 120), ("carol", 121), ("dave", 121)] {
@@ -65,7 +65,7 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     let subscribers = client.subscribers(&orders).await.unwrap();
     assert_eq!(subscribers.iter().map(|subscriber| &*subscriber.name).collect::<Vec<_>>(), ["alice", "carol"]);
     client.delete_topic(&orders).await.unwrap();
-    let rejected = alice.publish(destination, "x").await.unwrap().await;
+    let rejected = alice.send_to(destination, "x").await.unwrap().await;
     assert_eq!(rejected, Err(SendError::Rejected(SendRejection::NoSuchTopic)));
     assert!(client.topics().await.unwrap().is_empty());
 }
@@ -75,13 +75,13 @@ async fn recipient_list_is_atomic_and_broadcast_skips_full_inboxes() {
     let cluster = single_server(&["--inbox-messages", "3"]);
     let client = registered(&cluster, &["alice", "bob", "carol"]).await;
     let producer = client.open_producer(&name("alice")).await.unwrap();
-    let send = async |to: Recipients| producer.publish(to, "x").await.unwrap().await;
+    let send = async |to: Recipients| producer.send_to(to, "x").await.unwrap().await;
     let both = send(names(&["bob", "carol", "bob"]).into()).await.unwrap();
     assert_eq!((both.inboxes, both.skipped_full), (2, 0));
     let missing = Unreached { unknown: 0b010, full: 0 };
     let rejected = send(names(&["bob", "missing", "carol"]).into()).await;
     assert_eq!(rejected, Err(SendError::Rejected(SendRejection::Recipients(missing))));
-    assert_eq!(producer.publish(Vec::new(), "x").await.map(drop), Err(Error::InvalidRecipients { count: 0 }));
+    assert_eq!(producer.send_to(Vec::new(), "x").await.map(drop), Err(Error::InvalidRecipients { count: 0 }));
     // Fill Bob's inbox. A list that names him is rejected; a broadcast skips him.
     assert_eq!(send(name("bob").into()).await.unwrap().offset, Offset(2));
     assert_eq!(send(name("bob").into()).await.unwrap().offset, Offset(3));
@@ -100,9 +100,9 @@ async fn delivery_receipt_arrives_once_across_failover_and_disconnect() {
     let client = registered(&cluster, &["alice", "bob"]).await;
     let producer = client.open_producer(&name("alice")).await.unwrap();
     let TrackedSend { ack: accepted, receipt: delivered } =
-        producer.publish_with_receipt(&name("bob"), "first").await.unwrap();
+        producer.send_with_receipt(&name("bob"), "first").await.unwrap();
     assert_eq!(accepted.await.unwrap().offset, Offset(1));
-    let second = producer.publish_with_receipt(&name("bob"), "second").await.unwrap();
+    let second = producer.send_with_receipt(&name("bob"), "second").await.unwrap();
     second.ack.await.unwrap();
     let mut inbox = client.consume(&name("bob"), 10).await.unwrap();
     let taken = take(&mut inbox, 2).await;
@@ -137,12 +137,12 @@ async fn delivery_receipt_reserves_capacity_and_counts_deregistered_recipients()
     let cluster = single_server(&["--inbox-messages", "2"]);
     let client = registered(&cluster, &["alice", "bob", "carol"]).await;
     let producer = client.open_producer(&name("alice")).await.unwrap();
-    let both = producer.publish_with_receipt(names(&["bob", "carol"]), "x").await.unwrap();
+    let both = producer.send_with_receipt(names(&["bob", "carol"]), "x").await.unwrap();
     assert_eq!(both.ack.await.unwrap().inboxes, 2);
     // Each pending receipt reserves one of the two slots in Alice's inbox, so a third is rejected.
-    let second = producer.publish_with_receipt(&name("bob"), "y").await.unwrap();
+    let second = producer.send_with_receipt(&name("bob"), "y").await.unwrap();
     second.ack.await.unwrap();
-    let third = producer.publish_with_receipt(&name("carol"), "z").await.unwrap();
+    let third = producer.send_with_receipt(&name("carol"), "z").await.unwrap();
     let rejected = SendError::Rejected(SendRejection::NoCapacityForReceipt);
     assert_eq!(third.ack.await, Err(rejected.clone()));
     assert_eq!(third.receipt.await, Err(ReceiptError::NotAccepted(rejected)));
@@ -287,7 +287,7 @@ async fn expired_message_frees_capacity_and_is_reported() {
     let producer = client.open_producer(&name("alice")).await.unwrap();
     let short = Message::from("too late").ttl(Duration::from_millis(700));
     let TrackedSend { ack: accepted, receipt: delivered } =
-        producer.publish_with_receipt(&name("bob"), short).await.unwrap();
+        producer.send_with_receipt(&name("bob"), short).await.unwrap();
     accepted.await.unwrap();
     let long = Message::from("in time").ttl(Duration::from_secs(600));
     assert_eq!(producer.send(&name("bob"), long).await.unwrap().await.unwrap().offset, Offset(2));

@@ -91,11 +91,11 @@ impl Recipient {
     pub async fn attach(
         client: Client,
         name: &Name,
-        window: u32,
+        prefetch: u32,
         senders: usize,
         common: Common,
     ) -> Result<Self, client::Error> {
-        let consumer = client.consume(name, window).await?;
+        let consumer = client.consume(name, prefetch).await?;
         let received = Arc::new(Mutex::new(Received { ledger: Ledger::new(senders), ..Received::default() }));
         let (stop, stopped) = oneshot::channel();
         let task = runtime::spawn(consume(client, consumer, Arc::clone(&received), common, stopped));
@@ -255,11 +255,11 @@ impl Sender {
         Ok(Self { index, client, producer, route, common, in_flight, sent })
     }
 
-    /// Keeps `window` sends in flight until time `until` (in nanoseconds) or `limit` sends, then waits for the
+    /// Keeps `max_in_flight` sends in flight until time `until` (in nanoseconds) or `limit` sends, then waits for the
     /// remaining acks.
-    pub async fn closed_loop(mut self, window: usize, until: u64, limit: u64) -> Sent {
+    pub async fn closed_loop(mut self, max_in_flight: usize, until: u64, limit: u64) -> Sent {
         loop {
-            while self.in_flight.len() < window && self.sent.sent < limit {
+            while self.in_flight.len() < max_in_flight && self.sent.sent < limit {
                 let now = self.common.clock.now();
                 if now >= until {
                     break;

@@ -8,6 +8,7 @@ use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, Name, SendRejection};
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The settings contain no server address.
     #[error("no servers configured: provide the host:port of at least one server")]
@@ -144,6 +145,7 @@ pub enum Error {
 
 /// Why a send got no publish ack. The variant says whether the message may have been stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SendError {
     /// The cluster rejected the message permanently. It was not stored.
     #[error("rejected: {0}")]
@@ -161,6 +163,7 @@ pub enum SendError {
 
 /// Why the client stopped waiting for a publish ack.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum AbortReason {
     /// The client was closed, or its last handle was dropped.
     #[error("the client was closed before the publish ack arrived")]
@@ -187,6 +190,7 @@ pub enum AbortReason {
 
 /// Why a [`ReceiptFuture`](crate::ReceiptFuture) yields no delivery receipt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReceiptError {
     /// The send failed, or its outcome is unknown.
     #[error("{0}")]

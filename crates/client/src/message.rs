@@ -1,5 +1,7 @@
 //! Outgoing messages, publish acks and received messages.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -184,4 +186,40 @@ pub struct Delivery {
     pub payload: Bytes,
     /// Whether the sender encoded the message incorrectly. If so, `headers` is empty and `payload` holds the raw bytes.
     pub malformed: bool,
+    pub(crate) acker: Acker,
+}
+
+impl Delivery {
+    /// Acks this message, and no other, so that it is not delivered again.
+    ///
+    /// Returns immediately; use [`Consumer::flush`](crate::Consumer::flush) to wait until the ack is durable. Does
+    /// nothing if the consumer has been closed, dropped or fenced, or if the message was not received from a consumer.
+    pub fn ack(&self) {
+        if let Some(target) = &self.acker.0 {
+            target.ack(self.offset);
+        }
+    }
+}
+
+/// The consumer that received a message.
+pub(crate) trait AckTarget: Send + Sync {
+    fn ack(&self, offset: Offset);
+}
+
+/// A message's link to its consumer. It is ignored when messages are compared.
+#[derive(Clone, Default)]
+pub(crate) struct Acker(pub(crate) Option<Arc<dyn AckTarget>>);
+
+impl PartialEq for Acker {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Acker {}
+
+impl fmt::Debug for Acker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }

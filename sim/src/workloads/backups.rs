@@ -46,7 +46,7 @@ pub(super) async fn run(mut ctx: ClientContext, client: Client) -> Result<(), St
 async fn save(ctx: &mut ClientContext, client: &Client) -> Result<Option<Vec<u8>>, BackupError> {
     let delay_ms = if ctx.rng.random_bool(0.3) { ctx.rng.random_range(1..500) } else { 0 };
     let abandons = ctx.rng.random_bool(0.3);
-    let (mut backup, mut bytes) = (client.backup().await?, Vec::new());
+    let (mut backup, mut bytes) = (client.admin().backup().await?, Vec::new());
     while let Some(part) = backup.next().await? {
         if abandons {
             return Ok(None);

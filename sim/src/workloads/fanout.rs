@@ -7,8 +7,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use restante_client::{
-    AbortReason, Client, DeliveryOutcome, Error, InboxSettings, Message, Overflow, Producer, ReceiptError,
-    ReceiptFuture, Recipients, SendError, TrackedSend,
+    AbortReason, Client, DeliveryOutcome, Error, InboxSettings, Message, Overflow, Producer, ReceiptFuture, Recipients,
+    SendError, TrackedSend,
 };
 use restante_proto::client::SendFailure;
 use restante_proto::{ErrorCode, Name, Offset, SendRejection};
@@ -213,11 +213,11 @@ impl FanoutWorkload {
         };
         let message = if delay > 0 { message.delay(Duration::from_millis(delay)) } else { message };
         let submitted = match receipt {
-            true => producer.publish_with_receipt(recipients, message).await.map(|sent| {
+            true => producer.send_with_receipt(recipients, message).await.map(|sent| {
                 let TrackedSend { ack: accepted, receipt: delivered } = sent;
                 (accepted, Some(delivered))
             }),
-            false => producer.publish(recipients, message).await.map(|accepted| (accepted, None)),
+            false => producer.send_to(recipients, message).await.map(|accepted| (accepted, None)),
         };
         let (accepted, delivered) = match submitted {
             Ok(submitted) => submitted,
@@ -267,7 +267,7 @@ impl FanoutWorkload {
                 lost = true;
                 self.write(Observation::FanoutRejected { send, reason: FanoutRejection::NotSent });
             }
-            Err(error @ SendError::Failed(_)) => {
+            Err(error) => {
                 let why = FanoutRejection::Other(error.to_string());
                 self.write(Observation::FanoutRejected { send, reason: why });
             }
@@ -340,7 +340,7 @@ impl FanoutWorkload {
                     let (acked, ended) = outcome_counts(outcome);
                     journal.write(&process, Observation::ReceiptReceived { send, acked, ended });
                 }
-                Err(ReceiptError::ProducerClosed | ReceiptError::Ended(_) | ReceiptError::NotAccepted(_)) => {}
+                Err(_) => {}
             }
         });
         self.receipts.push(runtime::spawn(waits));

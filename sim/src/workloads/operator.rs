@@ -62,11 +62,11 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
     };
     loop {
         let result = match action {
-            AdminAction::Add(_) => client.add_server(&name, address(&name)).await,
-            AdminAction::Remove(_) => client.remove_server(&name).await,
-            AdminAction::Transfer(_) => client.transfer_leadership(&name).await,
-            AdminAction::Drain(_) => client.drain_server(&name).await,
-            AdminAction::Undrain(_) => client.undrain_server(&name).await,
+            AdminAction::Add(_) => client.admin().add_server(&name, address(&name)).await,
+            AdminAction::Remove(_) => client.admin().remove_server(&name).await,
+            AdminAction::Transfer(_) => client.admin().transfer_leadership(&name).await,
+            AdminAction::Drain(_) => client.admin().drain_server(&name).await,
+            AdminAction::Undrain(_) => client.admin().undrain_server(&name).await,
         };
         match result {
             Ok(()) => {

@@ -299,6 +299,6 @@ pub(super) fn rejection_reason(error: &SendError) -> Option<RejectReason> {
         SendError::Rejected(SendRejection::InboxFull) => RejectReason::InboxFull,
         SendError::NotSent(_) => RejectReason::NotSent,
         SendError::Failed(SendFailure::ProducerClosed) => RejectReason::ProducerClosed,
-        SendError::Rejected(_) | SendError::Failed(_) => RejectReason::Other(error.to_string()),
+        _ => RejectReason::Other(error.to_string()),
     })
 }

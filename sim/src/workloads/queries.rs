@@ -153,7 +153,7 @@ async fn list_clients(ctx: &ClientContext, client: &Client) -> Result<(), String
 
 /// Requests a server's status and records it.
 async fn query_status(ctx: &ClientContext, client: &Client) -> Result<(), String> {
-    match client.status_with(StatusDetail { digest: true, disk: false }).await {
+    match client.admin().status_with(StatusDetail { digest: true, disk: false }).await {
         Ok(status) => {
             // A server whose state keeps changing may not report a digest.
             let Some(digest) = status.digest else { return Ok(()) };

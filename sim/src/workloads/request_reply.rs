@@ -130,7 +130,7 @@ impl RequesterWorkload {
             Some(Err(RequestError::Client(error))) if self.profile.expects(&error) => {
                 (Observation::Unknown { send }, true)
             }
-            Some(Err(RequestError::Client(error))) => return Err(format!("request {send}: {error}")),
+            Some(Err(error)) => return Err(format!("request {send}: {error}")),
         };
         self.profile.write(seen);
         if lost || !self.is_rapid && self.ctx.rng.random_bool(0.05) {

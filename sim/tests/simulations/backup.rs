@@ -177,7 +177,7 @@ async fn use_old_cluster(
     // `save_backup` must sync the file, so that it survives a power cut.
     let drive = Drive::new("backup storage", ctx.plan.seed, 1..=5);
     let disk: Arc<dyn Disk> = Arc::new(drive.attach());
-    let summary = client.save_backup(disk.clone(), "again", |_| {}).await.map_err(to_message)?;
+    let summary = client.admin().save_backup(disk.clone(), "again", |_| {}).await.map_err(to_message)?;
     drive.power_cut();
     let disk: Arc<dyn Disk> = Arc::new(drive.attach());
     let checking = disk.clone();
@@ -191,7 +191,7 @@ async fn use_old_cluster(
     if contents.summary != summary || contents.totals.backlog != MESSAGES - ACKED_MESSAGES || names != ["again"] {
         return Err(format!("the saved backup is wrong after a power cut: {contents:?}, {names:?}"));
     }
-    let cluster = client.status().await.map_err(to_message)?.cluster.ok_or("the status has no cluster id")?;
+    let cluster = client.admin().status().await.map_err(to_message)?.cluster.ok_or("the status has no cluster id")?;
     client.close().await;
     let writing = disk.clone();
     runtime::blocking(move || writing.open("backup", OpenMode::CreateNew)?.write_at(0, &bytes))
@@ -209,7 +209,7 @@ async fn save(host: Host, seen: Arc<Mutex<Seen>>) -> Result<Vec<u8>, String> {
     loop {
         seen.lock().attempts += 1;
         let mut bytes = Vec::new();
-        let Ok(mut backup) = client.backup().await else { continue };
+        let Ok(mut backup) = client.admin().backup().await else { continue };
         loop {
             match backup.next().await {
                 Ok(Some(part)) => bytes.extend_from_slice(&part),

@@ -39,7 +39,7 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
     };
     let addresses: Vec<String> = supervisor.servers.iter().map(crate::local::process::Server::address).collect();
     let client = Client::connect_with(connection::settings(addresses, None, REQUEST_TIMEOUT)).await?;
-    let status = client.status().await?;
+    let status = client.admin().status().await?;
     // Stopped servers go first, since the quorum may need them before another can stop. The leader goes last, to avoid
     // a second leadership transfer.
     let mut order: Vec<usize> = (0..supervisor.servers.len()).collect();
@@ -73,7 +73,7 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
         }
         if drained && !was_drained {
             let drain_note = format!("{name} is still drained (run `restante server undrain {name}`)");
-            client.undrain_server(name).await.context(drain_note)?;
+            client.admin().undrain_server(name).await.context(drain_note)?;
             let serving = async {
                 while !own_status(server).await.is_some_and(|own| own.ready) {
                     runtime::sleep(POLL_INTERVAL).await;
@@ -91,7 +91,7 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
 /// Checks that a quorum remains without `server`. With one or two voters that is impossible, so it only warns.
 async fn check_majority(client: &Client, server: &ServerAddress, report: &impl Fn(String)) -> Result<(), Failure> {
     let name = &server.name;
-    let mut voters = client.status().await?.servers;
+    let mut voters = client.admin().status().await?.servers;
     voters.retain(|row| row.voter);
     let all = voters.len();
     let others = own_statuses(voters.iter().filter(|row| row.server.name != *name)).await.len();
@@ -117,7 +117,7 @@ async fn drain(
     report: &impl Fn(String),
 ) -> Result<bool, Failure> {
     let name = &server.name;
-    match client.drain_server(name).await {
+    match client.admin().drain_server(name).await {
         Ok(()) => {}
         Err(Error::Rejected(ErrorCode::NoOtherServer { .. })) if alone => return Ok(false),
         Err(error) => {
@@ -145,7 +145,7 @@ async fn drain(
 async fn wait_until_caught_up(client: &Client, server: &ServerAddress) {
     loop {
         // The request can fail while this client is failing over; retry on the next poll.
-        let listed = client.status().await.map_or_else(|_| Vec::new(), |status| status.servers);
+        let listed = client.admin().status().await.map_or_else(|_| Vec::new(), |status| status.servers);
         let statuses = own_statuses(listed.iter()).await;
         let own = statuses.iter().find(|answer| answer.server == server.name);
         let leading = statuses.iter().find(|a| a.role == "leader" && a.leader.as_ref() == Some(&a.server));

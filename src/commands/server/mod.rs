@@ -165,13 +165,15 @@ impl Server {
             Command::Remove { server, force, output } => remove(connection, server, force.as_deref(), *output).await,
             Command::Transfer { server, output } => {
                 let done =
-                    with_client(connection, async |client: &Client| client.transfer_leadership(server).await).await;
+                    with_client(connection, async |client: &Client| client.admin().transfer_leadership(server).await)
+                        .await;
                 done.map_err(|error| failed(error, "transfer leadership to", server))?;
                 output.print(&Outcome { server, state: "leader" }, |_| format!("{server} is the leader"))
             }
             Command::Drain { server, no_wait, output } => drain(connection, server, !no_wait, *output).await,
             Command::Undrain { server, output } => {
-                let done = with_client(connection, async |client: &Client| client.undrain_server(server).await).await;
+                let done =
+                    with_client(connection, async |client: &Client| client.admin().undrain_server(server).await).await;
                 done.map_err(|error| failed(error, "undrain", server))?;
                 output.print(&Outcome { server, state: "serving" }, |_| {
                     format!("{server} accepts clients and can become leader")
@@ -255,7 +257,8 @@ async fn list(connection: &ConnectArgs, output: Output) -> Result<(), Failure> {
 
 async fn add(connection: &ConnectArgs, server: &ServerAddress, wait: bool, output: Output) -> Result<(), Failure> {
     let ServerAddress { name, address } = server;
-    let done = with_client(connection, async |client: &Client| client.add_server(name, address.as_str()).await).await;
+    let done =
+        with_client(connection, async |client: &Client| client.admin().add_server(name, address.as_str()).await).await;
     done.map_err(|error| failed(error, "add", name))?;
     if !wait {
         return output.print(&Outcome { server: name, state: "added" }, |_| {
@@ -307,12 +310,13 @@ fn join_progress(view: &View, row: Option<&Row>, server: &ServerAddress) -> Stri
 }
 
 async fn remove(connection: &ConnectArgs, server: &Name, force: Option<&str>, output: Output) -> Result<(), Failure> {
-    let done = match with_client(connection, async |client: &Client| client.remove_server(server).await).await {
+    let done = match with_client(connection, async |client: &Client| client.admin().remove_server(server).await).await {
         Err(Error::Rejected(error_code @ ErrorCode::WouldLoseQuorum { voters, reachable })) => {
             let phrase = confirmation_phrase(server, voters, reachable);
             match force {
                 Some(given) if given.trim() == phrase => {
-                    with_client(connection, async |client: &Client| client.remove_server_by_force(server).await).await
+                    with_client(connection, async |client: &Client| client.admin().remove_server_by_force(server).await)
+                        .await
                 }
                 given => {
                     let lead = match given {
@@ -345,7 +349,7 @@ fn confirmation_phrase(server: &Name, voters: u64, reachable: u64) -> String {
 }
 
 async fn drain(connection: &ConnectArgs, server: &Name, wait: bool, output: Output) -> Result<(), Failure> {
-    let done = with_client(connection, async |client: &Client| client.drain_server(server).await).await;
+    let done = with_client(connection, async |client: &Client| client.admin().drain_server(server).await).await;
     done.map_err(|error| failed(error, "drain", server))?;
     let (mut down, mut unreachable) = (false, false);
     let mut warning = None;

@@ -88,7 +88,7 @@ impl<C: Cluster> Bench<'_, C> {
     async fn snapshot(&self) -> Result<(usize, f64), C::Error> {
         let client = self.connect(0).await?;
         let began = self.clock.now();
-        let (mut backup, mut bytes) = (client.backup().await?, 0);
+        let (mut backup, mut bytes) = (client.admin().backup().await?, 0);
         while let Some(part) = backup.next().await? {
             bytes += part.len();
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::admin::Admin;
 use super::client::Client;
 use crate::error::Error;
 use crate::session::Response;
@@ -22,6 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a backup failed. No file is left behind.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum BackupError {
     /// The request to the cluster failed.
     #[error(transparent)]
@@ -49,15 +51,15 @@ pub struct Backup {
     summary: Option<Summary>,
 }
 
-impl Client {
+impl Admin {
     /// Starts a backup on the connected server. A connection supports one backup at a time.
     ///
     /// # Errors
     /// [`Error::Rejected`] with `TooManyBackups`, or a timeout.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        match self.request(|session, now, token| session.backup(now, token)).await? {
+        match self.client.request(|session, now, token| session.backup(now, token)).await? {
             Response::BackupStarted(id) => Ok(Backup {
-                client: self.clone(),
+                client: self.client.clone(),
                 id,
                 offset: 0,
                 parser: Parser::default(),

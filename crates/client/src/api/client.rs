@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::consumer::Consumer;
-use super::producer::Producer;
 use crate::connection::driver;
 use crate::connection::shared::{Handle, ResponseFuture, Shared};
 use crate::error::Error;
 use crate::message::Registration;
-use crate::session::{AdminRequest, Query, Response, Session};
+use crate::session::{Query, Response, Session};
 use crate::settings::ClientSettings;
-use restante_proto::client::{ClientInfo, Status, StatusDetail};
-use restante_proto::limits;
+use restante_proto::client::ClientInfo;
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
@@ -46,17 +43,16 @@ use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
 /// # Ok(())
 /// # }
 /// ```
+///
+/// Names are 1 to 64 of the characters `A-Z a-z 0-9 . _ -`. Methods return [`Error::InvalidName`] for anything else.
+/// Where the documentation says that a method fails with "a timeout", the error is [`Error::TimedOut`] if a server is
+/// connected and [`Error::Unreachable`] otherwise.
+#[derive(Clone)]
 pub struct Client {
     pub(super) handle: Arc<Handle>,
     server: WatchReceiver<Option<ServerAddress>>,
     timeout: Duration,
     close_timeout: Duration,
-}
-
-impl Clone for Client {
-    fn clone(&self) -> Self {
-        Self { handle: Arc::clone(&self.handle), server: self.server.clone(), ..*self }
-    }
 }
 
 impl std::fmt::Debug for Client {
@@ -85,9 +81,7 @@ impl Client {
     pub fn connect_with(settings: ClientSettings) -> BoxFuture<'static, Result<Client, Error>> {
         Box::pin(Self::start(settings, Host { network: Arc::new(RealNetwork), disk: None }))
     }
-}
 
-impl Client {
     /// Connects through the network of `host`, which may be simulated.
     ///
     /// # Errors
@@ -123,8 +117,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`] with `AlreadyRegistered` if the name is taken, or a timeout.
-    pub async fn register(&self, name: &Name) -> Result<Registration, Error> {
-        match self.request(|session, now, token| session.register(now, name, token)).await? {
+    pub async fn register(&self, name: &str) -> Result<Registration, Error> {
+        let name = Name::new(name)?;
+        match self.request(|session, now, token| session.register(now, &name, token)).await? {
             Response::Registered(registration) => Ok(registration),
             other => unexpected(&other),
         }
@@ -134,7 +129,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`] for any other reason, or a timeout.
-    pub async fn ensure_registered(&self, name: &Name) -> Result<(), Error> {
+    pub async fn ensure_registered(&self, name: &str) -> Result<(), Error> {
         match self.register(name).await {
             Ok(_) | Err(Error::Rejected(ErrorCode::AlreadyRegistered { .. })) => Ok(()),
             Err(error) => Err(error),
@@ -147,12 +142,15 @@ impl Client {
     /// [`Error::Rejected`] with `NotRegistered`, or a timeout. A request that timed out can only end the registration
     /// it looked up, never a newer one; calling this method again targets whichever registration holds the name by
     /// then.
-    pub async fn deregister(&self, name: &Name) -> Result<(), Error> {
+    pub async fn deregister(&self, name: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
         let response = async {
             let found =
                 self.request(|session, now, token| session.query(now, Query::Inbox(name.clone()), token)).await?;
             let Response::Inbox { registration, .. } = found else { return unexpected(&found) };
-            self.request(|session, now, token| session.deregister(now, name, Some(registration), token)).await.map(drop)
+            self.request(|session, now, token| session.deregister(now, &name, Some(registration), token))
+                .await
+                .map(drop)
         };
         let timed_out = |_| Err(self.handle.0.with(|state, _| state.session.timeout_error_for("deregistering")));
         runtime::timeout(self.timeout, response).await.unwrap_or_else(timed_out)
@@ -165,34 +163,6 @@ impl Client {
     pub async fn deregister_exactly(&self, registration: &Registration) -> Result<(), Error> {
         let Registration { name, id, .. } = registration;
         self.request(|session, now, token| session.deregister(now, name, Some(*id), token)).await.map(drop)
-    }
-
-    /// Opens a producer that sends as `name`. Reuse it: opening costs a replicated write.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`] if the name is not registered or has too many open producers, or a timeout.
-    pub async fn open_producer(&self, name: &Name) -> Result<Producer, Error> {
-        match self.request(|session, now, token| session.open_producer(now, name, token)).await? {
-            Response::ProducerOpened(key) => Ok(Producer::new(self.clone(), name.clone(), key)),
-            other => unexpected(&other),
-        }
-    }
-
-    /// Attaches as the exclusive consumer of the inbox of `name`, fencing any previous consumer.
-    ///
-    /// `prefetch` limits the number of unacked messages. All of them may be held in memory, so keep it small for large
-    /// messages.
-    ///
-    /// # Errors
-    /// [`Error::InvalidPrefetch`], [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn consume(&self, name: &Name, prefetch: u32) -> Result<Consumer, Error> {
-        if prefetch == 0 || prefetch > limits::PREFETCH_MAX {
-            return Err(Error::InvalidPrefetch { requested: prefetch });
-        }
-        match self.request(|session, now, token| session.attach(now, name, prefetch, token)).await? {
-            Response::ConsumerAttached(key) => Ok(Consumer::new(self.clone(), name.clone(), key)),
-            other => unexpected(&other),
-        }
     }
 
     /// Lists all registered clients, sorted by name.
@@ -218,88 +188,6 @@ impl Client {
         }
     }
 
-    /// Returns the cluster status as seen by the connected server.
-    ///
-    /// # Errors
-    /// A timeout.
-    pub async fn status(&self) -> Result<Status, Error> {
-        self.status_with(StatusDetail::default()).await
-    }
-
-    /// Returns the cluster status, including the expensive parts selected by `detail`.
-    ///
-    /// # Errors
-    /// A timeout.
-    pub async fn status_with(&self, detail: StatusDetail) -> Result<Status, Error> {
-        match self.request(|session, now, token| session.status(now, detail, token)).await? {
-            Response::Status(status) => Ok(*status),
-            other => unexpected(&other),
-        }
-    }
-
-    /// Adds a server to the cluster. Idempotent.
-    ///
-    /// Start the new server with an empty data directory and a server list that names existing members. It joins as a
-    /// learner and becomes a voter once it has caught up; the status shows its progress.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], for example if the name or address is already in use, or a timeout.
-    pub async fn add_server(&self, name: &Name, address: impl Into<String>) -> Result<(), Error> {
-        self.admin_request(AdminRequest::Add(ServerAddress { name: name.clone(), address: address.into() })).await
-    }
-
-    /// Removes a server from the cluster. Idempotent.
-    ///
-    /// On success the server is no longer a voter. It exits by itself and keeps its data.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], for example with `WouldLoseQuorum`, or a timeout.
-    pub async fn remove_server(&self, name: &Name) -> Result<(), Error> {
-        self.admin_request(AdminRequest::Remove { server: name.clone(), force: false }).await
-    }
-
-    /// Removes a server even if the reachable remaining servers are not a quorum.
-    ///
-    /// The cluster may then be unavailable until enough servers return. The server is unlisted when this returns, and
-    /// loses its vote once the running servers are a majority of the remaining ones.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], but never with `WouldLoseQuorum`, or a timeout.
-    pub async fn remove_server_by_force(&self, name: &Name) -> Result<(), Error> {
-        self.admin_request(AdminRequest::Remove { server: name.clone(), force: true }).await
-    }
-
-    /// Makes the named server the leader. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`] with `NoSuchServer` or `CannotLead`, or a timeout.
-    pub async fn transfer_leadership(&self, name: &Name) -> Result<(), Error> {
-        self.admin_request(AdminRequest::Transfer(name.clone())).await
-    }
-
-    /// Drains a server: it gives up leadership and redirects its clients. Idempotent.
-    ///
-    /// The server remains a voter and can be stopped without disruption. It stays drained across restarts until
-    /// [`Self::undrain_server`].
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], for example if no other server could serve clients, or a timeout.
-    pub async fn drain_server(&self, name: &Name) -> Result<(), Error> {
-        self.admin_request(AdminRequest::Drain { server: name.clone(), drained: true }).await
-    }
-
-    /// Allows a drained server to serve clients and lead again. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`] with `NoSuchServer`, or a timeout.
-    pub async fn undrain_server(&self, name: &Name) -> Result<(), Error> {
-        self.admin_request(AdminRequest::Drain { server: name.clone(), drained: false }).await
-    }
-
-    async fn admin_request(&self, operation: AdminRequest) -> Result<(), Error> {
-        self.request(|session, now, token| session.admin_request(now, operation, token)).await.map(drop)
-    }
-
     /// Watches which server the client is connected to. The value is `None` while it is disconnected.
     pub fn server(&self) -> WatchReceiver<Option<ServerAddress>> {
         self.server.clone()
@@ -309,7 +197,7 @@ impl Client {
     ///
     /// Waits up to [`ClientSettings::close_timeout`] for outstanding publish acks, flushes acks and detaches consumers.
     /// Sends that are still unacked by then may be lost; to be certain, first await their publish acks or
-    /// [`Producer::close`].
+    /// [`Producer::close`](crate::Producer::close).
     pub async fn close(self) {
         self.handle.0.with_and_notify(|state, now| state.session.close(now));
         let mut server = self.server.clone();
@@ -320,8 +208,8 @@ impl Client {
     }
 
     /// Applies the request timeout to a request for which the session sets no deadline.
-    pub(super) async fn with_timeout(&self, asking: ResponseFuture, operation: &'static str) -> Result<(), Error> {
-        match runtime::timeout(self.timeout, asking).await {
+    pub(super) async fn with_timeout(&self, response: ResponseFuture, operation: &'static str) -> Result<(), Error> {
+        match runtime::timeout(self.timeout, response).await {
             Ok(response) => response.map(drop),
             Err(_) => Err(self.handle.0.with(|state, _| state.session.timeout_error_for(operation))),
         }

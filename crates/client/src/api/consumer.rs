@@ -3,13 +3,17 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
-use super::client::Client;
+use super::client::{Client, unexpected};
+use crate::connection::shared::Shared;
 use crate::error::Error;
-use crate::message::Delivery;
-use crate::session::Next;
-use restante_proto::{Name, Offset, RegistrationId};
+use crate::message::{AckTarget, Acker, Delivery};
+use crate::session::{Next, Response, Session, Token};
+use restante_proto::{Name, Offset, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -55,35 +59,88 @@ use restante_runtime::Event;
 /// ```
 pub struct Consumer {
     client: Client,
+    attachment: Arc<Attachment>,
+}
+
+/// The part of a consumer that its messages refer to for acking.
+struct Attachment {
+    shared: Arc<Shared>,
     name: Name,
     key: usize,
-    open: bool,
+    /// Cleared on detach, after which the session may reuse `key` for another consumer. Only accessed under the
+    /// session's lock, so that an ack cannot race with that reuse.
+    open: AtomicBool,
+}
+
+impl Attachment {
+    fn ack_with(&self, cumulative: bool, offset: Offset) {
+        self.shared.with_and_notify(|state, _| match (self.open.load(Relaxed), cumulative) {
+            (true, true) => state.session.ack_up_to(self.key, offset),
+            (true, false) => state.session.ack_one(self.key, offset),
+            (false, _) => {}
+        });
+        runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: offset.0, cumulative });
+    }
+
+    /// Starts detaching, unless that has already happened.
+    fn detach(&self, session: &mut Session, token: Option<Token>) {
+        if self.open.swap(false, Relaxed) {
+            session.detach(self.key, token);
+        }
+    }
+}
+
+impl AckTarget for Attachment {
+    fn ack(&self, offset: Offset) {
+        self.ack_with(false, offset);
+    }
 }
 
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Inbox").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Consumer").field("name", &self.attachment.name).finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// Attaches as the exclusive consumer of the inbox of `name`, fencing any previous consumer.
+    ///
+    /// `prefetch` limits the number of unacked messages. All of them may be held in memory, so keep it small for large
+    /// messages.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPrefetch`], [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn consume(&self, name: &str, prefetch: u32) -> Result<Consumer, Error> {
+        let name = Name::new(name)?;
+        if prefetch == 0 || prefetch > limits::PREFETCH_MAX {
+            return Err(Error::InvalidPrefetch { requested: prefetch });
+        }
+        match self.request(|session, now, token| session.attach(now, &name, prefetch, token)).await? {
+            Response::ConsumerAttached(key) => Ok(Consumer::new(self.clone(), name, key)),
+            other => unexpected(&other),
+        }
     }
 }
 
 impl Consumer {
-    pub(super) fn new(client: Client, name: Name, key: usize) -> Self {
-        Self { client, name, key, open: true }
+    fn new(client: Client, name: Name, key: usize) -> Self {
+        let shared = Arc::clone(&client.handle.0);
+        Self { client, attachment: Arc::new(Attachment { shared, name, key, open: AtomicBool::new(true) }) }
     }
 
     /// The name that owns the inbox.
     pub fn name(&self) -> &Name {
-        &self.name
+        &self.attachment.name
     }
 
     /// The registration that owns the inbox. Registering the same name again creates a different inbox.
     pub fn registration(&self) -> Option<RegistrationId> {
-        self.client.handle.0.with(|state, _| state.session.registration_of(self.key))
+        self.attachment.shared.with(|state, _| state.session.registration_of(self.attachment.key))
     }
 
     /// Whether the consumer has stopped receiving messages.
     pub(super) fn has_ended(&self) -> bool {
-        self.client.handle.0.with(|state, _| state.session.has_ended(self.key))
+        self.attachment.shared.with(|state, _| state.session.has_ended(self.attachment.key))
     }
 
     /// Returns the next message, or `None` once the consumer has ended. Cancel safe.
@@ -95,17 +152,18 @@ impl Consumer {
     }
 
     fn poll_delivery(&self, context: &mut Context<'_>) -> Poll<Option<Result<Delivery, Error>>> {
-        let next = self.client.handle.0.with(|state, _| {
-            let next = state.session.next_delivery(self.key);
+        let next = self.attachment.shared.with(|state, _| {
+            let next = state.session.next_delivery(self.attachment.key);
             if let Next::Pending = next {
-                state.wait_for_arrival(self.key, context.waker());
+                state.wait_for_arrival(self.attachment.key, context.waker());
             }
             next
         });
         match next {
-            Next::Delivery(delivery) => {
+            Next::Delivery(mut delivery) => {
+                delivery.acker = Acker(Some(self.attachment.clone()));
                 runtime::observe(|| Event::ClientDelivery {
-                    inbox: self.name.to_string(),
+                    inbox: self.attachment.name.to_string(),
                     offset: delivery.offset.0,
                     from: delivery.from.to_string(),
                     producer: delivery.producer.0,
@@ -121,19 +179,13 @@ impl Consumer {
     /// Acks every received message up to and including `up_to`. Returns immediately; use [`Consumer::flush`] to wait
     /// for durability.
     pub fn ack_up_to(&self, up_to: Offset) {
-        self.client.handle.0.with_and_notify(|state, _| state.session.ack_up_to(self.key, up_to));
-        self.observe_ack(true, up_to);
+        self.attachment.ack_with(true, up_to);
     }
 
     /// Acks the single received message at `offset`. Returns immediately; use [`Consumer::flush`] to wait for
     /// durability.
     pub fn ack(&self, offset: Offset) {
-        self.client.handle.0.with_and_notify(|state, _| state.session.ack_one(self.key, offset));
-        self.observe_ack(false, offset);
-    }
-
-    fn observe_ack(&self, cumulative: bool, offset: Offset) {
-        runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: offset.0, cumulative });
+        self.attachment.ack_with(false, offset);
     }
 
     /// Waits until all acks so far are durable.
@@ -141,7 +193,11 @@ impl Consumer {
     /// # Errors
     /// A timeout, or an error such as [`Error::Fenced`] if the acks can no longer take effect.
     pub async fn flush(&self) -> Result<(), Error> {
-        self.client.handle.0.request(|session, now, token| session.flush(now, self.key, token)).await.map(drop)
+        self.attachment
+            .shared
+            .request(|session, now, token| session.flush(now, self.attachment.key, token))
+            .await
+            .map(drop)
     }
 
     /// Flushes acks and detaches. The next consumer gets the unacked messages, marked as redelivered only if the
@@ -152,9 +208,8 @@ impl Consumer {
     ///
     /// # Errors
     /// A timeout, in which case detaching continues in the background, or the error that shut the client down.
-    pub async fn close(mut self) -> Result<(), Error> {
-        self.open = false;
-        let response = self.client.handle.0.request(|session, _, token| session.detach(self.key, Some(token)));
+    pub async fn close(self) -> Result<(), Error> {
+        let response = self.attachment.shared.request(|session, _, token| self.attachment.detach(session, Some(token)));
         self.client.with_timeout(response, "detaching").await
     }
 }
@@ -169,8 +224,6 @@ impl futures::Stream for Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        if self.open {
-            self.client.handle.0.with_and_notify(|state, _| state.session.detach(self.key, None));
-        }
+        self.attachment.shared.with_and_notify(|state, _| self.attachment.detach(&mut state.session, None));
     }
 }

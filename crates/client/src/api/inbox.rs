@@ -14,7 +14,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::RetentionTooLarge`], [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn set_inbox(&self, name: &Name, settings: InboxSettings) -> Result<(), Error> {
+    pub async fn set_inbox(&self, name: &str, settings: InboxSettings) -> Result<(), Error> {
+        let name = Name::new(name)?;
         if settings.retain_messages > limits::RETAINED_MESSAGES_MAX {
             return Err(Error::RetentionTooLarge { requested: settings.retain_messages });
         }
@@ -25,8 +26,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn inbox_settings(&self, name: &Name) -> Result<(InboxSettings, u64), Error> {
-        match self.request(|session, now, token| session.query(now, Query::Inbox(name.clone()), token)).await? {
+    pub async fn inbox_settings(&self, name: &str) -> Result<(InboxSettings, u64), Error> {
+        let name = Name::new(name)?;
+        match self.request(|session, now, token| session.query(now, Query::Inbox(name), token)).await? {
             Response::Inbox { settings, retained, .. } => Ok((settings, retained)),
             other => unexpected(&other),
         }
@@ -37,8 +39,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn retained(&self, name: &Name, from: Offset, limit: u32) -> Result<RetainedPage, Error> {
-        let query = Query::Retained { client: name.clone(), from, limit };
+    pub async fn retained(&self, name: &str, from: Offset, limit: u32) -> Result<RetainedPage, Error> {
+        let name = Name::new(name)?;
+        let query = Query::Retained { client: name, from, limit };
         match self.request(|session, now, token| session.query(now, query, token)).await? {
             Response::Retained { messages, more } => {
                 // An empty page has no successor, so callers cannot loop forever.

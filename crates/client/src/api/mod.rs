@@ -1,5 +1,6 @@
 //! The handles that applications use.
 
+mod admin;
 mod backup;
 mod client;
 mod consumer;
@@ -9,6 +10,7 @@ mod producer;
 mod requester;
 mod topics;
 
+pub use self::admin::Admin;
 pub use self::backup::{Backup, BackupError};
 pub use self::client::Client;
 pub use self::consumer::Consumer;

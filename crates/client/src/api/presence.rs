@@ -106,10 +106,10 @@ impl Presence {
             let wait = if self.since.is_some() { self.client.timeout() / 2 } else { Duration::ZERO };
             let query = Query::Presence { since: self.since, wait };
             let request = || self.client.request(|session, now, token| session.query(now, query, token));
-            let answer = self.pending.get_or_insert_with(request).await;
+            let response = self.pending.get_or_insert_with(request).await;
             self.pending = None;
-            let answer = answer?;
-            let Response::Presence { up_to, events } = answer else { return unexpected(&answer) };
+            let response = response?;
+            let Response::Presence { up_to, events } = response else { return unexpected(&response) };
             match events {
                 Some(events) => {
                     events.into_iter().for_each(|event| apply_event(&mut self.known, event, &mut self.changes));

@@ -6,12 +6,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::client::Client;
+use super::client::{Client, unexpected};
 use crate::connection::shared::Shared;
 use crate::connection::waitlist::SendWaiter;
 use crate::error::{Error, ReceiptError, SendError};
 use crate::message::{Message, PublishAck};
-use crate::session::{SendAttempt, Token};
+use crate::session::{Response, SendAttempt, Token};
 use restante_proto::sharing::{DeliveryOutcome, Recipients};
 use restante_proto::{Name, Sequence};
 use restante_runtime as runtime;
@@ -52,15 +52,25 @@ pub struct Producer {
 
 impl fmt::Debug for Producer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SendStream").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Producer").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// Opens a producer that sends as `name`. Reuse it: opening costs a replicated write.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the name is not registered or has too many open producers, or a timeout.
+    pub async fn open_producer(&self, name: &str) -> Result<Producer, Error> {
+        let name = Name::new(name)?;
+        match self.request(|session, now, token| session.open_producer(now, &name, token)).await? {
+            Response::ProducerOpened(key) => Ok(Producer { client: self.clone(), name, key, open: true }),
+            other => unexpected(&other),
+        }
     }
 }
 
 impl Producer {
-    pub(super) fn new(client: Client, name: Name, key: usize) -> Self {
-        Self { client, name, key, open: true }
-    }
-
     /// The sender's name.
     pub fn name(&self) -> &Name {
         &self.name
@@ -80,11 +90,12 @@ impl Producer {
     /// # Errors
     /// [`Error::InvalidName`], [`Error::TooLarge`], [`Error::ProducerLost`], or the error that shut the client down.
     /// Nothing is sent on error.
-    pub async fn send(&self, to: &Name, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
+    pub async fn send(&self, to: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
         let message = message.into();
         if message.ttl_ms() > 0 || message.delay_ms() > 0 {
-            return self.publish(to, message).await;
+            return self.send_to(Name::new(to)?, message).await;
         }
+        Name::check(to)?;
         message.check()?;
         let shared = &self.client.handle.0;
         let mut waiter = SendWaiter::new(shared);
@@ -111,11 +122,19 @@ impl Producer {
         Ok(PublishAckFuture { shared: Arc::clone(shared), token: Some(token), sequence })
     }
 
-    /// Queues a message for a topic, several clients or all clients. Otherwise like [`Producer::send`].
+    /// Queues a message for all subscribers of `topic`. Otherwise like [`Producer::send`].
+    ///
+    /// # Errors
+    /// The same as [`Producer::send`].
+    pub async fn publish(&self, topic: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
+        self.send_to(Recipients::Topic(Name::new(topic)?), message).await
+    }
+
+    /// Queues a message for any [`Recipients`], such as several clients or all. Otherwise like [`Producer::send`].
     ///
     /// # Errors
     /// Those of [`Producer::send`], and [`Error::InvalidRecipients`]. Nothing is sent on error.
-    pub async fn publish(
+    pub async fn send_to(
         &self,
         to: impl Into<Recipients>,
         message: impl Into<Message>,
@@ -125,7 +144,7 @@ impl Producer {
         Ok(PublishAckFuture { shared: Arc::clone(&self.client.handle.0), token: Some(token), sequence })
     }
 
-    /// Like [`Producer::publish`], and also requests a delivery receipt for when the message has left every inbox.
+    /// Like [`Producer::send_to`], and also requests a delivery receipt for when the message has left every inbox.
     ///
     /// The receipt is durable and reaches this producer across failovers. If the producer closes first, the receipt
     /// goes to the sender's inbox as a [`Delivery`](crate::Delivery) with `receipt` set. Capacity is reserved for it,
@@ -137,7 +156,7 @@ impl Producer {
     /// ```no_run
     /// # use restante_client::{Producer, Recipients};
     /// # async fn example(producer: Producer, bob: Recipients) -> Result<(), Box<dyn std::error::Error>> {
-    /// let sent = producer.publish_with_receipt(bob, "the contract").await?;
+    /// let sent = producer.send_with_receipt(bob, "the contract").await?;
     /// println!("stored at offset {}", sent.ack.await?.offset);
     /// println!("delivered: {}", sent.receipt.await?.is_delivered());
     /// # Ok(())
@@ -145,8 +164,8 @@ impl Producer {
     /// ```
     ///
     /// # Errors
-    /// The same as [`Producer::publish`].
-    pub async fn publish_with_receipt(
+    /// The same as [`Producer::send_to`].
+    pub async fn send_with_receipt(
         &self,
         to: impl Into<Recipients>,
         message: impl Into<Message>,
@@ -242,7 +261,7 @@ impl PublishAckFuture {
 
 impl fmt::Debug for PublishAckFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PendingReceipt").field("number", &self.sequence).finish_non_exhaustive()
+        f.debug_struct("PublishAckFuture").field("sequence", &self.sequence).finish_non_exhaustive()
     }
 }
 
@@ -287,7 +306,7 @@ pub struct ReceiptFuture {
 
 impl fmt::Debug for ReceiptFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PendingDelivery").finish_non_exhaustive()
+        f.debug_struct("ReceiptFuture").finish_non_exhaustive()
     }
 }
 

@@ -23,6 +23,7 @@ const REPLY_PREFETCH: u32 = 64;
 
 /// Why a request got no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RequestError {
     /// The request got no publish ack, for example because the recipient does not exist or its inbox is full. With
     /// [`SendError::Unknown`], the request may still be delivered and answered.
@@ -71,9 +72,9 @@ impl Requester {
     ///
     /// # Errors
     /// [`Error::Rejected`] if `from` is not registered, or a timeout.
-    pub async fn open(client: &Client, from: &Name) -> Result<Self, Error> {
+    pub async fn open(client: &Client, from: &str) -> Result<Self, Error> {
         let producer = client.open_producer(from).await?;
-        let replies = client.register(&reply_name(from, runtime::rng().next_u64())?).await?;
+        let replies = client.register(&reply_name(producer.name(), runtime::rng().next_u64())?).await?;
         let consumer = client.consume(&replies.name, REPLY_PREFETCH).await?;
         Ok(Self { client: client.clone(), producer, replies, consumer, requests_sent: 0 })
     }
@@ -85,7 +86,7 @@ impl Requester {
     /// [`RequestError::NoReply`], or [`RequestError::Client`].
     pub async fn request(
         &mut self,
-        to: &Name,
+        to: &str,
         message: impl Into<Message>,
         deadline: Duration,
     ) -> Result<Delivery, RequestError> {
@@ -132,8 +133,8 @@ impl Requester {
         match runtime::timeout(deadline, self.renew()).await {
             Ok(renewed) => renewed?,
             Err(_) => {
-                let abort_reason = AbortReason::TimedOut { timeout: deadline, last_error: String::new() };
-                return Err(SendError::NotSent(abort_reason).into());
+                let reason = AbortReason::TimedOut { timeout: deadline, last_error: String::new() };
+                return Err(SendError::NotSent(reason).into());
             }
         }
         Ok(deadline.saturating_sub(runtime::now().saturating_duration_since(started)))

@@ -15,8 +15,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`], for example if the topic exists, or a timeout.
-    pub async fn create_topic(&self, topic: &Name) -> Result<(), Error> {
-        self.topic_request(TopicRequest::Create(topic.clone())).await
+    pub async fn create_topic(&self, topic: &str) -> Result<(), Error> {
+        let topic = Name::new(topic)?;
+        self.topic_request(TopicRequest::Create(topic)).await
     }
 
     /// Deletes a topic. Messages already published to it stay in the subscribers' inboxes.
@@ -24,24 +25,29 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the topic does not exist, or a timeout. [`Error::Unknown`] if the connection was lost:
     /// the request is not retried, because a retry could delete a newer topic with the same name.
-    pub async fn delete_topic(&self, topic: &Name) -> Result<(), Error> {
-        self.topic_request(TopicRequest::Delete(topic.clone())).await
+    pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
+        let topic = Name::new(topic)?;
+        self.topic_request(TopicRequest::Delete(topic)).await
     }
 
     /// Subscribes client `name` to a topic. Later messages go to its inbox even while it is offline. Idempotent.
     ///
     /// # Errors
     /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
-    pub async fn subscribe(&self, name: &Name, topic: &Name) -> Result<(), Error> {
-        self.update_client(name, ClientChange::Subscribe(topic.clone())).await
+    pub async fn subscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        let topic = Name::new(topic)?;
+        self.update_client(name, ClientChange::Subscribe(topic)).await
     }
 
     /// Unsubscribes client `name` from a topic. Idempotent.
     ///
     /// # Errors
     /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
-    pub async fn unsubscribe(&self, name: &Name, topic: &Name) -> Result<(), Error> {
-        self.update_client(name, ClientChange::Unsubscribe(topic.clone())).await
+    pub async fn unsubscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        let topic = Name::new(topic)?;
+        self.update_client(name, ClientChange::Unsubscribe(topic)).await
     }
 
     /// Subscribes client `name` to all current and future topics that match `filter`.
@@ -51,7 +57,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
-    pub async fn subscribe_filter(&self, name: &Name, filter: &str) -> Result<(), Error> {
+    pub async fn subscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
         self.update_client(name, ClientChange::SubscribeFilter(validate_filter(filter)?)).await
     }
 
@@ -59,7 +66,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
-    pub async fn unsubscribe_filter(&self, name: &Name, filter: &str) -> Result<(), Error> {
+    pub async fn unsubscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
         self.update_client(name, ClientChange::UnsubscribeFilter(validate_filter(filter)?)).await
     }
 
@@ -89,7 +97,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`] if the topic does not exist, or a timeout.
-    pub async fn subscribers(&self, topic: &Name) -> Result<Vec<Subscriber>, Error> {
+    pub async fn subscribers(&self, topic: &str) -> Result<Vec<Subscriber>, Error> {
+        let topic = Name::new(topic)?;
         let mut all: Vec<Subscriber> = Vec::new();
         loop {
             let (topic, after) = (topic.clone(), all.last().map(|row| row.registration));
@@ -106,8 +115,8 @@ impl Client {
         }
     }
 
-    pub(super) async fn update_client(&self, name: &Name, change: ClientChange) -> Result<(), Error> {
-        self.topic_request(TopicRequest::UpdateClient { name: name.clone(), change, expected: 0, attempts: 0 }).await
+    pub(super) async fn update_client(&self, name: Name, change: ClientChange) -> Result<(), Error> {
+        self.topic_request(TopicRequest::UpdateClient { name, change, expected: 0, attempts: 0 }).await
     }
 
     async fn topic_request(&self, request: TopicRequest) -> Result<(), Error> {

@@ -142,7 +142,7 @@ mod tests {
     fn fast_pongs_clear_the_slow_estimate() {
         let (mut estimate, _) = slow(4);
         estimate.begin(SECOND * 300);
-        let mut ask = |ping, at, took| {
+        let mut transfer = |ping, at, took| {
             estimate.heard(at);
             estimate.sent(at, LARGE);
             estimate.on_ping(ping);
@@ -150,13 +150,13 @@ mod tests {
             estimate.on_pong(at + took, ping);
             allowed.as_secs()
         };
-        assert_eq!(ask(1, SECOND * 301, SECOND * 7), 16);
+        assert_eq!(transfer(1, SECOND * 301, SECOND * 7), 16);
         assert_eq!(
-            ask(2, SECOND * 320, SECOND / 10),
+            transfer(2, SECOND * 320, SECOND / 10),
             8,
             "the last transfer took eight seconds, and idle time does not raise the estimate"
         );
-        assert_eq!(ask(3, SECOND * 320 + SECOND / 5, SECOND / 10), 8);
-        assert_eq!(ask(4, SECOND * 321, SECOND / 10), 0);
+        assert_eq!(transfer(3, SECOND * 320 + SECOND / 5, SECOND / 10), 8);
+        assert_eq!(transfer(4, SECOND * 321, SECOND / 10), 0);
     }
 }

@@ -10,7 +10,7 @@ use slab::Slab;
 use super::consumer::{ACK_LINGER, ConsumerState, Flush, State};
 use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Output, Response, Session, TRANSMIT_BYTES, Token};
-use crate::message::Delivery;
+use crate::message::{Acker, Delivery};
 use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::command::{Command, decode_content};
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, client, frame};
@@ -517,5 +517,6 @@ fn unpack(delivery: client::Delivery, content: Bytes) -> Delivery {
         headers,
         payload,
         malformed,
+        acker: Acker::default(),
     }
 }

@@ -221,11 +221,8 @@ impl Session {
                 if let Some((token, RequestKind::Register { name })) =
                     request.map(|request| (request.token, request.kind))
                 {
-                    let home = self.link.server_name().clone();
-                    self.respond(
-                        token,
-                        Ok(Response::Registered(Registration { name, id: registration, server: home })),
-                    );
+                    let server = self.link.server_name().clone();
+                    self.respond(token, Ok(Response::Registered(Registration { name, id: registration, server })));
                 }
             }
             Reply::Deregistered { request_id } => {
@@ -253,9 +250,7 @@ impl Session {
                 self.on_deliver(registration, epoch, deliveries, contents)?;
             }
             Reply::Acked { registration, epoch, up_to } => self.on_acked(registration, epoch, up_to),
-            Reply::Withdrawn { registration, epoch, offset: position } => {
-                self.on_withdrawn(registration, epoch, position)
-            }
+            Reply::Withdrawn { registration, epoch, offset } => self.on_withdrawn(registration, epoch, offset),
             Reply::Fenced { registration, epoch, by } => self.on_fenced(registration, epoch, by),
             Reply::Clients { request_id, clients, more } => {
                 self.respond_to(
@@ -306,8 +301,8 @@ impl Session {
                     retained,
                 )?;
             }
-            Reply::Inbox { request_id, registration, settings, retained: kept } => {
-                let inbox = Response::Inbox { registration, settings, retained: kept };
+            Reply::Inbox { request_id, registration, settings, retained } => {
+                let inbox = Response::Inbox { registration, settings, retained };
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Inbox(_))), inbox)?;
             }
             Reply::Presence { request_id, up_to, events } => {

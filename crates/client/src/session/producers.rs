@@ -152,7 +152,7 @@ impl Session {
     }
 
     /// Queues a message for one client. Its result is an [`Output::PublishAck`] with `token`.
-    pub fn send(&mut self, now: Duration, key: usize, to: &Name, message: &Message, token: Token) -> SendAttempt {
+    pub fn send(&mut self, now: Duration, key: usize, to: &str, message: &Message, token: Token) -> SendAttempt {
         self.enqueue(now, key, to.len(), message, token, |producer, sequence, confirmed| Command::Send {
             producer,
             sequence,

@@ -312,11 +312,11 @@ impl Session {
         if !self.link.is_up() || pending.sent || pending.retry.is_some() {
             return;
         }
-        let home = self.link.server_name();
+        let server = self.link.server_name();
         let (request_id, control) = (pending.request_id, &mut self.control);
         match &pending.kind {
             RequestKind::Start => return,
-            RequestKind::Register { name } => Command::Register { request_id, name, server: home }.put(control, &[]),
+            RequestKind::Register { name } => Command::Register { request_id, name, server }.put(control, &[]),
             RequestKind::Deregister { name, registration } => {
                 Command::Deregister { request_id, name, registration: *registration }.put(control, &[]);
             }
@@ -333,7 +333,7 @@ impl Session {
                 }
                 Command::CloseProducer { request_id, producer: *id }.put(control, &[]);
             }
-            RequestKind::Attach { consumer } => match self.consumers.attach_command(*consumer, request_id, home) {
+            RequestKind::Attach { consumer } => match self.consumers.attach_command(*consumer, request_id, server) {
                 Some(command) => command.put(control, &[]),
                 None => return,
             },
@@ -536,17 +536,15 @@ impl Session {
 
     /// The error for a timed-out operation, which depends on whether a server is connected.
     pub fn timeout_error_for(&self, operation: &'static str) -> Error {
-        let after = self.settings.timeout;
+        let timeout = self.settings.timeout;
         match self.link.server() {
             Some(server) => Error::TimedOut {
                 operation,
-                timeout: after,
+                timeout,
                 server: format!("{} ({})", server.name, server.address),
                 last_error: String::new(),
             },
-            None => {
-                Error::Unreachable { servers: self.link.servers.list(), timeout: after, cause: self.link.cause.clone() }
-            }
+            None => Error::Unreachable { servers: self.link.servers.list(), timeout, cause: self.link.cause.clone() },
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use self::cluster::Cluster;
 use super::*;
@@ -92,7 +93,7 @@ async fn messages_arrive_in_order_with_headers() {
     assert_eq!(rejected, Err(SendError::Rejected(SendRejection::NoSuchClient)));
     let names: Vec<String> = client.clients().await.unwrap().into_iter().map(|row| row.name.to_string()).collect();
     assert_eq!(names, ["alice", "bob"]);
-    assert!(matches!(client.status().await, Err(Error::Rejected(_))));
+    assert!(matches!(client.admin().status().await, Err(Error::Rejected(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -439,4 +440,51 @@ async fn preferred_server_is_used_once_without_flapping() {
     preferring.preferred_server = Some(name("zz"));
     let error = within(Client::start(preferring, host())).await.unwrap_err();
     assert!(matches!(error, Error::NoSuchServer { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn message_ack_acks_only_that_message() {
+    let cluster = Cluster::new(1).await;
+    let client = start(settings(&cluster)).await;
+    pair(&client).await;
+    let mut consumer = client.consume("bob", 10).await.unwrap();
+    let producer = client.open_producer("alice").await.unwrap();
+    within(join_all(send_all(&producer, &name("bob"), &numbered_payloads(3)).await)).await;
+    let messages: Vec<Delivery> = within((&mut consumer).take(3).try_collect()).await.unwrap();
+    messages[1].ack();
+    within(consumer.flush()).await.unwrap();
+    assert_eq!(cluster.payloads("bob"), ["1", "3"]);
+}
+
+#[tokio::test]
+async fn ack_after_close_does_not_affect_a_later_consumer() {
+    let cluster = Cluster::new(1).await;
+    let client = start(settings(&cluster)).await;
+    pair(&client).await;
+    let producer = client.open_producer("alice").await.unwrap();
+    for to in ["alice", "bob"] {
+        within(producer.send(to, to).await.unwrap()).await.unwrap();
+    }
+    let mut old = client.consume("alice", 10).await.unwrap();
+    let stale = within(old.next()).await.unwrap().unwrap();
+    within(old.close()).await.unwrap();
+    // The new consumer reuses the old one's key in the session, and has taken the same offset.
+    let mut new = client.consume("bob", 10).await.unwrap();
+    assert_eq!(within(new.next()).await.unwrap().unwrap().offset, stale.offset);
+    stale.ack();
+    within(new.flush()).await.unwrap();
+    assert_eq!([cluster.payloads("alice"), cluster.payloads("bob")], [["alice"], ["bob"]]);
+}
+
+#[tokio::test]
+async fn invalid_names_are_rejected_before_sending() {
+    let cluster = Cluster::new(1).await;
+    let client = start(settings(&cluster)).await;
+    pair(&client).await;
+    let producer = client.open_producer("alice").await.unwrap();
+    assert!(matches!(client.register("no spaces").await, Err(Error::InvalidName(_))));
+    assert!(matches!(producer.send("", "x").await, Err(Error::InvalidName(_))));
+    assert!(matches!(producer.publish("a/b", "x").await, Err(Error::InvalidName(_))));
+    let ack = within(producer.send("bob", "x").await.unwrap()).await.unwrap();
+    assert_eq!(ack.sequence.0, 1, "invalid sends use no sequence number");
 }

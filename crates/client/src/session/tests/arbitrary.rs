@@ -63,7 +63,7 @@ fn arbitrary_reply() -> impl Strategy<Value = ArbitraryReply> {
         1 => Just(SendFailure::ProducerClosed),
         1 => Just(SendFailure::ContentMismatch),
         1 => Just(SendFailure::AlreadyConfirmed),
-        1 => (0u32..5).prop_map(|window| SendFailure::TooManyInFlight { max_in_flight: window }),
+        1 => (0u32..5).prop_map(|max_in_flight| SendFailure::TooManyInFlight { max_in_flight }),
         1 => error_code().prop_map(SendFailure::Unavailable),
     ];
     prop_oneof![

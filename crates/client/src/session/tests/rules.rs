@@ -399,8 +399,8 @@ fn delivery_receipts_arrive_once_and_missed_ones_are_requested() {
     let mut harness = Harness::up(settings());
     let producer = harness.producer(1);
     let tokens: Vec<usize> = (0..3).map(|_| broadcast_with_receipt(&mut harness, producer).0).collect();
-    let posted = |sequence| Sent::SendWithOptions { producer: 1, sequence, receipt: true };
-    assert_eq!(harness.commands(), [posted(1), posted(2), posted(3)]);
+    let sent = |sequence| Sent::SendWithOptions { producer: 1, sequence, receipt: true };
+    assert_eq!(harness.commands(), [sent(1), sent(2), sent(3)]);
     harness.publish_acks(1, 1..=3);
     delivered(&mut harness, 1, 2);
     delivered(&mut harness, 1, 2);
@@ -445,11 +445,11 @@ fn receipt_future_fails_if_send_is_rejected_or_producer_closes() {
 fn receipt_arriving_during_close_is_left_for_the_inbox() {
     let mut harness = Harness::up(settings());
     let producer = harness.producer(1);
-    let posted = broadcast_with_receipt(&mut harness, producer).0;
+    let sent = broadcast_with_receipt(&mut harness, producer).0;
     harness.sent();
     harness.publish_acks(1, 1..=1);
     harness.session.close_producer(harness.now, producer, None);
-    assert_eq!(outcomes(&mut harness), [(posted, None)], "the receipt goes to the inbox");
+    assert_eq!(outcomes(&mut harness), [(sent, None)], "the receipt goes to the inbox");
     let closing = harness.commands();
     delivered(&mut harness, 1, 1);
     harness.reconnect_and_expect(&closing);

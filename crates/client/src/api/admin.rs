@@ -1,0 +1,120 @@
+//! Cluster administration.
+
+use restante_proto::client::{Status, StatusDetail};
+use restante_proto::{Name, ServerAddress};
+
+use super::client::{Client, unexpected};
+use crate::error::Error;
+use crate::session::{AdminRequest, Response};
+
+/// Reads the cluster's status, changes its membership and downloads backups. Created by [`Client::admin`].
+///
+/// ```no_run
+/// # async fn example(client: restante_client::Client) -> Result<(), restante_client::Error> {
+/// let admin = client.admin();
+/// admin.add_server("d", "10.0.0.4:8080").await?;
+/// println!("{} servers", admin.status().await?.servers.len());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Admin {
+    pub(super) client: Client,
+}
+
+impl Client {
+    /// Returns an administration handle that shares this client's connection.
+    pub fn admin(&self) -> Admin {
+        Admin { client: self.clone() }
+    }
+}
+
+impl Admin {
+    /// Returns the cluster status as seen by the connected server.
+    ///
+    /// # Errors
+    /// A timeout.
+    pub async fn status(&self) -> Result<Status, Error> {
+        self.status_with(StatusDetail::default()).await
+    }
+
+    /// Returns the cluster status, including the expensive parts selected by `detail`.
+    ///
+    /// # Errors
+    /// A timeout.
+    pub async fn status_with(&self, detail: StatusDetail) -> Result<Status, Error> {
+        match self.client.request(|session, now, token| session.status(now, detail, token)).await? {
+            Response::Status(status) => Ok(*status),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Adds a server to the cluster. Idempotent.
+    ///
+    /// Start the new server with an empty data directory and a server list that names existing members. It joins as a
+    /// learner and becomes a voter once it has caught up; the status shows its progress.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], for example if the name or address is already in use, or a timeout.
+    pub async fn add_server(&self, name: &str, address: impl Into<String>) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        self.execute(AdminRequest::Add(ServerAddress { name, address: address.into() })).await
+    }
+
+    /// Removes a server from the cluster. Idempotent.
+    ///
+    /// On success the server is no longer a voter. It exits by itself and keeps its data.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], for example with `WouldLoseQuorum`, or a timeout.
+    pub async fn remove_server(&self, name: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        self.execute(AdminRequest::Remove { server: name, force: false }).await
+    }
+
+    /// Removes a server even if the reachable remaining servers are not a quorum.
+    ///
+    /// The cluster may then be unavailable until enough servers return. The server is unlisted when this returns, and
+    /// loses its vote once the running servers are a majority of the remaining ones.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], but never with `WouldLoseQuorum`, or a timeout.
+    pub async fn remove_server_by_force(&self, name: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        self.execute(AdminRequest::Remove { server: name, force: true }).await
+    }
+
+    /// Makes the named server the leader. Idempotent.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchServer` or `CannotLead`, or a timeout.
+    pub async fn transfer_leadership(&self, name: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        self.execute(AdminRequest::Transfer(name)).await
+    }
+
+    /// Drains a server: it gives up leadership and redirects its clients. Idempotent.
+    ///
+    /// The server remains a voter and can be stopped without disruption. It stays drained across restarts until
+    /// [`Self::undrain_server`].
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], for example if no other server could serve clients, or a timeout.
+    pub async fn drain_server(&self, name: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        self.execute(AdminRequest::Drain { server: name, drained: true }).await
+    }
+
+    /// Allows a drained server to serve clients and lead again. Idempotent.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchServer`, or a timeout.
+    pub async fn undrain_server(&self, name: &str) -> Result<(), Error> {
+        let name = Name::new(name)?;
+        self.execute(AdminRequest::Drain { server: name, drained: false }).await
+    }
+
+    async fn execute(&self, operation: AdminRequest) -> Result<(), Error> {
+        self.client.request(|session, now, token| session.admin_request(now, operation, token)).await.map(drop)
+    }
+}
