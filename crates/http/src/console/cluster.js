@@ -10,7 +10,7 @@ export function best() {
 }
 
 /** Returns a server's role as a label and a style class. */
-export function describeRole(server, status) {
+function describeRole(server, status) {
   const row = status?.servers.find((known) => known.name === server.name);
   if (isLive(server)) {
     // An isolated leader still reports its role, but no leader.
@@ -167,7 +167,7 @@ export function drawCluster() {
     const status = best();
     setText(document.getElementById("headline"), headline(status));
     numbers(status);
-    picture(status);
+    picture(status, describeRole);
     serverRows(status);
     log();
     passing();

@@ -1,7 +1,6 @@
 // The cluster diagram. The leader is filled, followers are outlined and unreachable servers are dashed. Link width shows
 // traffic, and dots show sampled messages.
 import { isLive, size, state } from "./store.js";
-import { describeRole } from "./cluster.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 const CENTER = { x: 320, y: 210 };
@@ -68,7 +67,7 @@ function build(names) {
   picture.replaceChildren(lines, dots, circles);
 }
 
-export function picture(status) {
+export function picture(status, describeRole) {
   const names = [...state.servers.keys()].sort();
   if (dots === null || names.join(" ") !== known) build(names);
   for (const name of names) {
