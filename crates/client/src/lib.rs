@@ -39,3 +39,8 @@ pub use self::api::{
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, Message, PublishAck, Registration};
 pub use self::settings::ClientSettings;
+
+/// Compiles the example in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+pub struct Readme;
