@@ -35,7 +35,7 @@ async fn send(producer: &Producer, to: &str, numbers: std::ops::Range<u64>, byte
         acks.push((number, ack));
     }
     for (number, ack) in acks {
-        let ack = within("a ack", ack).await.expect("it is accepted");
+        let ack = within("a ack", ack).await.expect("send is accepted");
         let entry = (ack.sequence.0, payload(number, bytes));
         let before = accepted.insert((to.to_owned(), ack.offset.0), entry);
         assert!(before.is_none(), "two acks for {} of {to}", ack.offset);
@@ -44,16 +44,16 @@ async fn send(producer: &Producer, to: &str, numbers: std::ops::Range<u64>, byte
 
 /// Consumes and acks an inbox's whole backlog.
 async fn read_all(client: &Client, owner: &str) -> Vec<Delivery> {
-    let rows = client.clients().await.expect("the cluster answers");
-    let backlog = rows.iter().find(|row| &*row.name == owner).expect("it is registered").backlog;
-    let mut consumer = client.consume(&name(owner), 64).await.expect("it can consume");
+    let rows = client.clients().await.expect("request succeeds");
+    let backlog = rows.iter().find(|row| &*row.name == owner).expect("client is registered").backlog;
+    let mut consumer = client.consume(&name(owner), 64).await.expect("attach consumer");
     let mut all = Vec::new();
     while (all.len() as u64) < backlog {
-        let delivery = within("a delivery", consumer.next()).await.expect("the consumer goes on").expect("a delivery");
+        let delivery = within("a delivery", consumer.next()).await.expect("consumer is attached").expect("a delivery");
         consumer.ack_up_to(delivery.offset);
         all.push(delivery);
     }
-    consumer.close().await.expect("it detaches");
+    consumer.close().await.expect("close consumer");
     all
 }
 
@@ -100,16 +100,16 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     old.wait_for_leader();
     let operator = client(&old.addresses(), None).await;
     for who in ["alice", "carol", "bob", "dave", "eve"] {
-        operator.register(&name(who)).await.expect("it can register");
+        operator.register(&name(who)).await.expect("register");
     }
     let mut accepted = Accepted::new();
-    let producer = operator.open_producer(&name("alice")).await.expect("it can open a producer");
+    let producer = operator.open_producer(&name("alice")).await.expect("open producer");
     send(&producer, "bob", 0..400, 12_000, &mut accepted).await;
     send(&producer, "dave", 400..500, 12_000, &mut accepted).await;
     // Dave consumes part of his inbox.
-    let mut consumer = operator.consume(&name("dave"), 10).await.expect("it can consume");
+    let mut consumer = operator.consume(&name("dave"), 10).await.expect("attach consumer");
     for offset in 1..=30 {
-        let delivery = within("a delivery", consumer.next()).await.expect("the consumer goes on").expect("a delivery");
+        let delivery = within("a delivery", consumer.next()).await.expect("consumer is attached").expect("a delivery");
         assert_eq!(delivery.offset, Offset(offset));
         consumer.ack_up_to(delivery.offset);
         accepted.remove(&("dave".to_owned(), offset));
@@ -117,7 +117,7 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     consumer.flush().await.expect("acks become durable");
     let mut raw = Raw::welcome(&old.address(0));
     let raw_producer = open_producer(&mut raw, REQUEST_ID, "alice");
-    let first = outcome(&mut raw, raw_producer, 1, "dave", b"by hand").expect("it is accepted");
+    let first = outcome(&mut raw, raw_producer, 1, "dave", b"by hand").expect("send is accepted");
     let SendOutcome::Accepted(offset) = first else { panic!("{first:?}") };
     let content = (1, b"by hand".to_vec());
     accepted.insert(("dave".to_owned(), offset.0), content);
@@ -128,7 +128,7 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
         let (running, sent, addresses) = (running.clone(), sent.clone(), old.addresses());
         tokio::spawn(async move {
             let client = client(&addresses, None).await;
-            let producer = client.open_producer(&name("carol")).await.expect("it can open a producer");
+            let producer = client.open_producer(&name("carol")).await.expect("open producer");
             let mut accepted = Accepted::new();
             let mut number = 0;
             while running.load(Ordering::Relaxed) {
@@ -155,7 +155,7 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     assert!(!old.directory().join("monday.restante.part").exists(), "only the whole file is left");
     let verified = old.run(&["backup", "--verify", &path, "--json"]).json();
     assert_eq!(verified["digest"], saved["digest"]);
-    let old_cluster = operator.admin().status().await.expect("the cluster answers").cluster.expect("a cluster id");
+    let old_cluster = operator.admin().status().await.expect("request succeeds").cluster.expect("a cluster id");
     assert_eq!(saved["cluster"], old_cluster.to_string());
     old.kill_all();
 
@@ -167,8 +167,8 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     new.wait_for_leader();
     new.wait_until_equal();
     let reader = client(&new.addresses(), None).await;
-    let status = reader.admin().status().await.expect("the cluster answers");
-    assert_ne!(status.cluster, Some(old_cluster), "it is another cluster");
+    let status = reader.admin().status().await.expect("request succeeds");
+    assert_ne!(status.cluster, Some(old_cluster), "restore creates a new cluster id");
     assert_eq!(status.servers.len(), 3);
 
     // Every earlier message is present once, at its acked offset, and marked as redelivered.
@@ -206,9 +206,9 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
 
     // The restored cluster survives a lost disk and can be backed up again.
     new.kill(0);
-    std::fs::remove_dir_all(new.data(0)).expect("its data");
+    std::fs::remove_dir_all(new.data(0)).expect("remove data directory");
     new.start_server(0);
-    let producer = reader.open_producer(&name("alice")).await.expect("it can open a producer");
+    let producer = reader.open_producer(&name("alice")).await.expect("open producer");
     send(&producer, "bob", 0..10, 100, &mut Accepted::new()).await;
     new.wait_until_equal();
     let second = new.directory().join("tuesday.restante").display().to_string();
@@ -228,17 +228,20 @@ fn backup_and_restore_never_overwrite_and_detect_damage_first() {
     let (file, bad, data) = (at("one"), at("bad"), at("data"));
     cluster.run(&["backup", &file]).ok();
     let good = std::fs::read(&file).expect("the backup");
-    cluster.run(&["backup", &file]).fails(2, "a backup overwrites nothing");
+    cluster.run(&["backup", &file]).fails(2, "will not be overwritten");
     assert!(std::fs::read(&file).expect("the backup") == good);
     std::fs::write(at("two.part"), "half of one").expect("a file");
-    cluster.run(&["backup", &at("two")]).fails(2, "another backup is writing it, or one was killed");
+    cluster.run(&["backup", &at("two")]).fails(2, "another backup is running or was killed");
     assert_eq!(std::fs::read_to_string(at("two.part")).expect("a file"), "half of one");
     cluster.run(&["backup", &at("nowhere/three")]).fails(2, "is not a directory");
 
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 4;
-    for (damage, text) in [(&flipped[..], "damaged at byte"), (&good[..good.len() - 1], "cut off"), (b"x", "no backup")]
-    {
+    for (damage, text) in [
+        (&flipped[..], "damaged at byte"),
+        (&good[..good.len() - 1], "truncated after"),
+        (b"x", "not a Restante backup"),
+    ] {
         std::fs::write(&bad, damage).expect("a file");
         cluster.run(&["backup", "--verify", &bad]).fails(7, text);
         cluster.run(&["restore", &bad, "--data", &data]).fails(7, text);
@@ -252,12 +255,12 @@ fn backup_and_restore_never_overwrite_and_detect_damage_first() {
 
     // The directory of an interrupted restore is rejected by both `restore` and `serve`.
     let half = at("half");
-    drop(RestoreGuard::begin(Arc::new(RealDisk::new(&half).expect("a directory"))).expect("it is empty"));
+    drop(RestoreGuard::begin(Arc::new(RealDisk::new(&half).expect("a directory"))).expect("directory is empty"));
     cluster.run(&["restore", &file, "--data", &half]).fails(6, "is not empty");
     let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
     let mut serve = support::restante();
     serve.args(["serve", "--name", "a", "--cluster", &format!("a={address}"), "--data", &half]);
-    run_briefly(&mut serve).fails(7, "half-made");
+    run_briefly(&mut serve).fails(7, "incomplete restore");
 
     // The backup can also be restored as a single-server cluster.
     let mut alone = Cluster::prepare(1);
@@ -289,11 +292,11 @@ fn inconsistently_restored_servers_neither_bootstrap_nor_join() {
     let wait_for_problem = |cluster: &Cluster, text: &str| {
         wait_for(text, || cluster.status().filter(|status| problems(status).contains(text)));
     };
-    wait_for_problem(&cluster, "c is empty, and this server holds a restored state");
-    wait_for_problem(&cluster, "a holds a restored state, and this server none");
+    wait_for_problem(&cluster, "c is empty, but this server was restored from a backup");
+    wait_for_problem(&cluster, "a was restored from a backup, but this server was not");
     assert!(cluster.status().is_some_and(|status| status["leader"].is_null()));
     cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data(2)).expect("its data");
+    std::fs::remove_dir_all(cluster.data(2)).expect("remove data directory");
     cluster.run(&["restore", &file, "--data", &data(&cluster, 2)]).ok();
     cluster.start_server(2);
     cluster.wait_for_leader();
@@ -302,13 +305,13 @@ fn inconsistently_restored_servers_neither_bootstrap_nor_join() {
 
     // A server restored again after the cluster has started holds outdated state and must not join.
     cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data(2)).expect("its data");
+    std::fs::remove_dir_all(cluster.data(2)).expect("remove data directory");
     cluster.run(&["restore", &file, "--data", &data(&cluster, 2)]).ok();
     cluster.start_server(2);
-    wait_for_problem(&cluster, "belongs to a cluster already, and this server holds a restored state");
+    wait_for_problem(&cluster, "already belongs to a cluster, but this server holds a restored backup");
     cluster.run(&["register", "bob"]).ok();
     cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data(2)).expect("its data");
+    std::fs::remove_dir_all(cluster.data(2)).expect("remove data directory");
     cluster.start_server(2);
     cluster.wait_until_equal();
 }
@@ -319,8 +322,8 @@ async fn filled(arguments: &[&str]) -> (Cluster, Client) {
     cluster.start_all();
     cluster.wait_for_leader();
     let client = client(&cluster.addresses(), None).await;
-    client.register(&name("alice")).await.expect("it can register");
-    let producer = client.open_producer(&name("alice")).await.expect("it can open a producer");
+    client.register(&name("alice")).await.expect("register");
+    let producer = client.open_producer(&name("alice")).await.expect("open producer");
     send(&producer, "alice", 0..60, 100_000, &mut Accepted::new()).await;
     (cluster, client)
 }
@@ -340,12 +343,12 @@ async fn backup_restarts_on_another_server_after_a_crash() {
         saved_bytes = bytes;
         if bytes > 0 && killed.is_none() {
             let at = server.borrow_watched().as_ref().map(|server| server.name.to_string());
-            let number = (0..3).find(|n| Some(cluster.name(*n)) == at).expect("it is attached");
+            let number = (0..3).find(|n| Some(cluster.name(*n)) == at).expect("client is connected");
             cluster.kill(number);
             killed = Some(cluster.name(number));
         }
     });
-    let summary = within("the backup", saving).await.expect("another server makes it");
+    let summary = within("the backup", saving).await.expect("backup restarts on another server");
     assert_ne!(Some(summary.header.server.to_string()), killed);
     assert_eq!(saved_bytes, summary.file_bytes);
     let file = cluster.directory().join("backup");
@@ -366,16 +369,16 @@ async fn backup_restarts_on_another_server_after_a_crash() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_backups_are_limited_and_slow_backup_blocks_no_client() {
     let (cluster, slow) = filled(&["--backups", "1"]).await;
-    let mut backup = slow.admin().backup().await.expect("it begins");
-    let first = within("its first part", backup.next()).await.expect("a part").expect("a part");
+    let mut backup = slow.admin().backup().await.expect("start backup");
+    let first = within("the first chunk", backup.next()).await.expect("a part").expect("a part");
     assert!(first.starts_with(b"RSTBKUP\n"));
-    let server = slow.server().borrow_watched().clone().expect("it is attached");
+    let server = slow.server().borrow_watched().clone().expect("client is connected");
     let other = client(std::slice::from_ref(&server.address), Some(server.name.clone())).await;
     let rejected = other.admin().backup().await.expect_err("one is enough");
     assert_eq!(rejected, Error::Rejected(ErrorCode::TooManyBackups { limit: 1 }));
     assert!(limit_hits(&server.address, "backups") > 0);
     // The same server keeps serving other clients while the backup is stalled.
-    let producer = other.open_producer(&name("alice")).await.expect("it can open a producer");
+    let producer = other.open_producer(&name("alice")).await.expect("open producer");
     for number in 0..20 {
         send(&producer, "alice", number..number + 1, 10, &mut Accepted::new()).await;
     }
@@ -383,9 +386,9 @@ async fn concurrent_backups_are_limited_and_slow_backup_blocks_no_client() {
     while let Some(bytes) = within("a part", backup.next()).await.expect("a part") {
         length += bytes.len() as u64;
     }
-    assert_eq!(backup.summary().expect("it is whole").file_bytes, length);
+    assert_eq!(backup.summary().expect("backup is complete").file_bytes, length);
     // The backup reflects the state at its start.
-    let contents = backup.summary().cloned().expect("it is whole");
+    let contents = backup.summary().cloned().expect("backup is complete");
     let again = within("another one", other.admin().backup()).await.expect("the backup slot is free");
     drop(again);
     other.close().await;
@@ -402,7 +405,7 @@ async fn back_up_when_slot_is_free(address: &str) -> restante_broker::backup::Su
         match client.admin().backup().await {
             Ok(mut backup) => {
                 while within("a part", backup.next()).await.expect("a part").is_some() {}
-                return backup.summary().cloned().expect("it is whole");
+                return backup.summary().cloned().expect("backup is complete");
             }
             Err(Error::Rejected(ErrorCode::TooManyBackups { .. })) if std::time::Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(20)).await;

@@ -87,9 +87,10 @@ fn bench_cleans_up_an_existing_cluster() {
 #[test]
 fn invalid_arguments_give_helpful_errors() {
     run(restante().args(["bench", "w7"])).fails(2, "w1 to w6");
-    run(restante().args(["bench", "--local", "1", "w5"])).fails(2, "fewer than three");
-    run(restante().args(["bench", "--local", "3", "--ports", "9001"])).fails(2, "--ports names 1 ports for --local 3");
-    run(restante().args(["bench", "--payload", "1GiB"])).fails(2, "at most");
+    run(restante().args(["bench", "--local", "1", "w5"])).fails(2, "at least three servers");
+    run(restante().args(["bench", "--local", "3", "--ports", "9001"]))
+        .fails(2, "--ports lists 1 ports, but --local is 3");
+    run(restante().args(["bench", "--payload", "1GiB"])).fails(2, "exceeds the maximum payload size");
     run(restante().args(["bench", "--ports", "9001"])).fails(2, "--local");
     run(restante().args(["bench", "--servers", "127.0.0.1:1", "w2", "--timeout", "1s"])).fails(4, "127.0.0.1:1");
 }

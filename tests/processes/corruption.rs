@@ -7,7 +7,7 @@
 //! `cargo test` runs a sample. To run the full matrix and print it as a table:
 //!
 //! ```text
-//! cargo test --test processes damage -- --ignored --nocapture
+//! cargo test --test processes corruption -- --ignored --nocapture
 //! ```
 
 use std::collections::BTreeMap;
@@ -130,16 +130,16 @@ fn paths(data: &Path, class: Class) -> Vec<PathBuf> {
 
 fn do_damage(path: &Path, kind: Kind) {
     if path.is_dir() {
-        fs::remove_dir_all(path).expect("it can be removed");
+        fs::remove_dir_all(path).expect("remove");
         if kind == Emptied {
-            fs::create_dir(path).expect("it can be made");
+            fs::create_dir(path).expect("create directory");
         }
         return;
     }
     let mut bytes = fs::read(path).expect("a file");
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     match kind {
-        Removed => return fs::remove_file(path).expect("it can be removed"),
+        Removed => return fs::remove_file(path).expect("remove"),
         Flipped if path.extension().is_some_and(|e| e == "redb") => {
             bytes.iter_mut().skip(100).step_by(4096).for_each(|byte| *byte ^= 4);
         }
@@ -151,7 +151,7 @@ fn do_damage(path: &Path, kind: Kind) {
         Emptied => bytes.clear(),
         Garbage => bytes.iter_mut().for_each(|byte| *byte = byte.wrapping_mul(3) ^ 0xa5),
     }
-    fs::write(path, bytes).expect("it can be written");
+    fs::write(path, bytes).expect("write file");
 }
 
 /// The contents of all files under `directory`.
@@ -183,8 +183,8 @@ fn quarantine(data: &Path) -> Vec<PathBuf> {
 
 fn replica_id(cluster: &Cluster, index: usize) -> u64 {
     let name = cluster.name(index);
-    let status = cluster.wait_until("its replica_id", |status| row(status, &name)["replica_id"].is_u64());
-    row(&status, &name)["replica_id"].as_u64().expect("it was looked at")
+    let status = cluster.wait_until("a replica id", |status| row(status, &name)["replica_id"].is_u64());
+    row(&status, &name)["replica_id"].as_u64().expect("checked above")
 }
 
 /// Waits until all servers respond, vote and have little lag.
@@ -211,10 +211,10 @@ impl Ballast {
     async fn new(cluster: &Cluster) -> Self {
         let client = client(&cluster.addresses(), None).await;
         for who in ["heavy", "strong"] {
-            client.register(&name(who)).await.expect("it can register");
+            client.register(&name(who)).await.expect("register");
         }
-        let producer = client.open_producer(&name("heavy")).await.expect("it can open a producer");
-        let consumer = client.consume(&name("strong"), 100).await.expect("it can consume");
+        let producer = client.open_producer(&name("heavy")).await.expect("open producer");
+        let consumer = client.consume(&name("strong"), 100).await.expect("attach consumer");
         Self { producer, consumer, sent: 0 }
     }
 
@@ -224,7 +224,7 @@ impl Ballast {
             let mut acks = Vec::new();
             for _ in 0..40 {
                 let payload = vec![self.sent as u8 | 1; 200_000];
-                acks.push(self.producer.send(&name("strong"), payload).await.expect("it can be handed in"));
+                acks.push(self.producer.send(&name("strong"), payload).await.expect("send"));
                 self.sent += 1;
             }
             for ack in acks {
@@ -325,7 +325,7 @@ impl Matrix {
             let text = if is_new { "rejoins with an empty disk" } else { "restarts with its data" };
             return text.to_owned();
         }
-        let directory = quarantine.last().expect("it was counted");
+        let directory = quarantine.last().expect("checked above");
         for (path, bytes) in files {
             let kept = directory.join(path.strip_prefix(&data).expect("a path in it"));
             // The WAL is opened before the checkpoint, and opening it may truncate its tail.
@@ -337,7 +337,7 @@ impl Matrix {
         assert!(!reason.trim().is_empty(), "{cell}");
         let name = self.cluster.name(victim);
         self.cluster.wait_until("the status to report the damage", |status| {
-            problems(status).contains(&format!("{name} says: damaged data"))
+            problems(status).contains(&format!("{name} reports: damaged data"))
         });
         "quarantined; rejoins with a new replica id".to_owned()
     }
@@ -412,7 +412,7 @@ fn tear(data: &Path, seed: usize) {
                 .for_each(|(at, byte)| *byte = (at * 31 + sector) as u8 | 1);
         }
     }
-    fs::write(&path, bytes).expect("it can be written");
+    fs::write(&path, bytes).expect("write file");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -429,7 +429,7 @@ async fn torn_wal_tails_on_all_servers_lose_nothing() {
         wait_until_healthy(&cluster);
         let after: Vec<u64> = (0..3).map(|n| replica_id(&cluster, n)).collect();
         assert_eq!(before, after, "a torn tail is no damage");
-        assert!((0..3).all(|n| cluster.log(n).matches("never completely written").count() == round + 1));
+        assert!((0..3).all(|n| cluster.log(n).matches("partially written batch").count() == round + 1));
     }
     traffic.finish().await;
     cluster.wait_until_equal();
@@ -447,11 +447,11 @@ fn newer_checkpoint_or_marker_format_is_rejected_and_untouched() {
     bytes[8..12].copy_from_slice(&99u32.to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&99u32.to_le_bytes()), &bytes[16..]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
-    fs::write(&newest, &bytes).expect("it can be written");
+    fs::write(&newest, &bytes).expect("write file");
     let before = contents(&data);
     run_briefly(&mut cluster.serve(0)).fails(7, "newer version");
     assert!(contents(&data) == before && !data.join("quarantine").exists(), "the directory was changed");
-    fs::write(&newest, good).expect("it can be written");
+    fs::write(&newest, good).expect("write file");
 
     {
         let database = redb::Database::open(data.join("checkpoint/state.redb")).expect("a checkpoint");
@@ -460,8 +460,8 @@ fn newer_checkpoint_or_marker_format_is_rejected_and_untouched() {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&6u64.to_le_bytes()), b"format");
         let value =
             [&crc32c::crc32c_append(crc, &99u32.to_le_bytes()).to_le_bytes()[..], &99u32.to_le_bytes()].concat();
-        transaction.open_table(table).expect("a table").insert(&b"format"[..], &value[..]).expect("it can be set");
-        transaction.commit().expect("it is committed");
+        transaction.open_table(table).expect("a table").insert(&b"format"[..], &value[..]).expect("insert");
+        transaction.commit().expect("commit");
     }
     run_briefly(&mut cluster.serve(0)).fails(7, "newer version");
     assert!(!data.join("quarantine").exists() && data.join("checkpoint/state.redb").exists());
@@ -490,14 +490,14 @@ fn unknown_server_cannot_join() {
         &std::process::id().to_string(),
     ]);
     command.arg("--data").arg(cluster.directory().join("stranger")).stderr(out);
-    let mut child = command.spawn().expect("it can be started");
+    let mut child = command.spawn().expect("spawn");
     let output = support::wait_for("the rejection to be logged", || {
         let text = fs::read_to_string(&log).unwrap_or_default();
-        text.contains("does not take this server in").then_some(text)
+        text.contains("rejected the join request").then_some(text)
     });
     assert!(output.contains("stranger"), "{output}");
-    child.kill().expect("it runs");
-    child.wait().expect("it ends");
+    child.kill().expect("kill");
+    child.wait().expect("wait for process");
     cluster.kill(0);
     cluster.run(&["register", "bob"]).ok();
 }

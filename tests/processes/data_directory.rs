@@ -10,14 +10,14 @@ use crate::support::{Cluster, free_ports, problems, restante, row, run_briefly, 
 
 /// Deletes the data directory of a stopped server.
 fn wipe(cluster: &Cluster, index: usize) {
-    fs::remove_dir_all(cluster.data(index)).expect("it can be removed");
+    fs::remove_dir_all(cluster.data(index)).expect("remove");
 }
 
 /// Waits until server `index` votes with a replica id above `before` and has little lag.
 #[track_caller]
 fn wait_for_new_voter(cluster: &Cluster, index: usize, before: u64) {
     let name = cluster.name(index);
-    cluster.wait_until("a new replica_id that votes", |status| {
+    cluster.wait_until("a new replica id that votes", |status| {
         let row = row(status, &name);
         row["replica_id"].as_u64() > Some(before)
             && row["voter"] == true
@@ -28,8 +28,8 @@ fn wait_for_new_voter(cluster: &Cluster, index: usize, before: u64) {
 #[track_caller]
 fn replica_id(cluster: &Cluster, index: usize) -> u64 {
     let name = cluster.name(index);
-    let status = cluster.wait_until("its replica_id", |status| row(status, &name)["replica_id"].is_u64());
-    row(&status, &name)["replica_id"].as_u64().expect("it was looked at")
+    let status = cluster.wait_until("a replica id", |status| row(status, &name)["replica_id"].is_u64());
+    row(&status, &name)["replica_id"].as_u64().expect("checked above")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,7 +60,7 @@ async fn empty_disk_rejoins_with_new_replica_id_and_votes() {
     cluster.kill(leader);
     fs::rename(cluster.data(leader), &new).unwrap();
     fs::rename(&kept, cluster.data(leader)).unwrap();
-    run_briefly(&mut cluster.serve(leader)).fails(7, "start with an empty one");
+    run_briefly(&mut cluster.serve(leader)).fails(7, "start it with an empty data directory");
     fs::rename(cluster.data(leader), &kept).unwrap();
     fs::rename(&new, cluster.data(leader)).unwrap();
     cluster.start_server(leader);
@@ -76,7 +76,7 @@ fn stale_disk_is_rejected_after_all_disks_were_replaced() {
         let before = replica_id(&cluster, index);
         cluster.kill(index);
         if index == 2 {
-            fs::rename(cluster.data(index), &kept).expect("it can be moved away");
+            fs::rename(cluster.data(index), &kept).expect("move directory");
         } else {
             wipe(&cluster, index);
         }
@@ -84,9 +84,9 @@ fn stale_disk_is_rejected_after_all_disks_were_replaced() {
         wait_for_new_voter(&cluster, index, before);
     }
     cluster.kill(2);
-    fs::rename(cluster.data(2), &new).expect("it can be moved away");
-    fs::rename(&kept, cluster.data(2)).expect("it can be put back");
-    run_briefly(&mut cluster.serve(2)).fails(7, "start with an empty one");
+    fs::rename(cluster.data(2), &new).expect("move directory");
+    fs::rename(&kept, cluster.data(2)).expect("move directory back");
+    run_briefly(&mut cluster.serve(2)).fails(7, "start it with an empty data directory");
 }
 
 /// Two clusters use the same server names, and one lists an address of the other by mistake.
@@ -100,13 +100,13 @@ fn same_named_server_of_another_cluster_evicts_no_member() {
     let mut command = restante();
     command.args(["serve", "--name", "a", "--cluster", &list, "--die-with-parent", &std::process::id().to_string()]);
     command.arg("--data").arg(cluster.directory().join("stranger")).stderr(out);
-    let mut child = command.spawn().expect("it can be started");
+    let mut child = command.spawn().expect("spawn");
     wait_for("the rejection to be logged", || {
         let text = fs::read_to_string(&log).unwrap_or_default();
-        text.contains("a was up with another disk").then_some(())
+        text.contains("a was recently up with a different disk").then_some(())
     });
-    child.kill().expect("it runs");
-    child.wait().expect("it ends");
+    child.kill().expect("kill");
+    child.wait().expect("wait for process");
     assert_eq!(replica_id(&cluster, 0), before);
     cluster.wait_until_equal();
 }
@@ -126,7 +126,7 @@ fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     cluster.start_server(0);
     let status = cluster.wait_until("a server that says what it waits for", |status| {
         let problems = problems(status);
-        problems.contains("a says: b at") && problems.contains("a says: c at")
+        problems.contains("a reports: cannot reach b at") && problems.contains("a reports: cannot reach c at")
     });
     assert!(status["cluster"].is_null() && has_none(&cluster, 0), "{status:#?}");
 
@@ -135,7 +135,8 @@ fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     let status = cluster.wait_until("two servers that wait for the third", |status| {
         let problems = problems(status);
         let only_third = |who: &str, other: &str| {
-            problems.contains(&format!("{who} says: c at")) && !problems.contains(&format!("{who} says: {other} at"))
+            problems.contains(&format!("{who} reports: cannot reach c at"))
+                && !problems.contains(&format!("{who} reports: cannot reach {other} at"))
         };
         only_third("a", "b") && only_third("b", "a")
     });
@@ -145,8 +146,8 @@ fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     cluster.start_server(2);
     let status = cluster.wait_until("two servers that are not taken in", |status| {
         let problems = problems(status);
-        problems.contains("a says: c does not take this server in")
-            && problems.contains("b says: c does not take this server in")
+        problems.contains("a reports: c rejected the join request")
+            && problems.contains("b reports: c rejected the join request")
     });
     assert_eq!(status["cluster"], id);
     assert!(status["leader"].is_null() && has_none(&cluster, 0) && has_none(&cluster, 1), "{status:#?}");
@@ -182,10 +183,10 @@ fn server_with_data_of_another_cluster_does_not_disrupt() {
         let problems = problems(status);
         let first = first.as_str().expect("an id");
         let second = second.as_str().expect("an id");
-        let says = |who: &str, cluster: &str| {
-            problems.lines().any(|line| line.starts_with(&format!("{who} says")) && line.contains(cluster))
+        let reports = |who: &str, cluster: &str| {
+            problems.lines().any(|line| line.starts_with(&format!("{who} reports")) && line.contains(cluster))
         };
-        says(leader, first) && says("c", second)
+        reports(leader, first) && reports("c", second)
     });
     assert_eq!(row(&status, "c")["leader"], serde_json::Value::Null, "{status:#?}");
     let two = format!("{},{}", cluster.address(0), cluster.address(1));
@@ -309,7 +310,7 @@ async fn damaged_wal_is_quarantined_and_server_rejoins() {
     assert!(fs::read(damaged).unwrap() == bytes, "nothing is changed or deleted");
     let name = cluster.name(follower);
     let status = cluster.status().unwrap();
-    assert!(problems(&status).contains(&format!("{name} says: damaged data")), "{status:#?}");
+    assert!(problems(&status).contains(&format!("{name} reports: damaged data")), "{status:#?}");
     assert!(cluster.log(follower).contains("damaged"));
 
     // The rejoined server counts towards the quorum.

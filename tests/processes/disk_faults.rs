@@ -32,7 +32,7 @@ fn set_fault(cluster: &Cluster, index: usize, fault: &str) {
     // Replace the file atomically, so that the server never reads a partial value.
     let new = cluster.directory().join("faults.new");
     fs::write(&new, fault).expect("a file can be written");
-    fs::rename(new, control(cluster, index)).expect("it can be renamed");
+    fs::rename(new, control(cluster, index)).expect("rename");
 }
 
 fn start(cluster: &mut Cluster, index: usize) {
@@ -60,7 +60,7 @@ fn wait_for_other_leader(cluster: &Cluster, excluded: usize) -> usize {
     let status = cluster.wait_until("another leader", condition);
     let leads = (0..cluster.len())
         .find(|n| cluster.name(*n) != excluded && row(&status, &cluster.name(*n))["role"] == "leader");
-    leads.expect("it was there")
+    leads.expect("checked above")
 }
 
 /// Waits until all servers respond, vote and have little lag.
@@ -77,8 +77,8 @@ fn wait_until_healthy(cluster: &Cluster) {
 }
 
 fn replica_id(cluster: &Cluster, index: usize) -> u64 {
-    let status = cluster.wait_until("its replica_id", |s| row(s, &cluster.name(index))["replica_id"].is_u64());
-    row(&status, &cluster.name(index))["replica_id"].as_u64().expect("it was looked at")
+    let status = cluster.wait_until("a replica id", |s| row(s, &cluster.name(index))["replica_id"].is_u64());
+    row(&status, &cluster.name(index))["replica_id"].as_u64().expect("checked above")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,10 +94,10 @@ async fn hung_disk_affects_only_its_server() {
     let new = wait_for_other_leader(&cluster, leader);
     eprintln!("another server leads {:?} after the leader's disk hangs", hung.elapsed());
     traffic.wait_for_progress(200);
-    cluster.wait_until("the status to report the stall", |status| problems(status).contains("does not answer"));
+    cluster.wait_until("the status to report the stall", |status| problems(status).contains("is stalled"));
     set_fault(&cluster, leader, "");
     wait_until_healthy(&cluster);
-    assert!(cluster.log(leader).contains("the disk answers again"));
+    assert!(cluster.log(leader).contains("disk is responding again"));
 
     let follower = (0..3).find(|n| *n != new && *n != leader).expect("a third");
     let leads = cluster.wait_for_leader();
@@ -124,7 +124,7 @@ async fn failed_sync_or_write_exits_with_9_and_server_recovers() {
         let before = replica_id(&cluster, victim);
         set_fault(&cluster, victim, fault);
         assert_eq!(cluster.wait_for_exit(victim).code(), Some(9), "{fault}: {}", cluster.log(victim));
-        assert!(cluster.log(victim).contains("the disk failed"), "{fault}");
+        assert!(cluster.log(victim).contains("disk failure"), "{fault}");
         traffic.wait_for_progress(50);
         start(&mut cluster, victim);
         wait_until_healthy(&cluster);
@@ -167,7 +167,7 @@ async fn five_servers_survive_hung_leader_disk_and_a_failed_disk() {
 }
 
 /// The log message for detected damage.
-const DAMAGE_FOUND: &str = "it is set aside when the others can do without this server";
+const DAMAGE_FOUND: &str = "it will be quarantined once the cluster has a quorum without this server";
 
 /// Flips a bit in the middle of a file's written data, in place.
 fn flip_bit(path: &Path) {
@@ -175,7 +175,7 @@ fn flip_bit(path: &Path) {
     let bytes = fs::read(path).expect("a file");
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("something was written");
     let file = fs::File::options().write(true).open(path).expect("the file");
-    file.write_all_at(&[bytes[used / 2] ^ 8], (used / 2) as u64).expect("it can be written");
+    file.write_all_at(&[bytes[used / 2] ^ 8], (used / 2) as u64).expect("write file");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,7 +195,7 @@ async fn scrub_detects_corruption_at_runtime() {
         let name = cluster.name(victim);
         wait_for("the damage to be found", || cluster.log(victim).contains(DAMAGE_FOUND).then_some(()));
         eprintln!("{file}: found after {:?}", begin.elapsed());
-        cluster.wait_until("a new replica_id", |s| {
+        cluster.wait_until("a new replica id", |s| {
             row(s, &name)["replica_id"].as_u64() > Some(before) && row(s, &name)["voter"] == true
         });
         let quarantined = fs::read_dir(cluster.data(victim).join("quarantine")).expect("a quarantine");
@@ -211,7 +211,7 @@ async fn scrub_detects_corruption_at_runtime() {
     assert!(cluster.data(victim).join("identity").exists());
     others.iter().for_each(|other| cluster.start_server(*other));
     let name = cluster.name(victim);
-    cluster.wait_until("a new replica_id", |s| {
+    cluster.wait_until("a new replica id", |s| {
         row(s, &name)["replica_id"].as_u64() > Some(before) && row(s, &name)["voter"] == true
     });
     traffic.finish().await;
@@ -248,8 +248,9 @@ async fn one_full_disk_of_three_does_not_block_traffic() {
     cluster.start_all();
     let plan = Plan { payload_bytes_max: 60_000, all_long: true, messages_each: 10, ..Plan::default() };
     let traffic = Traffic::start(cluster.addresses(), plan).await;
-    cluster
-        .wait_until("a full disk", |status| problems(status).contains("c says: ") && problems(status).contains("full"));
+    cluster.wait_until("a full disk", |status| {
+        problems(status).contains("c reports: ") && problems(status).contains("full")
+    });
     // Send more than fits into the full server's WAL.
     traffic.wait_for_progress(1000);
     let status = cluster.wait_until("a leader with free space", |s| s["leader"].is_string() && s["leader"] != "c");

@@ -140,7 +140,7 @@ async fn server_behind_log_truncation_catches_up_by_snapshot() {
     let status = cluster.wait_until_equal();
     let name = cluster.name(away);
     let back = status["servers"].as_array().into_iter().flatten().find(|s| s["name"] == *name).cloned();
-    let back = back.expect("it is listed");
+    let back = back.expect("server is listed");
     // The server never had those entries, so its checkpoint must come from a snapshot.
     assert!(back["checkpoint_index"].as_u64() >= checkpoint, "{status:#?}");
 }
@@ -154,7 +154,7 @@ async fn stopped_leader_hands_over_and_redirects_clients() {
     let old = cluster.wait_for_leader();
     let status = cluster.stop(old);
     assert_eq!(status.code(), Some(0), "{}", cluster.log(old));
-    wait_for("the end in its log", || cluster.log(old).contains("stopped").then_some(()));
+    wait_for("the shutdown to be logged", || cluster.log(old).contains("stopped").then_some(()));
     traffic.wait_for_progress(200);
     assert_ne!(cluster.wait_for_leader(), old);
     cluster.start_server(old);

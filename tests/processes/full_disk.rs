@@ -38,7 +38,7 @@ async fn full_disk_rejects_sends_serves_reads_and_loses_nothing() {
     let all_full = |status: &serde_json::Value| {
         let problems = problems(status);
         let full = |who: &str| {
-            problems.lines().any(|l| l.starts_with(&format!("{who} says")) && l.contains("the disk is full"))
+            problems.lines().any(|l| l.starts_with(&format!("{who} reports")) && l.contains("the disk is full"))
         };
         full("a") && full("b") && full("c")
     };
@@ -70,7 +70,7 @@ async fn full_disk_rejects_sends_serves_reads_and_loses_nothing() {
     let pending = timed.send(&name("bob"), "waits").await.unwrap();
     let Err(SendError::Unknown(AbortReason::TimedOut { last_error, .. })) = within("the send timeout", pending).await
     else {
-        panic!("it was answered")
+        panic!("the send did not time out")
     };
     assert!(last_error.contains("disk is full"), "{last_error}");
 

@@ -43,8 +43,8 @@ async fn wait_for_voters(cluster: &Cluster, voters: &[usize]) {
 async fn add(cluster: &mut Cluster, index: usize) {
     let operator = operator(cluster).await;
     let (server, address) = (name(&cluster.name(index)), cluster.address(index));
-    operator.admin().add_server(&server, address.clone()).await.expect("it can be added");
-    operator.admin().add_server(&server, address).await.expect("it can be added again");
+    operator.admin().add_server(&server, address.clone()).await.expect("add server");
+    operator.admin().add_server(&server, address).await.expect("adding is idempotent");
     operator.close().await;
     if !cluster.is_started(index) {
         cluster.start_server(index);
@@ -55,8 +55,8 @@ async fn add(cluster: &mut Cluster, index: usize) {
 async fn remove(cluster: &mut Cluster, index: usize) {
     let operator = operator(cluster).await;
     let server = name(&cluster.name(index));
-    operator.admin().remove_server(&server).await.expect("it can be removed");
-    operator.admin().remove_server(&server).await.expect("it can be removed again");
+    operator.admin().remove_server(&server).await.expect("remove");
+    operator.admin().remove_server(&server).await.expect("removal is idempotent");
     operator.close().await;
     let status = cluster.wait_for_exit(index);
     assert!(!status.success(), "{status}");
@@ -105,7 +105,7 @@ async fn a_cluster_is_replaced_server_by_server_under_traffic() {
     // A removed server exits again when restarted, but can rejoin with an empty disk.
     cluster.start_server(0);
     assert!(!cluster.wait_for_exit(0).success());
-    std::fs::rename(cluster.data(0), cluster.directory().join("kept")).expect("its data can be moved away");
+    std::fs::rename(cluster.data(0), cluster.directory().join("kept")).expect("move data directory");
     add(&mut cluster, 0).await;
     traffic.wait_for_progress(50);
     traffic.moved_to(cluster.addresses());
@@ -119,7 +119,7 @@ async fn leadership_is_transferred_under_traffic() {
     let operator = operator(&cluster).await;
     for round in 1..=3 {
         let next = name(&cluster.name((cluster.wait_for_leader() + round) % 3));
-        operator.admin().transfer_leadership(&next).await.expect("it can lead");
+        operator.admin().transfer_leadership(&next).await.expect("transfer leadership");
         operator.admin().transfer_leadership(&next).await.expect("the transfer is idempotent");
         traffic.wait_for_progress(100);
     }
@@ -155,7 +155,7 @@ async fn unsafe_membership_changes_are_rejected() {
     let expected = Err(Error::Rejected(ErrorCode::WouldLoseQuorum { voters: 2, reachable: 1 }));
     assert_eq!(operator.admin().remove_server(&up).await, expected, "of the two that would remain one is down");
     // Removing the server that is down is safe: both remaining servers are up.
-    operator.admin().remove_server(&name(&cluster.name(down))).await.expect("it can be removed");
+    operator.admin().remove_server(&name(&cluster.name(down))).await.expect("remove");
     let rest: Vec<usize> = (0..3).filter(|index| *index != down).collect();
     wait_for_voters(&cluster, &rest).await;
     cluster.start_server(down);
@@ -212,14 +212,15 @@ async fn server_with_obsolete_peer_list_can_move_and_recover() {
     cluster.move_server(3);
     cluster.start_server(3);
     let row = |status: &serde_json::Value| support::row(status, "d").clone();
-    let status = cluster.wait_until("it to be found where it is", |status| row(status)["leader"].is_string());
+    let status =
+        cluster.wait_until("the server to be found at its new address", |status| row(status)["leader"].is_string());
     let before = row(&status)["replica_id"].as_u64();
     // After quarantining its data, the server must still find the other members.
     let manifest = cluster.data(3).join("manifest");
     let mut bytes = std::fs::read(&manifest).expect("a manifest");
     bytes[20] ^= 1;
-    std::fs::write(&manifest, bytes).expect("it can be written");
-    cluster.wait_until("it to vote with another disk", |status| {
+    std::fs::write(&manifest, bytes).expect("write file");
+    cluster.wait_until("the server to vote with a new replica id", |status| {
         let row = row(status);
         row["replica_id"].as_u64() > before && row["voter"] == true
     });

@@ -29,8 +29,8 @@ fn redelivered_flags(deliveries: &[Delivery]) -> Vec<bool> {
 }
 
 async fn backlog(client: &Client, owner: &str) -> u64 {
-    let rows = client.clients().await.expect("the server answers");
-    rows.iter().find(|row| &*row.name == owner).expect("it is registered").backlog
+    let rows = client.clients().await.expect("request succeeds");
+    rows.iter().find(|row| &*row.name == owner).expect("client is registered").backlog
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,7 +197,7 @@ async fn fenced_consumer_is_notified_and_its_acks_are_ignored() {
     }
     let Some(Err(Error::Fenced { by, .. })) = end else { panic!("{end:?}") };
     assert_eq!(by, Some(Epoch(2)));
-    assert!(within("its end", fenced.next()).await.is_none());
+    assert!(within("the end of the stream", fenced.next()).await.is_none());
     let taken = take(&mut consumer, 4).await;
     assert_eq!(offsets(&taken), [2, 3, 4, 5]);
     // With a prefetch of four, the old consumer may have seen the fifth message.
@@ -296,7 +296,7 @@ async fn lost_consumer_goes_offline_and_its_successor_resumes() {
     drop(raw);
     let deadline = Instant::now() + support::TIMEOUT;
     while online().await.0 {
-        assert!(Instant::now() < deadline, "it stays online for ever");
+        assert!(Instant::now() < deadline, "the client never went offline");
     }
     assert_eq!(online().await, (false, "b".to_owned(), 4));
     let address = cluster.address(2);
@@ -325,7 +325,7 @@ async fn consumer_of_crashed_server_is_offline_after_restart() {
     let observer = client(&cluster.addresses(), None).await;
     let deadline = Instant::now() + support::TIMEOUT;
     while observer.clients().await.unwrap()[0].online {
-        assert!(Instant::now() < deadline, "it stays online for ever");
+        assert!(Instant::now() < deadline, "the client never went offline");
     }
 }
 
@@ -343,7 +343,7 @@ async fn attach_naming_another_server_is_rejected() {
         _ => None,
     });
     assert!(
-        matches!(&error_code, ErrorCode::Malformed(code) if code.contains("which is a, and not at b")),
+        matches!(&error_code, ErrorCode::Malformed(reason) if reason.contains("which is a, not b")),
         "{error_code}"
     );
     assert!(!observer.clients().await.unwrap()[0].online);
@@ -352,7 +352,7 @@ async fn attach_naming_another_server_is_rejected() {
 /// A process's resident memory in bytes.
 fn memory(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process lives");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
+    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS line");
     line.trim().trim_end_matches(" kB").trim().parse::<u64>().expect("a number") << 10
 }
 

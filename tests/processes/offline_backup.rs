@@ -25,7 +25,7 @@ fn files(top: &Path) -> Files {
                 collect(top, &path, into);
             } else {
                 let changed = fs::metadata(&path).and_then(|file| file.modified()).expect("a time");
-                let name = path.strip_prefix(top).expect("it is below").to_owned();
+                let name = path.strip_prefix(top).expect("path is under the root").to_owned();
                 into.insert(name, (changed, fs::read(&path).expect("a file")));
             }
         }
@@ -38,7 +38,7 @@ fn files(top: &Path) -> Files {
 fn copy(files: &Files, to: &Path) {
     for (name, (_, bytes)) in files {
         let path = to.join(name);
-        fs::create_dir_all(path.parent().expect("it is in one")).expect("a directory");
+        fs::create_dir_all(path.parent().expect("parent directory")).expect("a directory");
         fs::write(path, bytes).expect("a file");
     }
 }
@@ -50,7 +50,7 @@ fn copy_with_corruption(files: &Files, message: &str, to: &Path) {
         let found = bytes.windows(message.len()).position(|part| part == message.as_bytes());
         found.filter(|_| name.starts_with("log")).map(|at| (name.clone(), at))
     });
-    let (name, at) = place.expect("it is in the log");
+    let (name, at) = place.expect("message is in the WAL");
     files.get_mut(&name).expect("a file").1[at] ^= 4;
     copy(&files, to);
 }
@@ -72,13 +72,13 @@ fn payload(number: u64) -> Vec<u8> {
 
 /// Sends from alice to bob, and records the acked payloads by offset.
 async fn send(client: &Client, numbers: Range<u64>, accepted: &mut BTreeMap<u64, Vec<u8>>) {
-    let producer = client.open_producer(&name("alice")).await.expect("it can open a producer");
+    let producer = client.open_producer(&name("alice")).await.expect("open producer");
     let mut acks = Vec::new();
     for number in numbers {
-        acks.push((number, producer.send(&name("bob"), payload(number)).await.expect("it can be handed in")));
+        acks.push((number, producer.send(&name("bob"), payload(number)).await.expect("send")));
     }
     for (number, ack) in acks {
-        let ack = within("a ack", ack).await.expect("it is accepted");
+        let ack = within("a ack", ack).await.expect("send is accepted");
         accepted.insert(ack.offset.0, payload(number));
     }
 }
@@ -94,7 +94,7 @@ async fn backup_from_one_survivor_restores_all_acked_messages() {
     // Wait for a checkpoint, so that later changes exist only in the WAL.
     let checkpoint = old.data(2).join("checkpoint/state.redb");
     wait_for("a checkpoint", || fs::metadata(&checkpoint).ok().filter(|file| file.len() > 4 << 20));
-    let mut consumer = operator.consume(&name("bob"), 64).await.expect("it can consume");
+    let mut consumer = operator.consume(&name("bob"), 64).await.expect("attach consumer");
     take(&mut consumer, 30).await;
     consumer.ack_up_to(Offset(30));
     consumer.flush().await.expect("acks become durable");
@@ -104,14 +104,14 @@ async fn backup_from_one_survivor_restores_all_acked_messages() {
     old.wait_until_equal();
     old.kill_all();
     for lost in [0, 1] {
-        fs::remove_dir_all(old.data(lost)).expect("its data");
+        fs::remove_dir_all(old.data(lost)).expect("remove data directory");
     }
 
     let left = old.data(2);
     let before = files(&left);
     let file = old.directory().join("rescued.restante");
     let saved = rescue(&old, &file, &[&left], &[]).json();
-    assert!(files(&left) == before, "not a byte of it changes, and nothing is added");
+    assert!(files(&left) == before, "the source directory was modified");
     assert!(!old.directory().join("rescued.restante.part").exists(), "only the whole file is left");
     assert_eq!(saved["backlog"], accepted.len(), "{saved}");
     assert_eq!((saved["voters"].as_u64(), saved["voters_present"].as_u64()), (Some(3), Some(1)), "{saved}");
@@ -124,7 +124,7 @@ async fn backup_from_one_survivor_restores_all_acked_messages() {
     new.start_all();
     new.wait_for_leader();
     let reader = client(&new.addresses(), None).await;
-    let mut consumer = reader.consume(&name("bob"), 1000).await.expect("it can consume");
+    let mut consumer = reader.consume(&name("bob"), 1000).await.expect("attach consumer");
     let got = take(&mut consumer, accepted.len()).await;
     let got: Vec<_> = got.into_iter().map(|delivery| (delivery.offset.0, delivery.payload.to_vec())).collect();
     assert!(got == accepted.into_iter().collect::<Vec<_>>(), "each once, in order, and as it was sent");
@@ -143,7 +143,7 @@ async fn most_advanced_survivor_is_used() {
     cluster.kill(2);
     send(&operator, 10..30, &mut accepted).await;
     cluster.kill_all();
-    fs::remove_dir_all(cluster.data(0)).expect("its data");
+    fs::remove_dir_all(cluster.data(0)).expect("remove data directory");
     let (ahead, behind) = (cluster.data(1), cluster.data(2));
     let file = |name: &str| cluster.directory().join(name);
 
@@ -169,20 +169,20 @@ fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
     cluster.run(&["backup", &at("first").display().to_string()]).ok();
     send("the second message");
     send("the third message");
-    rescue(&cluster, &at("none"), &[&data], &[]).fails(6, "a server runs with");
+    rescue(&cluster, &at("none"), &[&data], &[]).fails(6, "in use by a running server");
     cluster.kill(0);
     let unreachable = ["backup", "none", "--timeout", "300ms"];
     run(cluster.restante(&unreachable).current_dir(&top)).fails(4, "--from DATA_DIR");
 
     let before = files(&data);
-    rescue(&cluster, &data.join("none"), &[&data], &[]).fails(2, "is to stay as it is");
-    rescue(&cluster, &at("first"), &[&data], &[]).fails(2, "a backup overwrites nothing");
+    rescue(&cluster, &data.join("none"), &[&data], &[]).fails(2, "inside the source directory");
+    rescue(&cluster, &at("first"), &[&data], &[]).fails(2, "will not be overwritten");
     rescue(&cluster, &at("none"), &[&at("nowhere")], &[]).fails(2, "No such file or directory");
     assert!(!at("nowhere").exists());
     fs::create_dir(at("other")).expect("a directory");
     rescue(&cluster, &at("none"), &[&at("other")], &[]).fails(7, "belongs to no cluster");
     fs::write(at("other/holiday.jpg"), "").expect("a file");
-    rescue(&cluster, &at("none"), &[&at("other")], &[]).fails(2, "there is holiday.jpg in it");
+    rescue(&cluster, &at("none"), &[&at("other")], &[]).fails(2, "it contains holiday.jpg");
 
     // A damaged WAL yields everything before the damage, and also what follows if the checkpoint covers the damaged
     // entry.
@@ -192,7 +192,7 @@ fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
         rescue(&cluster, &at("none"), &[&log], &[]).fails(7, "--allow-damaged");
         let saved = rescue(&cluster, &at(&format!("without {message}")), &[&log], &["--allow-damaged"]).json();
         assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(backlog), Some(false)), "{saved}");
-        assert!(saved["from"][0]["damage"].as_str().is_some_and(|why| why.contains("the log is damaged")), "{saved}");
+        assert!(saved["from"][0]["damage"].as_str().is_some_and(|why| why.contains("the WAL is damaged")), "{saved}");
     }
 
     // An untruncated WAL suffices without the checkpoint or the manifest. Quarantined directories have no lock file.

@@ -17,7 +17,7 @@ pub fn single_server(arguments: &[&str]) -> Cluster {
 pub async fn registered(cluster: &Cluster, names: &[&str]) -> Client {
     let client = client(&cluster.addresses(), None).await;
     for text in names {
-        client.register(&name(text)).await.expect("it can register");
+        client.register(&name(text)).await.expect("register");
     }
     client
 }
@@ -27,7 +27,7 @@ pub async fn take(consumer: &mut Consumer, count: usize) -> Vec<Delivery> {
     let mut taken = Vec::new();
     while taken.len() < count {
         let next = within("a delivery", consumer.next()).await;
-        taken.push(next.expect("the consumer goes on").expect("a delivery"));
+        taken.push(next.expect("consumer is attached").expect("a delivery"));
     }
     taken
 }

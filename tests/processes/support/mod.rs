@@ -55,14 +55,14 @@ pub fn run(command: &mut Command) -> Ran {
 pub fn run_briefly(command: &mut Command) -> Ran {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command can be started");
     let deadline = Instant::now() + TIMEOUT;
-    while child.try_wait().expect("it can be waited for").is_none() {
+    while child.try_wait().expect("wait for process").is_none() {
         if Instant::now() > deadline {
             drop(child.kill());
             panic!("the command did not exit: {:#?}", child.wait_with_output());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    let Output { status, stdout, stderr } = child.wait_with_output().expect("it can be waited for");
+    let Output { status, stdout, stderr } = child.wait_with_output().expect("wait for process");
     Ran {
         code: status.code().unwrap_or_else(|| -status.signal().unwrap_or(0)),
         stdout: String::from_utf8_lossy(&stdout).into_owned(),
@@ -333,8 +333,8 @@ impl Cluster {
     #[track_caller]
     pub fn kill(&mut self, index: usize) {
         let mut child = self.children[index].take().expect("the server runs");
-        child.kill().expect("it can be killed");
-        let status = child.wait().expect("it can be waited for");
+        child.kill().expect("kill");
+        let status = child.wait().expect("wait for process");
         assert_eq!(status.signal(), Some(9), "{} had ended by itself: {}", self.name(index), self.log(index));
     }
 
@@ -365,14 +365,14 @@ impl Cluster {
     pub fn stop(&mut self, index: usize) -> ExitStatus {
         let mut child = self.children[index].take().expect("the server runs");
         signal(child.id(), "TERM");
-        wait_for("a server to stop", || child.try_wait().expect("it can be waited for"))
+        wait_for("a server to stop", || child.try_wait().expect("wait for process"))
     }
 
     /// Waits for server `index` to exit by itself.
     #[track_caller]
     pub fn wait_for_exit(&mut self, index: usize) -> ExitStatus {
         let mut child = self.children[index].take().expect("the server runs");
-        wait_for("a server to end by itself", || child.try_wait().expect("it can be waited for"))
+        wait_for("a server to end by itself", || child.try_wait().expect("wait for process"))
     }
 
     /// A `restante` command configured with this cluster's servers and [`TIMEOUT`].
@@ -431,7 +431,7 @@ impl Cluster {
             (self.is_started(index) && says_so).then_some(index)
         };
         let status = self.wait_until("a leader", |status| leader(status).is_some());
-        leader(&status).expect("it was there a moment ago")
+        leader(&status).expect("checked above")
     }
 
     /// Waits until all servers have applied the same entries and have the same digest.

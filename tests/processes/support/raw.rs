@@ -109,7 +109,7 @@ impl Raw {
 
     /// Shuts down the write side.
     pub fn half_close(&self) {
-        self.socket.shutdown(Shutdown::Write).expect("it can be closed");
+        self.socket.shutdown(Shutdown::Write).expect("shut down socket");
     }
 
     /// Reads the next reply and its trailing bytes, or `None` if the server closed the connection.
@@ -137,7 +137,7 @@ impl Raw {
     pub fn until<T>(&mut self, what: &str, wanted: impl FnMut(&Reply, &Bytes) -> Option<T>) -> T {
         match self.until_or_closed(wanted) {
             Ok(found) => found,
-            Err(last) => panic!("the server closed the connection before {what}; it said last {last:?}"),
+            Err(last) => panic!("the server closed the connection before {what}; last reply: {last:?}"),
         }
     }
 
@@ -211,7 +211,7 @@ impl Raw {
             match self.until_or_closed(|reply, _| wanted(reply)) {
                 Ok(found) => return found,
                 Err(Some(Reply::Redirect { reason: ErrorCode::NoLeader })) => self.reconnect(),
-                Err(last) => panic!("the server closed the connection before {what}; it said last {last:?}"),
+                Err(last) => panic!("the server closed the connection before {what}; last reply: {last:?}"),
             }
         }
     }

@@ -182,14 +182,14 @@ impl Traffic {
         let mut consumers = Vec::new();
         for n in 0..plan.recipients {
             let client = client(&addresses, None).await;
-            client.register(&recipient(n)).await.expect("it can register");
-            consumers.push(client.consume(&recipient(n), 256).await.expect("it can consume"));
+            client.register(&recipient(n)).await.expect("register");
+            consumers.push(client.consume(&recipient(n), 256).await.expect("attach consumer"));
         }
         let mut producers = Vec::new();
         for n in 0..plan.senders {
             let client = client(&addresses, None).await;
-            client.register(&sender(n)).await.expect("it can register");
-            let producer = client.open_producer(&sender(n)).await.expect("it can open a producer");
+            client.register(&sender(n)).await.expect("register");
+            let producer = client.open_producer(&sender(n)).await.expect("open producer");
             producers.push((client, producer));
         }
         let receiving =
@@ -252,7 +252,7 @@ impl Traffic {
         check_journals(&self.plan, &sent, &received);
         // An unconsumed duplicate would show up as backlog.
         let observer = client(&self.addresses, None).await;
-        let rows = observer.clients().await.expect("the cluster answers");
+        let rows = observer.clients().await.expect("request succeeds");
         assert!(rows.iter().all(|row| row.backlog == 0), "unexpected backlog: {rows:#?}");
         observer.close().await;
         let summary = Summary {
@@ -344,17 +344,17 @@ async fn receive(plan: Arc<Plan>, control: Arc<Control>, me: u64, mut consumer: 
             next = consumer.next() => next,
             () = stopping => continue,
         };
-        let delivery = next.expect("the consumer goes on").expect("a delivery");
+        let delivery = next.expect("consumer is attached").expect("a delivery");
         let from = delivery.from.as_str()[1..].parse().expect("a sender of ours");
         let (sequence, offset) = (delivery.sequence.0, delivery.offset.0);
         assert_eq!(plan.recipient_of(from, sequence), me, "{delivery:?} went to the wrong one");
-        assert!(delivery.payload == plan.payload_of(from, sequence), "number {sequence} of s{from} was altered");
+        assert!(delivery.payload == plan.payload_of(from, sequence), "sequence {sequence} of s{from} was altered");
         consumer.ack_up_to(delivery.offset);
         all.push(Delivered { from, sequence, offset, redelivered: delivery.redelivered });
         control.delivered.fetch_add(1, Ordering::Relaxed);
     }
     consumer.flush().await.expect("acks become durable");
-    consumer.close().await.expect("it detaches");
+    consumer.close().await.expect("close consumer");
     all
 }
 
@@ -363,11 +363,14 @@ fn check_journals(plan: &Plan, sent: &[SenderJournal], received: &[Vec<Delivered
     for (me, deliveries) in (0..).zip(received) {
         // Each inbox must be consumed exactly once, in offset order and without gaps.
         let offsets: Vec<u64> = deliveries.iter().map(|d| d.offset).collect();
-        assert!(offsets.iter().copied().eq(1..=offsets.len() as u64), "r{me} read the positions {offsets:?}");
+        assert!(offsets.iter().copied().eq(1..=offsets.len() as u64), "r{me} consumed offsets {offsets:?}");
         let mut last: BTreeMap<u64, u64> = BTreeMap::new();
         for delivery in deliveries {
             let before = last.insert(delivery.from, delivery.sequence).unwrap_or(0);
-            assert!(before < delivery.sequence, "r{me}: {delivery:?} came after number {before} of the same producer");
+            assert!(
+                before < delivery.sequence,
+                "r{me}: {delivery:?} came after sequence {before} of the same producer"
+            );
             let ack = sent[delivery.from as usize].offsets.get(delivery.sequence as usize - 1);
             assert_eq!(ack, Some(&delivery.offset), "r{me}: the ack of {delivery:?} says otherwise");
             assert!(!delivery.redelivered, "r{me}: {delivery:?} is marked, though only one process ever read");
@@ -378,7 +381,7 @@ fn check_journals(plan: &Plan, sent: &[SenderJournal], received: &[Vec<Delivered
             let to = plan.recipient_of(from, sequence);
             let delivery = received[to as usize].get(*offset as usize - 1);
             let delivery =
-                delivery.unwrap_or_else(|| panic!("number {sequence} of s{from} is lost: not at {offset} of r{to}"));
+                delivery.unwrap_or_else(|| panic!("sequence {sequence} of s{from} is lost: not at {offset} of r{to}"));
             assert_eq!((delivery.from, delivery.sequence), (from, sequence), "something else is at {offset} of r{to}");
         }
     }
