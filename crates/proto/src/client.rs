@@ -147,6 +147,18 @@ pub enum Request {
         /// Maximum wait in milliseconds, capped at [`crate::limits::PRESENCE_WAIT_MAX`].
         wait_ms: u32,
     },
+    /// Lists an inbox's unacked messages in offset order, without consuming or marking them. Linearizable. Answered
+    /// with [`Reply::Peeked`].
+    Peek {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The inbox's client.
+        client: Name,
+        /// Return only messages after this offset.
+        after: Offset,
+        /// Maximum number of results.
+        limit: u32,
+    },
 }
 
 /// A frame from a server to a client.
@@ -374,6 +386,17 @@ pub enum Reply {
         /// The changes, in order. `None` if the server's buffer does not reach back far enough: list all clients, then
         /// continue from `up_to`.
         events: Option<Vec<PresenceEvent>>,
+    },
+    /// Reply to [`Request::Peek`]. The contents follow this header, concatenated.
+    Peeked {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The registration that the offsets belong to.
+        registration: RegistrationId,
+        /// The messages, in offset order.
+        messages: Vec<Delivery>,
+        /// Whether more results follow.
+        more: bool,
     },
 }
 

@@ -405,6 +405,7 @@ impl Run {
             | Request::ListRetained { request_id, .. }
             | Request::Inbox { request_id, .. }
             | Request::Presence { request_id, .. }
+            | Request::Peek { request_id, .. }
             | Request::ReadBackup { request_id, .. } => self.request_ids.push(request_id),
             Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => {}
         }

@@ -176,6 +176,9 @@ impl FrameInterpreter {
                 FrameSummary::new(Traffic::Client, format!("Retained messages of {client} from {from}"))
             }
             Request::Inbox { client, .. } => FrameSummary::new(Traffic::Client, format!("Inbox settings of {client}")),
+            Request::Peek { client, after, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Peek at {client} after {after}"))
+            }
             Request::Presence { since, .. } => {
                 let since = since.map_or("now".to_owned(), |since| format!("entry {since}"));
                 FrameSummary::new(Traffic::Client, format!("Presence since {since}"))
@@ -225,6 +228,7 @@ impl FrameInterpreter {
             Reply::Subscribers { subscribers: members, .. } => client(format!("{} subscribers", members.len())),
             Reply::Retained { messages, .. } => client(format!("{} retained messages", messages.len())),
             Reply::Inbox { settings, retained: kept, .. } => client(format!("{settings:?}, {kept} retained")),
+            Reply::Peeked { messages, .. } => client(format!("{} peeked messages", messages.len())),
             Reply::Presence { up_to, events: Some(events), .. } => {
                 client(format!("{} presence events up to entry {up_to}", events.len()))
             }

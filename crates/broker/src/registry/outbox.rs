@@ -37,9 +37,9 @@ impl SessionEvent {
             size_of_val(rows) + rows.len() * ROW_HEAP_BYTES
         }
         let listed = match &self.reply {
-            Reply::Deliver { deliveries, .. } | Reply::Retained { messages: deliveries, .. } => {
-                size_of_val(&deliveries[..])
-            }
+            Reply::Deliver { deliveries, .. }
+            | Reply::Retained { messages: deliveries, .. }
+            | Reply::Peeked { messages: deliveries, .. } => size_of_val(&deliveries[..]),
             Reply::PublishAcks { outcomes, .. } => size_of_val(&outcomes[..]),
             Reply::Clients { clients, .. } => rows(clients),
             Reply::Topics { topics, .. } => rows(topics),

@@ -1,4 +1,4 @@
-//! Inbox settings and retained messages.
+//! Inbox settings, and reading an inbox without consuming it.
 
 use super::client::{Client, unexpected};
 use crate::error::Error;
@@ -30,6 +30,19 @@ impl Client {
         let name = Name::new(name)?;
         match self.request(|session, now, token| session.query(now, Query::Inbox(name), token)).await? {
             Response::Inbox { settings, retained, .. } => Ok((settings, retained)),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Reads an inbox's unacked messages after the offset `after`, in offset order, without consuming them or marking
+    /// them as delivered. Returns at most `limit` messages, or fewer if they are large, and whether more follow.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn peek(&self, name: &str, after: Offset, limit: u32) -> Result<(Vec<Delivery>, bool), Error> {
+        let query = Query::Peek { client: Name::new(name)?, after, limit };
+        match self.request(|session, now, token| session.query(now, query, token)).await? {
+            Response::Peeked { messages, more } => Ok((messages, more)),
             other => unexpected(&other),
         }
     }

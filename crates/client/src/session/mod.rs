@@ -98,6 +98,10 @@ pub enum Response {
         messages: Vec<Delivery>,
         more: bool,
     },
+    Peeked {
+        messages: Vec<Delivery>,
+        more: bool,
+    },
     Inbox {
         registration: restante_proto::RegistrationId,
         settings: InboxSettings,
@@ -300,6 +304,10 @@ impl Session {
                     |kind| matches!(kind, RequestKind::Query(Query::Retained { .. })),
                     retained,
                 )?;
+            }
+            Reply::Peeked { request_id, messages, more, .. } => {
+                let page = Response::Peeked { messages: consumers::unpack_all(messages, contents)?, more };
+                self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Peek { .. })), page)?;
             }
             Reply::Inbox { request_id, registration, settings, retained } => {
                 let inbox = Response::Inbox { registration, settings, retained };

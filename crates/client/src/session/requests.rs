@@ -79,6 +79,7 @@ pub enum AdminRequest {
 #[derive(Debug, Clone)]
 pub enum Query {
     Retained { client: Name, from: Offset, limit: u32 },
+    Peek { client: Name, after: Offset, limit: u32 },
     Inbox(Name),
     Presence { since: Option<u64>, wait: Duration },
 }
@@ -145,6 +146,7 @@ impl RequestKind {
             RequestKind::Topics { .. } => "listing topics",
             RequestKind::Subscribers { .. } => "listing subscribers",
             RequestKind::Query(Query::Retained { .. }) => "reading retained messages",
+            RequestKind::Query(Query::Peek { .. }) => "peeking at an inbox",
             RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
             RequestKind::Query(Query::Presence { .. }) => "polling presence",
             RequestKind::Backup => "starting a backup",
@@ -372,6 +374,7 @@ impl Session {
                     Query::Retained { client, from, limit } => {
                         Request::ListRetained { request_id, client, from, limit }
                     }
+                    Query::Peek { client, after, limit } => Request::Peek { request_id, client, after, limit },
                     Query::Inbox(client) => Request::Inbox { request_id, client },
                     Query::Presence { since, wait } => {
                         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);

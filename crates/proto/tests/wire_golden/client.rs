@@ -14,7 +14,7 @@ mod requests {
     variants!(Request:
         Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
-        ListTopics, ListSubscribers, ListRetained, Inbox, Presence,
+        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek,
     );
 
     #[test]
@@ -52,6 +52,7 @@ mod requests {
             ("", Request::Inbox { request_id: REQUEST_ID, client: name("bob") }),
             (".first", Request::Presence { request_id: REQUEST_ID, since: None, wait_ms: 0 }),
             (".more", Request::Presence { request_id: REQUEST_ID, since: Some(300), wait_ms: 5000 }),
+            ("", Request::Peek { request_id: REQUEST_ID, client: name("bob"), after: Offset(300), limit: 1000 }),
         ] {
             golden.frame(&format!("{}{note}", variant(&value)), REQUEST_KIND, &value, b"");
         }
@@ -66,7 +67,7 @@ mod replies {
         Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
-        Retained, Inbox, Presence,
+        Retained, Inbox, Presence, Peeked,
     );
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
@@ -253,6 +254,11 @@ mod replies {
             ("", Reply::Inbox { request_id, registration, settings, retained: 300 }, b""),
             (".events", Reply::Presence { request_id, up_to: 301, events }, b""),
             (".unknown", Reply::Presence { request_id, up_to: 301, events: None }, b""),
+            (
+                "",
+                Reply::Peeked { request_id, registration, messages: vec![delivery(3, true, 2)], more: true },
+                b"\x00x",
+            ),
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
         ]
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_broker::{AdminRequest, Broker, Pipeline, PresenceChanges, Replier, RequestError, Session};
+use restante_broker::{AdminRequest, Broker, PeekOptions, Pipeline, PresenceChanges, Replier, RequestError, Session};
 use restante_proto::RequestId;
 use restante_proto::client::{Reply, Request};
 use restante_runtime as runtime;
@@ -80,6 +80,16 @@ impl<'a> RequestHandler<'a> {
                     let (registration, page, more, _) = session.retained(&client, from, limit.max(1) as usize).await?;
                     let (messages, contents) = page.into_iter().unzip();
                     Ok((Reply::Retained { request_id, registration, messages, more }, contents))
+                };
+                self.answer_large(request_id, query).await;
+            }
+            Request::Peek { request_id, client, after, limit } => {
+                let query = |session: Session| async move {
+                    let options = PeekOptions { after, limit: limit.max(1) as usize, ..PeekOptions::default() };
+                    let page = session.peek(&client, options).await?;
+                    let more = page.backlog > page.messages.len() as u64;
+                    let (messages, contents) = page.messages.into_iter().unzip();
+                    Ok((Reply::Peeked { request_id, registration: page.registration, messages, more }, contents))
                 };
                 self.answer_large(request_id, query).await;
             }

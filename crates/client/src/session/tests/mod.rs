@@ -322,6 +322,7 @@ fn read(frame: &Frame) -> Sent {
             Request::ListTopics { request_id, .. } => Sent::Other { request_id, what: "Topics" },
             Request::ListSubscribers { request_id, .. } => Sent::Other { request_id, what: "Subscribers" },
             Request::ListRetained { request_id, .. } => Sent::Other { request_id, what: "Retained" },
+            Request::Peek { request_id, .. } => Sent::Other { request_id, what: "Peek" },
             Request::Inbox { request_id, .. } => Sent::Other { request_id, what: "Inbox" },
             Request::Presence { request_id, .. } => Sent::Other { request_id, what: "Presence" },
             Request::Goodbye => Sent::Goodbye,
