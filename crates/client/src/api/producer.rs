@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::client::{Client, unexpected};
+use crate::connection::send_waiter::SendWaiter;
 use crate::connection::shared::Shared;
-use crate::connection::waitlist::SendWaiter;
 use crate::error::{Error, ReceiptError, SendError};
 use crate::message::{Message, PublishAck};
 use crate::session::{Response, SendAttempt, Token};

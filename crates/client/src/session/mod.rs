@@ -13,6 +13,7 @@ mod link;
 mod producer;
 mod producers;
 mod ranges;
+mod receipt_tracker;
 mod receipts;
 mod reopening;
 mod requests;

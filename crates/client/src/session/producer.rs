@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::Token;
-use super::receipts::ReceiptTracker;
+use super::receipt_tracker::ReceiptTracker;
 use crate::error::Error;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence};
