@@ -121,8 +121,9 @@ impl Session {
 
     /// Reserves memory for messages before their payloads are loaded.
     pub(crate) async fn reserve_response(&self, pending: &[PendingMessage]) -> Result<Permit, RequestError> {
-        let shown = |message: &PendingMessage| message.delivery.content_bytes as usize + limits::DELIVERY_BYTES_MAX;
-        let bytes = pending.iter().map(shown).sum::<usize>().saturating_sub(limits::HTTP_SMALL_BYTES);
+        let response_bytes =
+            |message: &PendingMessage| message.delivery.content_bytes as usize + limits::DELIVERY_BYTES_MAX;
+        let bytes = pending.iter().map(response_bytes).sum::<usize>().saturating_sub(limits::HTTP_SMALL_BYTES);
         // A pipeline reserves memory for its replies before it runs the query.
         if bytes == 0 || self.is_pipelined {
             return Ok(None);

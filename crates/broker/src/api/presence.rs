@@ -30,15 +30,15 @@ impl Session {
             let remaining = deadline.saturating_duration_since(runtime::now());
             let needs_resync = {
                 let registry = node.registry.lock();
-                let (serves, known) = (registry.unavailable.is_none(), registry.journal.since(since));
+                let (is_available, known) = (registry.unavailable.is_none(), registry.journal.since(since));
                 match known {
                     Some(changed @ PresenceChanges { events: Some(_), .. }) => return changed,
-                    None if remaining.is_zero() || !serves => {
+                    None if remaining.is_zero() || !is_available => {
                         let up_to = registry.journal.last_index().max(since.unwrap_or(0));
                         return PresenceChanges { up_to, events: Some(Vec::new()) };
                     }
                     // An unavailable server cannot resync the watcher. Return at once; its next poll is redirected.
-                    Some(_) if !serves => {
+                    Some(_) if !is_available => {
                         return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
                     }
                     None => false,

@@ -47,7 +47,7 @@ pub(crate) struct BootstrapState {
     pub quarantined: bool,
     /// The bootstrap record in the quarantined data, if any.
     pub bootstrap_record: Option<BootstrapRecord>,
-    /// The backup it was restored from ([`Seed::key`]), if any.
+    /// The backup it was restored from ([`RestoreInfo::key`]), if any.
     pub backup: Option<u128>,
     /// Why it cannot proceed, one sentence per problem.
     pub problems: Vec<String>,
@@ -155,9 +155,9 @@ pub(crate) async fn find_identity(
                 runtime::probe(Probe::ClusterBootstrapped);
                 match directory.restore_info() {
                     None => tracing::info!(%cluster, "all listed servers are empty; bootstrapping a cluster"),
-                    Some(seed) => {
+                    Some(restore_info) => {
                         runtime::probe(Probe::ClusterRestored);
-                        let RestoreInfo { backup, from, .. } = seed;
+                        let RestoreInfo { backup, from, .. } = restore_info;
                         tracing::info!(%cluster, %from, backup = format!("{backup:032x}"), "bootstrapping a cluster from a restored backup");
                     }
                 }
@@ -214,9 +214,9 @@ pub(crate) async fn find_identity(
 ///
 /// The bootstrapping server may restart at a new address before any other server has adopted its record.
 fn probe_address(server: &Bootstrapper, configured: &ServerAddress, round: u32) -> ServerAddress {
-    let heard = server.announced_addresses.lock();
-    let heard = heard.iter().find(|heard| heard.name == configured.name && round % 2 == 1);
-    heard.unwrap_or(configured).clone()
+    let announced = server.announced_addresses.lock();
+    let announced = announced.iter().find(|announced| announced.name == configured.name && round % 2 == 1);
+    announced.unwrap_or(configured).clone()
 }
 
 /// Remembers the address that a peer announced, if it differs from the configured one.
@@ -226,10 +226,10 @@ fn note_address(server: &Bootstrapper, peer_server: &ServerAddress) {
         .servers()
         .iter()
         .any(|known| known.name == peer_server.name && known.address != peer_server.address);
-    let mut heard = server.announced_addresses.lock();
-    heard.retain(|heard| heard.name != peer_server.name);
+    let mut announced = server.announced_addresses.lock();
+    announced.retain(|announced| announced.name != peer_server.name);
     if moved {
-        heard.push(peer_server.clone());
+        announced.push(peer_server.clone());
     }
 }
 
@@ -258,7 +258,7 @@ fn decide(
     let mut members = Vec::new();
     for (other, answer) in answers {
         // Servers can bootstrap together only if they start from the same state.
-        let begins_with = match answer {
+        let their_backup = match answer {
             Ok(BootstrapReply::Restored { backup, .. }) => Some(*backup),
             _ => None,
         };
@@ -279,10 +279,10 @@ fn decide(
                 BootstrapReply::Empty { disk, servers: theirs }
                 | BootstrapReply::Restored { disk, servers: theirs, .. },
             ) => {
-                if theirs == servers && begins_with == me.backup {
+                if theirs == servers && their_backup == me.backup {
                     empty.push((other.name.clone(), *disk));
                 } else if theirs == servers {
-                    problems.push(format!("{} {}", other.name, describe_backup_mismatch(begins_with, me.backup)));
+                    problems.push(format!("{} {}", other.name, describe_backup_mismatch(their_backup, me.backup)));
                 } else {
                     problems.push(format!(
                         "{} has a different server list ({}): start all servers with the same --cluster",
@@ -371,7 +371,7 @@ pub(crate) async fn call_peer(
     host: &Host,
     me: &Name,
     other: &ServerAddress,
-    question: &Bootstrap,
+    request: &Bootstrap,
     timeout: Duration,
 ) -> io::Result<BootstrapReply> {
     let hello = Hello {
@@ -382,11 +382,11 @@ pub(crate) async fn call_peer(
         from: None,
         to: None,
     };
-    let asking = async {
+    let call = async {
         let mut link = Link::open(&*host.network, &other.name, &other.address, &hello).await?;
-        Ok::<_, LinkError>(link.request(peer::BOOTSTRAP, question, peer::BOOTSTRAP_REPLY).await?)
+        Ok::<_, LinkError>(link.request(peer::BOOTSTRAP, request, peer::BOOTSTRAP_REPLY).await?)
     };
-    match runtime::timeout(timeout, asking).await {
+    match runtime::timeout(timeout, call).await {
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(LinkError::Io(error))) => Err(error),
         Ok(Err(other)) => Err(io::Error::other(other)),

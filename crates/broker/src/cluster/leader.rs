@@ -11,33 +11,33 @@ use crate::cluster::reassignment::is_down;
 use crate::replica::Replica;
 use crate::replica::servers::CAUGHT_UP_LAG;
 
-/// Timeout for a question to the leader.
+/// Timeout for a request to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends a question to the leader, which may be this server.
-pub(crate) async fn ask_leader(replica: &Replica, question: LeaderRequest) -> Result<(), ErrorCode> {
+/// Sends a request to the leader, which may be this server.
+pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Result<(), ErrorCode> {
     let leader = replica.leader().current().ok_or(ErrorCode::NoLeader)?;
     if leader == replica.me.replica_id {
-        return answer_as_leader(replica, &question).await;
+        return answer_as_leader(replica, &request).await;
     }
     let member = replica.member(leader).ok_or(ErrorCode::NoLeader)?;
     let hello = replica.me.hello(leader, Purpose::LeaderRequest);
     let call = async {
         let mut link =
             replica.reachability.addresses.dial(&*replica.host.network, &member, &hello, LEADER_TIMEOUT).await.ok()?;
-        link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &question, peer::LEADER_REPLY).await.ok()
+        link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &request, peer::LEADER_REPLY).await.ok()
     };
     runtime::timeout(LEADER_TIMEOUT, call).await.ok().flatten().unwrap_or(Err(ErrorCode::NoLeader))
 }
 
-/// Answers a question, or fails if this server is not the leader.
-pub(crate) async fn answer_as_leader(replica: &Replica, question: &LeaderRequest) -> Result<(), ErrorCode> {
+/// Answers a request, or fails if this server is not the leader.
+pub(crate) async fn answer_as_leader(replica: &Replica, request: &LeaderRequest) -> Result<(), ErrorCode> {
     if !replica.raft.is_leader() {
         return Err(ErrorCode::NoLeader);
     }
-    match question {
+    match request {
         LeaderRequest::CanRemove { server } => check_removal(replica, server),
         LeaderRequest::TransferLeadership { server } => transfer_leadership(replica, server).await,
         LeaderRequest::IsDown { server } => is_down(replica, server).await,

@@ -71,9 +71,9 @@ impl Node {
         directory: &DataDirectory,
         identity: &Identity,
     ) -> Result<Arc<Self>, StartError> {
-        let stored =
+        let recovered =
             RecoveredState::open(disk.clone(), settings, directory.restore_info(), identity.bootstrap.clone()).await?;
-        let RecoveredState { log, boot, checkpoint, state_machine } = stored;
+        let RecoveredState { log, boot, checkpoint, state_machine } = recovered;
         let origin = Origin { replica_id: identity.replica_id, boot };
         runtime::observe(|| Event::ReplicaStarted {
             replica_id: identity.replica_id,

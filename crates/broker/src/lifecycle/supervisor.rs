@@ -56,8 +56,8 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                     }
                     Err(StartError::Other(error)) => return Err(error),
                 }
-                let made = identity.clone();
-                let set = runtime::blocking(move || directory.set_identity(made).map(|()| directory));
+                let to_write = identity.clone();
+                let set = runtime::blocking(move || directory.set_identity(to_write).map(|()| directory));
                 directory = set.await.map_err(disk_failed)?;
                 identity
             }

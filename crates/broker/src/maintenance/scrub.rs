@@ -145,8 +145,8 @@ pub(crate) async fn quarantine_when_safe(replica: Arc<Replica>, exit: Arc<ExitSi
 /// Whether a majority of voters is caught up and available without this server. The leader knows who is caught up, but
 /// only each voter knows whether it is about to leave.
 async fn has_quorum_without_self(replica: &Arc<Replica>) -> bool {
-    let question = LeaderRequest::CanQuarantine { server: replica.me.name.clone() };
-    if ask_leader(replica, question).await.is_err() {
+    let request = LeaderRequest::CanQuarantine { server: replica.me.name.clone() };
+    if ask_leader(replica, request).await.is_err() {
         return false;
     }
     let (voters, others) = {

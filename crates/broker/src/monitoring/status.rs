@@ -86,7 +86,7 @@ pub(crate) async fn member_status(
 /// Returns the applied index and the state's digest, computed in slices so that apply is not blocked.
 async fn digest(replica: &Replica, probe: &StatusProbe) -> Option<(u64, u64)> {
     // One digest at a time: several would hold the state lock continuously.
-    let _turn = runtime::timeout(DIGEST_TIMEOUT, probe.digesting.lock()).await.ok()?;
+    let _guard = runtime::timeout(DIGEST_TIMEOUT, probe.digesting.lock()).await.ok()?;
     let mut digesting = DigestProgress::default();
     let started = runtime::now();
     loop {
@@ -171,8 +171,8 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     let servers = replica.servers();
     let metrics = replica.raft.metrics().borrow_watched().clone();
     let unavailable = registry.lock().unavailable.clone();
-    let in_touch = unavailable != Some(ErrorCode::NoLeader);
-    let leader = metrics.current_leader.filter(|_| in_touch);
+    let has_contact = unavailable != Some(ErrorCode::NoLeader);
+    let leader = metrics.current_leader.filter(|_| has_contact);
     let name_of = |id: ReplicaId| servers.iter().find(|s| s.replica_id == Some(id)).map(|s| s.server.name.clone());
     let role = match metrics.state {
         ServerState::Leader => "leader",
@@ -193,8 +193,8 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         });
     }
     // A follower talks only to the leader, so its knowledge of other servers may be stale.
-    let knows = metrics.state == ServerState::Leader || leader.is_none();
-    for row in servers.iter().filter(|_| knows) {
+    let has_fresh_view = metrics.state == ServerState::Leader || leader.is_none();
+    for row in servers.iter().filter(|_| has_fresh_view) {
         if let Some(problem) = &row.problem {
             problems.push(format!("{}: {problem}", row.server.name));
         }

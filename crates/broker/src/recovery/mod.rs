@@ -32,15 +32,15 @@ pub struct RecoveredState {
 }
 
 impl RecoveredState {
-    /// Opens the WAL and checkpoint and increments the boot counter. `seed` is the backup that the directory was
-    /// restored from, and `bootstrap_record` is present if this disk is an initial member.
+    /// Opens the WAL and checkpoint and increments the boot counter. `restore_info` is the backup that the directory
+    /// was restored from, and `bootstrap_record` is present if this disk is an initial member.
     ///
     /// # Errors
     /// [`StartError::Damaged`] if the directory must be quarantined, or an I/O error.
     pub async fn open(
         disk: Arc<dyn Disk>,
         settings: &Settings,
-        seed: Option<&RestoreInfo>,
+        restore_info: Option<&RestoreInfo>,
         bootstrap_record: Option<BootstrapRecord>,
     ) -> Result<Self, StartError> {
         let here = disk.clone();
@@ -48,8 +48,8 @@ impl RecoveredState {
             return Err(StartError::Damaged("the data directory has an identity but no WAL".to_owned()));
         }
         let log = Wal::open(disk.clone(), log_settings(settings)).await?;
-        if let Some(seed) = seed {
-            initialize_log(&log, seed).await?;
+        if let Some(restore_info) = restore_info {
+            initialize_log(&log, restore_info).await?;
         }
         let boot = match log.get(MetaKey::Boot) {
             Some(bytes) => raft::link::decode_payload::<u64>(&bytes)? + 1,

@@ -14,11 +14,11 @@ use crate::raft::{CheckpointMeta, Member, Membership, StoredMembership, restored
 ///
 /// # Errors
 /// The disk failed.
-pub(crate) async fn initialize_log(log: &Wal, seed: &RestoreInfo) -> io::Result<()> {
+pub(crate) async fn initialize_log(log: &Wal, restore_info: &RestoreInfo) -> io::Result<()> {
     if log.get(MetaKey::Purged).is_some() {
         return Ok(());
     }
-    log.put(MetaKey::Purged, frame::encode(&restored_at(seed.applied))).await
+    log.put(MetaKey::Purged, frame::encode(&restored_at(restore_info.applied))).await
 }
 
 /// Writes the initial membership into a restored checkpoint, which has none. This replaces the first log entry of a

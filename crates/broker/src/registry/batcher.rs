@@ -199,9 +199,9 @@ impl Batcher {
         self.sealed.front().map(|batch| batch.header.sequence).filter(|sequence| *sequence < self.cursor)
     }
 
-    /// Handles the state machine's verdict on batch `sequence`.
-    pub fn on_verdict(&mut self, sequence: u64, verdict: &BatchOutcome) {
-        match verdict {
+    /// Handles the state machine's outcome on batch `sequence`.
+    pub fn on_outcome(&mut self, sequence: u64, outcome: &BatchOutcome) {
+        match outcome {
             BatchOutcome::Applied => self.applied_up_to(sequence),
             BatchOutcome::Duplicate => {}
             BatchOutcome::Gap { expected } => {
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(push_and_forward(&mut batches, 6), [1, 2, 3, 4]);
         assert_eq!(batches.push(&Command::Tick), 5, "three commands share batch 5");
         assert!(!batches.can_forward(), "the in-flight limit is reached");
-        batches.on_verdict(1, &BatchOutcome::Applied);
+        batches.on_outcome(1, &BatchOutcome::Applied);
         assert!(batches.can_forward());
         let fifth = batches.next(now()).expect("one batch was applied");
         assert_eq!((fifth.header.sequence, fifth.header.commands), (5, 3));
@@ -389,14 +389,14 @@ mod tests {
     fn rewind_resends_unapplied_batches_in_order() {
         let mut batches = batcher();
         push_and_forward(&mut batches, 4);
-        batches.on_verdict(2, &BatchOutcome::Applied);
+        batches.on_outcome(2, &BatchOutcome::Applied);
         assert_eq!([2, 3].map(|sequence| batches.is_applied(sequence)), [true, false]);
         assert_eq!(batches.forwarded_bytes(), batches.bytes());
         batches.rewind();
         assert_eq!((batches.oldest_forwarded(), batches.forwarded_bytes()), (None, 0));
         assert_eq!(forwarded(&mut batches), [3, 4]);
         assert_eq!(batches.oldest_forwarded(), Some(3));
-        batches.on_verdict(4, &BatchOutcome::Gap { expected: 3 });
+        batches.on_outcome(4, &BatchOutcome::Gap { expected: 3 });
         assert_eq!(forwarded(&mut batches), [3, 4]);
     }
 
@@ -434,25 +434,25 @@ mod tests {
         let mut batches = batcher();
         push_and_forward(&mut batches, 2);
         batches.rewind();
-        batches.on_verdict(2, &BatchOutcome::Applied);
+        batches.on_outcome(2, &BatchOutcome::Applied);
         assert!(!batches.foreign_batch_seen, "batch 2 was sent by this server");
-        batches.on_verdict(3, &BatchOutcome::Applied);
+        batches.on_outcome(3, &BatchOutcome::Applied);
         push_and_forward(&mut batches, 2);
         assert!(batches.foreign_batch_seen, "batch 3 did not exist when it was applied");
     }
 
     #[test]
-    fn stale_verdict_is_ignored() {
+    fn stale_outcome_is_ignored() {
         let mut batches = batcher();
         push_and_forward(&mut batches, 3);
-        batches.on_verdict(2, &BatchOutcome::Applied);
-        batches.on_verdict(1, &BatchOutcome::Duplicate);
-        batches.on_verdict(1, &BatchOutcome::Applied);
+        batches.on_outcome(2, &BatchOutcome::Applied);
+        batches.on_outcome(1, &BatchOutcome::Duplicate);
+        batches.on_outcome(1, &BatchOutcome::Applied);
         assert_eq!(batches.oldest_forwarded(), Some(3));
         batches.rewind();
-        batches.on_verdict(3, &BatchOutcome::Gap { expected: 4 });
+        batches.on_outcome(3, &BatchOutcome::Gap { expected: 4 });
         assert_eq!(forwarded(&mut batches), [3], "a gap never skips ahead");
-        batches.on_verdict(3, &BatchOutcome::Applied);
+        batches.on_outcome(3, &BatchOutcome::Applied);
         assert_eq!((batches.bytes(), batches.oldest_forwarded()), (0, None));
     }
 }

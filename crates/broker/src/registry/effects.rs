@@ -19,9 +19,9 @@ impl SessionRegistry {
 impl RegistryState {
     pub fn effect(&mut self, effect: &Effect<'_>) {
         match effect {
-            Effect::Batch { origin, sequence: index, outcome: verdict } => {
+            Effect::Batch { origin, sequence: index, outcome } => {
                 if *origin == self.batcher.origin {
-                    self.on_batch_applied(*index, verdict);
+                    self.on_batch_applied(*index, outcome);
                 }
             }
             Effect::Sent { origin, producer, sequence, result, .. } => {
@@ -117,9 +117,9 @@ impl RegistryState {
         }
     }
 
-    fn on_batch_applied(&mut self, sequence: u64, verdict: &BatchOutcome) {
-        self.batcher.on_verdict(sequence, verdict);
-        if *verdict == BatchOutcome::Applied {
+    fn on_batch_applied(&mut self, sequence: u64, outcome: &BatchOutcome) {
+        self.batcher.on_outcome(sequence, outcome);
+        if *outcome == BatchOutcome::Applied {
             self.applying = sequence;
             self.forget_closed(sequence);
             for (at, done) in std::mem::take(&mut self.barriers) {

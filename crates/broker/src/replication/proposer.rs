@@ -125,8 +125,8 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         // Check disk space again: earlier entries may have used it, and a failed append poisons the WAL. Batches that
         // do not fit are resent by their servers.
         let mut bytes = size(&batches);
-        let held_back = !replica.can_append(bytes + proposed.iter().map(|(_, bytes)| bytes).sum::<u64>());
-        if held_back {
+        let is_out_of_space = !replica.can_append(bytes + proposed.iter().map(|(_, bytes)| bytes).sum::<u64>());
+        if is_out_of_space {
             runtime::probe(Probe::DiskFullDelayedEntry);
             let mut all_committed = true;
             while !in_flight.is_empty() && !is_isolated(&replica) {
@@ -160,7 +160,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         }
         proposed.push_back((batches.iter().map(id).collect(), bytes));
         in_flight.push_back(async move { matches!(result.await, Ok(Ok(_))) });
-        if held_back {
+        if is_out_of_space {
             discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
         }
     }
