@@ -1,10 +1,10 @@
 //! Deterministic simulation of Restante's servers and clients.
 //!
 //! A [`plan::Plan`] describes one run as text: the cluster, the workload and the faults. [`run::run`] executes it on
-//! turmoil's [`env::network`], with a simulated [`env::disk`] per server and a simulated runtime for tasks, timers and random
-//! numbers. A [`scenario::Scenario`] supplies the software on the hosts. Clients record a [`history`], which the
-//! [`checkers`] verify against the guarantees. Every event is hashed into the [`trace`], so two runs of a plan can be
-//! compared.
+//! turmoil's [`env::network`], with a simulated [`env::disk`] per server and a simulated runtime for tasks, timers and
+//! random numbers. A [`scenario::Scenario`] supplies the software on the hosts and its oracle; Restante's are the
+//! `workloads` and the [`checkers`]. Clients record a [`history`] for the oracle. Every event is hashed into the
+//! [`trace`], so two runs of a plan can be compared.
 //!
 //! ```
 //! use restante_sim::{plan::Plan, run::{Verdict, run}, trace::TraceOutput, workloads::Cluster};
@@ -17,8 +17,8 @@
 //! assert_eq!(plan.to_string().parse(), Ok(plan));
 //! ```
 //!
-//! For debugging, [`recording`] captures a run in detail. [`report::text`] prints the recording as text and [`report`] renders
-//! it as an HTML page.
+//! For debugging, [`recording`] captures a run in detail. [`report::text`] prints the recording as text and
+//! [`report`] renders it as an HTML page.
 
 // The cluster scenario is slow to compile, and neither the unit tests nor the fuzz targets need it.
 #![cfg_attr(any(test, not(feature = "cluster")), allow(dead_code, reason = "used only by the cluster scenario"))]
@@ -38,5 +38,6 @@ pub mod search;
 pub mod timeline;
 pub mod toy;
 pub mod trace;
+pub mod verdict;
 #[cfg(all(feature = "cluster", not(test)))]
 pub mod workloads;

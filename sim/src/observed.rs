@@ -7,8 +7,10 @@ use restante_runtime::event::{Resources, ServerSet};
 
 /// An event, with facts about its host that only the simulator knows.
 #[derive(Debug)]
-pub(crate) struct Observed {
+pub struct Observed {
+    /// The host that reported the event.
     pub host: Rc<str>,
+    /// The event.
     pub event: Event,
     /// The host's monotonic clock, including drift.
     pub local_ms: u64,

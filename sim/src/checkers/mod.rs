@@ -8,10 +8,10 @@
 //! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
 //! linearizable reads, cluster time, the effects of each entry, backups and resource limits.
 
-pub(crate) mod available;
-pub(crate) mod backups;
-pub(crate) mod bounded;
-pub(crate) mod clock;
+mod available;
+mod backups;
+mod bounded;
+mod clock;
 mod deduplicated;
 mod durable;
 mod exclusive;
@@ -19,16 +19,18 @@ mod fanout;
 #[cfg(test)]
 mod fixtures;
 mod honest;
-pub(crate) mod linearizable;
-pub(crate) mod membership;
+mod linearizable;
+mod membership;
 mod names;
+mod oracle;
 mod ordered;
 mod presence;
-pub(crate) mod raft;
+mod raft;
 mod request_reply;
-pub(crate) mod state_model;
+mod state_model;
 mod timing;
 
+pub use self::oracle::oracle;
 pub use crate::guarantee::{Guarantee, Violation};
 use crate::history::History;
 use crate::plan::Plan;

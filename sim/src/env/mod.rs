@@ -6,3 +6,5 @@ pub mod network;
 #[cfg(all(feature = "cluster", not(test)))]
 pub(crate) mod offline;
 pub mod runtime;
+pub(crate) mod signal;
+mod socket;

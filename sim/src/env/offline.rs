@@ -14,7 +14,7 @@ use crate::rng::SeededRng;
 
 /// A runtime with inline blocking work, a seeded RNG and a clock that advances only when every task is waiting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OfflineWorld;
+pub struct OfflineRuntime;
 
 #[derive(Debug)]
 struct State {
@@ -28,7 +28,7 @@ thread_local! {
     static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
 }
 
-impl OfflineWorld {
+impl OfflineRuntime {
     /// Runs `future` to completion, detached from this thread's simulation. `seed` determines its random numbers.
     ///
     /// # Panics
@@ -70,12 +70,12 @@ impl OfflineWorld {
 fn with<R>(f: impl FnOnce(&mut State) -> R) -> R {
     STATE.with_borrow_mut(|state| match state {
         Some(state) => f(state),
-        None => panic!("OfflineWorld was used outside of OfflineWorld::run"),
+        None => panic!("OfflineRuntime was used outside of OfflineRuntime::run"),
     })
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the runtime implementation")]
-impl runtime::Runtime for OfflineWorld {
+impl runtime::Runtime for OfflineRuntime {
     fn spawn(&self, task: BoxFuture<'static, AnyOutput>) -> tokio::task::JoinHandle<AnyOutput> {
         tokio::spawn(task)
     }

@@ -1,4 +1,4 @@
-//! The history of client observations that the [`crate::checkers`] checks.
+//! The history of client observations that the oracle checks.
 //!
 //! A client appends an entry as soon as it knows something: when it invokes a send, when the library returns a result,
 //! when a message is delivered. All clients share one journal, so entries are in real-time order and survive client
@@ -8,6 +8,7 @@ mod backup;
 mod exchange;
 mod fanout;
 mod send_key;
+mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,8 +21,8 @@ pub use self::backup::Backup;
 pub use self::exchange::Exchange;
 pub use self::fanout::{ClientChange, FanoutRejection, Recipients};
 pub use self::send_key::SendKey;
+pub use self::stage::Stage;
 use crate::env::context;
-use crate::scenario::Stage;
 use crate::trace::Event;
 
 /// One process of a client, from start to exit or crash.
@@ -436,8 +437,8 @@ impl Observation {
             Self::Detached { .. } => "client.detached",
             Self::Ended { .. } => "client.ended",
             Self::TopicCreated { .. } => "client.created",
-            Self::Updating { .. } => "client.enlisting",
-            Self::Updated { .. } => "client.enlisted",
+            Self::Updating { .. } => "client.updating",
+            Self::Updated { .. } => "client.updated",
             Self::FanoutInvoked { .. } => "client.posted",
             Self::FanoutAccepted { .. } => "client.reached",
             Self::Scheduled { .. } => "client.scheduled",

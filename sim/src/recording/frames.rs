@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use restante_proto::frame;
 
-use super::{FrameDecoder, FrameSummary, Message, RecordedEvent, Traffic};
+use super::{Message, RecordedEvent};
 use crate::history::SendKey;
+use crate::scenario::{FrameDecoder, FrameSummary, Traffic};
 
 /// A length above this means that the connection does not carry frames.
 const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -146,7 +147,7 @@ mod tests {
 
     use super::super::Recorder;
     use super::*;
-    use crate::trace::Event;
+    use crate::trace::{Event, TraceSink as _};
 
     struct Sizes;
 

@@ -12,19 +12,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::frame::Frame;
-
 use self::frames::Connections;
-use crate::history::SendKey;
 use crate::plan::Plan;
 use crate::run::{Outcome, run};
-use crate::scenario::Scenario;
-use crate::trace::{Event, TraceOutput};
+use crate::scenario::{FrameDecoder, FrameSummary, Scenario};
+use crate::trace::{Event, TraceOutput, TraceSink};
 
 /// Runs `plan` and records it.
 pub fn record(plan: &Plan, scenario: &dyn Scenario) -> (Outcome, Recording) {
     let recorder = Recorder::new(scenario.decoder());
-    let outcome = logs::capture(|| run(plan, scenario, TraceOutput::Record(recorder.clone())));
+    let outcome = logs::capture(|| run(plan, scenario, TraceOutput::Record(Box::new(recorder.clone()))));
     (outcome, recorder.take())
 }
 
@@ -58,102 +55,6 @@ impl RecordedEvent {
         let mut line = String::new();
         crate::trace::write_line(&mut line, ordinal, self.at, &self.host, &event);
         line
-    }
-}
-
-/// The category of a network message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Traffic {
-    /// Client traffic: requests, sends, deliveries and acks.
-    Client,
-    /// Batches forwarded to the leader.
-    Batch,
-    /// Raft appends with entries, and their responses.
-    Append,
-    /// Raft appends without entries, and their responses.
-    Heartbeat,
-    /// Votes and pre-votes.
-    Vote,
-    /// Snapshot transfers.
-    Snapshot,
-    /// Handshakes, bootstrap and join.
-    Hello,
-    /// Anything else.
-    Other,
-}
-
-impl Traffic {
-    /// All variants.
-    pub const ALL: [Self; 8] = [
-        Self::Client,
-        Self::Batch,
-        Self::Append,
-        Self::Heartbeat,
-        Self::Vote,
-        Self::Snapshot,
-        Self::Hello,
-        Self::Other,
-    ];
-
-    /// The label shown in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Client => "client traffic",
-            Self::Batch => "batches",
-            Self::Append => "appends",
-            Self::Heartbeat => "heartbeats",
-            Self::Vote => "votes",
-            Self::Snapshot => "snapshots",
-            Self::Hello => "hellos",
-            Self::Other => "other",
-        }
-    }
-}
-
-/// A decoded description of a frame.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FrameSummary {
-    /// The frame's category.
-    pub traffic: Traffic,
-    /// A one-line description.
-    pub text: String,
-    /// The sends that the frame carries or answers.
-    pub sends: Vec<SendKey>,
-}
-
-impl FrameSummary {
-    /// Creates a summary that refers to no sends.
-    pub fn new(traffic: Traffic, text: impl Into<String>) -> Self {
-        Self { traffic, text: text.into(), sends: Vec::new() }
-    }
-}
-
-/// Decodes a scenario's frames for display. It sees every frame in write order, so it can keep state.
-pub trait FrameDecoder {
-    /// Given the first bytes from a connection's opener, returns how many are a preamble before the frames, or `None`
-    /// if the connection is unframed.
-    fn preamble_len(&self, first: &[u8; 4]) -> Option<usize>;
-
-    /// Describes `frame`. `opener` is true if the host that opened `connection` wrote it.
-    fn summarize(&mut self, connection: &str, opener: bool, frame: &Frame) -> FrameSummary;
-
-    /// The server names by replica id, as learned from frames.
-    fn replica_ids(&self) -> BTreeMap<u64, String> {
-        BTreeMap::new()
-    }
-}
-
-/// A decoder that reports only each frame's kind and size, and expects no preamble.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SizeDecoder;
-
-impl FrameDecoder for SizeDecoder {
-    fn preamble_len(&self, _: &[u8; 4]) -> Option<usize> {
-        Some(0)
-    }
-
-    fn summarize(&mut self, _: &str, _: bool, frame: &Frame) -> FrameSummary {
-        FrameSummary::new(Traffic::Other, format!("a frame of kind {} ({} B)", frame.kind, frame.payload.len()))
     }
 }
 
@@ -244,8 +145,10 @@ impl Recorder {
         record.replica_ids = state.decoder.replica_ids();
         record
     }
+}
 
-    pub(crate) fn add(&self, at: Duration, host: &str, event: &Event<'_>) {
+impl TraceSink for Recorder {
+    fn add(&self, at: Duration, host: &str, event: &Event<'_>) {
         let state = &mut *self.0.borrow_mut();
         let recorded = RecordedEvent {
             at,
@@ -263,8 +166,7 @@ impl Recorder {
         }
     }
 
-    /// Records written bytes. Must be called just before the matching `net.write` event is added.
-    pub(crate) fn write(&self, at: Duration, host: &str, connection: &str, bytes: &[u8]) {
+    fn write(&self, at: Duration, host: &str, connection: &str, bytes: &[u8]) {
         let state = &mut *self.0.borrow_mut();
         let from = text(&mut state.texts, host);
         let connection = text(&mut state.texts, connection);
@@ -280,7 +182,7 @@ impl Recorder {
         });
     }
 
-    pub(crate) fn log(&self, at: Duration, host: &str, level: &'static str, line: String) {
+    fn log(&self, at: Duration, host: &str, level: &'static str, line: String) {
         let state = &mut *self.0.borrow_mut();
         let (host, after) = (text(&mut state.texts, host), state.record.events.len() as u64);
         state.record.logs.push(LogLine { at, after, host, level, text: line });

@@ -11,8 +11,9 @@ use serde::Serialize;
 
 use crate::history::SendKey;
 use crate::plan::Plan;
-use crate::recording::{Message, Recording, Traffic};
+use crate::recording::{Message, Recording};
 use crate::run::{Outcome, Verdict};
+use crate::scenario::Traffic;
 use crate::timeline::{Kind, SpanKind, Timeline};
 
 /// Maximum number of network messages in a report.
@@ -36,8 +37,8 @@ pub(super) struct Data {
     lanes: Vec<(String, bool)>,
     faults: Vec<(u64, u64, String, String, Vec<usize>, bool)>,
     spans: Vec<(usize, u64, u64, &'static str)>,
-    rules: Vec<(usize, u64, u64, u64, Option<usize>)>,
-    sorts: Vec<&'static str>,
+    leadership: Vec<(usize, u64, u64, u64, Option<usize>)>,
+    categories: Vec<&'static str>,
     kinds: Vec<&'static str>,
     texts: Vec<String>,
     sends: Vec<String>,
@@ -55,7 +56,7 @@ struct Messages {
     took: Vec<i64>,
     from: Vec<usize>,
     to: Vec<usize>,
-    sort: Vec<usize>,
+    category: Vec<usize>,
     text: Vec<usize>,
     sends: Vec<Vec<usize>>,
     wire: Vec<usize>,
@@ -77,7 +78,7 @@ struct Moments {
 
 #[derive(Debug, Serialize)]
 struct FocusData {
-    promise: String,
+    guarantee: String,
     text: String,
     at: u64,
     moments: Vec<usize>,
@@ -178,8 +179,8 @@ impl Data {
             messages.from.push(from);
             messages.to.push(to);
             messages
-                .sort
-                .push(Traffic::ALL.iter().position(|sort| *sort == message.summary.traffic).unwrap_or_default());
+                .category
+                .push(Traffic::ALL.iter().position(|traffic| *traffic == message.summary.traffic).unwrap_or_default());
             messages.text.push(texts.intern(&message.summary.text));
             messages.sends.push(message.summary.sends.iter().map(|send| sends.intern(send)).collect());
             messages.wire.push(texts.intern(&message.connection));
@@ -200,7 +201,7 @@ impl Data {
             moments.ordinal.push(ordinal.encode(moment.ordinal));
         }
         let focuses = timeline.focuses.iter().map(|focus| FocusData {
-            promise: focus.guarantee.clone(),
+            guarantee: focus.guarantee.clone(),
             text: focus.text.clone(),
             at: micros(focus.at),
             moments: focus.moments.clone(),
@@ -224,12 +225,12 @@ impl Data {
                 .map(|f| (micros(f.from), micros(f.to), f.kind.clone(), f.text.clone(), f.lanes.clone(), f.is_link))
                 .collect(),
             spans: timeline.spans.iter().map(|s| (s.lane, micros(s.from), micros(s.to), span(s.kind))).collect(),
-            rules: timeline
+            leadership: timeline
                 .leadership
                 .iter()
                 .map(|r| (r.lane, micros(r.from), micros(r.to), r.term, r.leader))
                 .collect(),
-            sorts: Traffic::ALL.iter().map(|sort| sort.name()).collect(),
+            categories: Traffic::ALL.iter().map(|traffic| traffic.name()).collect(),
             kinds: KINDS.iter().chain([&Kind::Client]).map(|kind| kind.name()).collect(),
             texts: texts.in_order(str::to_owned),
             sends: sends.in_order(ToString::to_string),

@@ -3,29 +3,12 @@
 use rand::Rng as _;
 
 use super::{Runner, Verdict};
-use crate::checkers::{Guarantee, Violation};
+use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Backup, Observation};
 use crate::rng::seeded_rng;
-use crate::scenario::Restored;
 use crate::trace::Event;
 
 impl Runner<'_> {
-    /// For each backup requested in the last step, records the newest applied index. Must run before that step's server
-    /// events are read, since some may be later than the request.
-    pub(super) fn note_backup_requests(&mut self) {
-        if self.plan.mix.backup == 0 {
-            return;
-        }
-        let Self { journal, journal_cursor: heard, backups, fresh, .. } = self;
-        journal.read_from(*heard, |entries| {
-            for entry in entries {
-                if let Observation::SavingBackup { request } = entry.observation {
-                    backups.asked(request, fresh.newest());
-                }
-            }
-        });
-    }
-
     /// Checks the backups completed in the last step. Must run before the journal cursor advances.
     pub(super) fn check_backups(&mut self) -> Result<(), Verdict> {
         if self.plan.mix.backup == 0 {
@@ -41,17 +24,11 @@ impl Runner<'_> {
         for (request, backup) in saved {
             let seed = seeded_rng(self.plan.seed, &format!("backup {request}")).next_u64();
             let Some(restored) = self.scenario.restore_backup(backup.bytes(), seed, &self.plan) else { continue };
-            let result = restored.and_then(|restored| self.check_backup(request, &restored));
+            let result = restored.and_then(|restored| self.oracle.check_backup(request, &restored));
             let text = result.as_ref().map_or_else(String::as_str, |()| "restored successfully");
-            self.context.trace(&Event { kind: "backup", subject: "", fields: &[("question", request)], text });
+            self.context.trace(&Event { kind: "backup", subject: "", fields: &[("request", request)], text });
             result.map_err(|text| Verdict::Safety(vec![Violation { guarantee: Guarantee::Durable, text }]))?;
         }
         Ok(())
-    }
-
-    fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String> {
-        let Self { backups, raft, model: office, .. } = self;
-        backups.made(request, restored, |index| raft.digest_at(index))?;
-        office.check_contents(&restored.contents).map_err(|reason| format!("in a backup: {reason}"))
     }
 }

@@ -25,22 +25,17 @@ use self::faults::Faults;
 use self::hosts::Hosts;
 use self::progress::Progress;
 use self::recovery::Restarts;
-use crate::checkers::available::IdleChecker;
-use crate::checkers::backups::BackupChecker;
-use crate::checkers::clock::ClockChecker;
-use crate::checkers::linearizable::LinearizabilityChecker;
-use crate::checkers::membership::MembershipChecker;
-use crate::checkers::raft::RaftChecker;
-use crate::checkers::state_model::ModelChecker;
-use crate::checkers::{self, Guarantee, Violation};
 use crate::env::context::{Context, Panicked};
 use crate::env::disk::Drive;
+use crate::env::runtime::SimRuntime;
+use crate::guarantee::{Guarantee, Violation};
 use crate::history::{History, Journal};
 use crate::plan::{Millis, Plan};
 use crate::rng::seeded_rng;
-use crate::scenario::{AdminQueue, ClusterView, Scenario, Stage, Stages};
+use crate::scenario::{AdminQueue, ClusterView, EventContext, Oracle, Scenario, Stage, Stages};
 use crate::trace::coverage::Coverage;
 use crate::trace::{Event, Trace, TraceOutput};
+pub use crate::verdict::Verdict;
 
 /// The wall clock at the start of every run: 2026-01-01T00:00:00Z.
 const EPOCH_MS: u64 = 1_767_225_600_000;
@@ -59,52 +54,6 @@ const CLEANUP_TIMEOUT: Millis = Millis(3000);
 /// Extends [`CLEANUP_TIMEOUT`] by this many checkpoint syncs. Payloads leave memory at the next checkpoint, which may
 /// have to wait for a compaction.
 const CLEANUP_SYNCS: u64 = 30;
-
-/// The result of a run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    /// All guarantees held.
-    Passed,
-    /// At least one guarantee was violated.
-    Safety(Vec<Violation>),
-    /// Servers contradict each other.
-    Disagreement(String),
-    /// A required condition was not reached within its time limit.
-    Liveness(String),
-    /// A task panicked, or a process exited unexpectedly.
-    Crash(String),
-    /// The simulator itself failed.
-    Harness(String),
-}
-
-impl Verdict {
-    /// The process exit code for this verdict.
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            Self::Passed => 0,
-            Self::Safety(_) | Self::Disagreement(_) => 1,
-            Self::Liveness(_) => 2,
-            Self::Crash(_) => 3,
-            Self::Harness(_) => 4,
-        }
-    }
-}
-
-impl std::fmt::Display for Verdict {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Passed => f.write_str("passed"),
-            Self::Safety(violations) => {
-                write!(f, "safety: {} violations", violations.len())?;
-                violations.iter().take(10).try_for_each(|violation| write!(f, "\n  {violation}"))
-            }
-            Self::Disagreement(what) => write!(f, "safety: {what}"),
-            Self::Liveness(pending) => write!(f, "liveness: {pending}"),
-            Self::Crash(what) => write!(f, "crash: {what}"),
-            Self::Harness(what) => write!(f, "harness: {what}"),
-        }
-    }
-}
 
 /// The verdict and statistics of a run.
 #[derive(Debug)]
@@ -137,6 +86,7 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
     let bandwidths = [plan.mix.peer_bandwidth, plan.mix.client_bandwidth];
     let installed =
         Context::install(plan.seed, EPOCH_MS, work, socket, bandwidths, plan.mix.checkpoint_sync_ms, Trace::new(lines));
+    let _runtime = restante_runtime::install(&SimRuntime);
     let context = &installed.0;
     let journal = Journal::default();
     let stages = Stages::default();
@@ -153,14 +103,9 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         admin_tasks: AdminQueue::default(),
         scenario,
         plan: plan.clone(),
-        raft: RaftChecker::default(),
-        members: MembershipChecker::default(),
-        fresh: LinearizabilityChecker::default(),
-        clocks: ClockChecker::default(),
-        backups: BackupChecker::default(),
-        model: ModelChecker::default(),
+        oracle: scenario.oracle(&plan),
         journal_cursor: 0,
-        idle_checker: None,
+        is_idle: false,
     };
     let ended = catch_unwind(AssertUnwindSafe(|| runner.run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -171,7 +116,7 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
     let timed_out = matches!(ended, Err(Verdict::Liveness(_)));
     let lost = timed_out && runner.progress.only_deliveries_pending(stages.current());
     let history = journal.history(ended.is_ok() || lost);
-    let verdict = final_verdict(context, ended, &history, &plan, scenario);
+    let verdict = final_verdict(context, ended, &history, &*runner.oracle);
     // End the trace before dropping the hosts, whose destructors are not part of the run.
     let trace = context.take_trace();
     let (events, hash) = trace.as_ref().map_or((0, 0), |trace| (trace.count(), trace.hash()));
@@ -187,20 +132,14 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
 }
 
 /// Picks the most informative failure: a panic, then a disagreement, then a safety violation, then a liveness timeout.
-fn final_verdict(
-    context: &Context,
-    ended: Result<(), Verdict>,
-    history: &History,
-    plan: &Plan,
-    scenario: &dyn Scenario,
-) -> Verdict {
+fn final_verdict(context: &Context, ended: Result<(), Verdict>, history: &History, oracle: &dyn Oracle) -> Verdict {
     if let [Panicked { host, message }, ..] = &context.panics()[..] {
         return Verdict::Crash(format!("a task of {host} panicked: {message}"));
     }
     if matches!(ended, Err(Verdict::Disagreement(_) | Verdict::Safety(_))) {
         return ended.err().unwrap_or(Verdict::Passed);
     }
-    let mut violations = checkers::check(history, plan);
+    let mut violations = oracle.check_safety(history);
     if !violations.is_empty() {
         // Report the liveness timeout as an additional availability violation.
         if let Err(Verdict::Liveness(pending)) = ended {
@@ -212,19 +151,7 @@ fn final_verdict(
     if let Err(verdict) = ended {
         return verdict;
     }
-    match Guarantee::Available.check(history, plan).first() {
-        Some(first) if scenario.is_replicated() => Verdict::Liveness(first.to_string()),
-        _ => Verdict::Passed,
-    }
-}
-
-/// The reason, if an event shows that a server found damage or quarantined its data.
-fn reported_damage(event: &restante_runtime::Event) -> Option<&str> {
-    use restante_runtime::Event::{DamageFound, Quarantining};
-    match event {
-        DamageFound { reason } | Quarantining { reason } => Some(reason),
-        _ => None,
-    }
+    oracle.check_availability(history).first().map_or(Verdict::Passed, |first| Verdict::Liveness(first.to_string()))
 }
 
 fn build<'a>(plan: &Plan) -> turmoil::Sim<'a> {
@@ -253,16 +180,11 @@ pub(super) struct Runner<'a> {
     admin_tasks: AdminQueue,
     scenario: &'a dyn Scenario,
     plan: Arc<Plan>,
-    raft: RaftChecker,
-    members: MembershipChecker,
-    fresh: LinearizabilityChecker,
-    clocks: ClockChecker,
-    backups: BackupChecker,
-    model: ModelChecker,
+    oracle: Box<dyn Oracle>,
     /// Number of journal entries already checked.
     journal_cursor: usize,
     /// Set during the part of an idle period in which the cluster must be stable.
-    idle_checker: Option<IdleChecker>,
+    is_idle: bool,
 }
 
 impl Runner<'_> {
@@ -283,7 +205,7 @@ impl Runner<'_> {
         self.advance_faults(Duration::MAX);
         let all = self.plan.server_hosts();
         self.run_stage(Stage::Heal, "the faults have ended", self.plan.liveness, &all)?;
-        self.idle_checker()?;
+        self.run_idle_period()?;
         self.run_stage(Stage::Service, "fresh sends are due", self.plan.liveness, &all)?;
         self.enter_stage(Stage::Stop, "stop");
         let stop_timeout = Millis(CLIENT_STOP_TIMEOUT.as_millis() as u64);
@@ -293,7 +215,7 @@ impl Runner<'_> {
         self.step_until(cleanup_timeout, "all clients have left", |runner| {
             runner.scenario.check_released(&runner.view(&all))?;
             let members = runner.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
-            runner.model.check_no_leaked_producers(members.map(|host| host.name.as_str()))
+            runner.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())
         })?;
         match self.hosts.drives().find_map(Drive::leaked_temp_file) {
             None => Ok(()),
@@ -306,16 +228,14 @@ impl Runner<'_> {
     }
 
     /// Runs the plan's idle period, with no sends and no faults.
-    fn idle_checker(&mut self) -> Result<(), Verdict> {
+    fn run_idle_period(&mut self) -> Result<(), Verdict> {
         let idle = Duration::from_millis(self.plan.mix.idle_period_ms);
         let (settled, until) = (self.sim.elapsed() + IDLE_SETTLE_TIME.min(idle), self.sim.elapsed() + idle);
         while self.sim.elapsed() < until {
-            if self.sim.elapsed() >= settled {
-                self.idle_checker.get_or_insert_default();
-            }
+            self.is_idle = self.sim.elapsed() >= settled;
             self.step()?;
         }
-        self.idle_checker = None;
+        self.is_idle = false;
         Ok(())
     }
 
@@ -338,48 +258,30 @@ impl Runner<'_> {
         })
     }
 
+    /// Passes the events of the last step to the oracle, and to the faults and disk copies that wait for them.
     fn check_events(&mut self) -> Result<(), Verdict> {
-        let violation = |guarantee, text| Verdict::Safety(vec![Violation { guarantee, text }]);
         for observed in self.context.take_unread_events() {
-            let (host, event) = (&*observed.host, &observed.event);
+            let host = self.hosts.find(&observed.host);
             if self.scenario.is_replicated() {
-                self.raft.read(host, event).map_err(Verdict::Disagreement)?;
-                self.faults.on_event(event);
-                if let Some(at) = self.hosts.find(host) {
-                    self.restarts.on_event(at, event);
-                    let drive = self.hosts.at(at).drive.as_ref();
-                    if drive.is_some_and(Drive::is_undamaged)
-                        && let Some(reason) = reported_damage(event)
-                    {
-                        let text = format!("{host} reports damage on an undamaged disk: {reason}");
-                        return Err(violation(Guarantee::Available, text));
-                    }
+                self.faults.on_event(&observed.event);
+                if let Some(at) = host {
+                    self.restarts.on_event(at, &observed.event);
                 }
-                self.members.read(host, event).map_err(Verdict::Disagreement)?;
-                self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
-                self.fresh.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
-                self.clocks
-                    .read(host, event, observed.local_ms)
-                    .map_err(|text| violation(Guarantee::Available, text))?;
             }
-            if let Some(idle) = &mut self.idle_checker {
-                let has_http = self.plan.mix.http > 0;
-                idle.read(host, event, has_http).map_err(|text| violation(Guarantee::Available, text))?;
-            }
-            checkers::available::read(&observed).map_err(|text| violation(Guarantee::Available, text))?;
-            checkers::bounded::read(&observed).map_err(|text| violation(Guarantee::Bounded, text))?;
+            let has_undamaged_disk =
+                host.is_some_and(|at| self.hosts.at(at).drive.as_ref().is_some_and(Drive::is_undamaged));
+            self.oracle.check_event(&observed, EventContext { is_idle: self.is_idle, has_undamaged_disk })?;
         }
         self.context.take_violation().map_or(Ok(()), |violation| Err(Verdict::Safety(vec![violation])))
     }
 
-    /// Checks new journal entries against the model: a result must be true by the time a client records it.
-    fn check_journals(&mut self) -> Result<(), Verdict> {
-        let Self { journal, model, journal_cursor: cursor, .. } = self;
-        let result = journal.read_from(*cursor, |entries| {
-            *cursor += entries.len();
-            entries.iter().try_for_each(|entry| model.read_journal(entry))
+    /// Passes the journal entries of the last step to the oracle.
+    fn check_journal(&mut self) -> Result<(), Verdict> {
+        let result = self.journal.read_from(self.journal_cursor, |entries| {
+            self.journal_cursor += entries.len();
+            self.oracle.check_journal(entries)
         });
-        result.and_then(|()| model.check_consumer_claims()).map_err(|violation| Verdict::Safety(vec![violation]))
+        result.map_err(|violation| Verdict::Safety(vec![violation]))
     }
 
     fn enter_stage(&mut self, stage: Stage, text: &str) {
@@ -435,10 +337,10 @@ impl Runner<'_> {
         self.replace_retired_disks();
         self.supervise_servers();
         let copy = self.take_copy();
-        self.note_backup_requests();
+        self.journal.read_from(self.journal_cursor, |entries| self.oracle.note_requests(entries));
         self.check_events()?;
         self.check_backups()?;
-        self.check_journals()?;
+        self.check_journal()?;
         copy.map_or(Ok(()), |copy| self.check_restart(copy))?;
         self.request_copy();
         self.hosts.unexpected_exit().map_or(Ok(()), |what| Err(Verdict::Crash(what)))

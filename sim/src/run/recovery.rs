@@ -20,7 +20,6 @@ use rand::{Rng as _, RngExt};
 use restante_runtime::{Event as ServerEvent, Probe};
 
 use super::{Runner, Verdict};
-use crate::checkers::raft::ExpectedDisk;
 use crate::env::disk::Drive;
 use crate::plan::Plan;
 use crate::rng::{SeededRng, seeded_rng};
@@ -104,12 +103,12 @@ impl Restarts {
     }
 }
 
-/// A copied disk and what its server had reported as durable.
+/// A copy of a server's disk.
 pub(super) struct DiskCopy {
     name: String,
     drive: Drive,
-    /// `None` if the server was still starting.
-    known: Option<ExpectedDisk>,
+    /// Whether the server was still starting, and so had reported nothing as durable.
+    at_startup: bool,
 }
 
 impl Runner<'_> {
@@ -187,8 +186,8 @@ impl Runner<'_> {
         }
         let drive = copied?;
         self.restarts.requested = None;
-        let known = if at_startup { None } else { Some(self.raft.known(&host.name)?) };
-        Some(DiskCopy { name: host.name.clone(), drive, known })
+        let name = host.name.clone();
+        self.oracle.expect_recovery(&name, at_startup).then_some(DiskCopy { name, drive, at_startup })
     }
 
     /// Runs the recovery checks on `copy` and traces the result.
@@ -201,9 +200,18 @@ impl Runner<'_> {
         result.map(drop).map_err(Verdict::Disagreement)
     }
 
+    /// Runs the scenario's recovery on `drive` once. Returns `None` if the scenario has no recovery check.
+    fn recover(&self, server: &str, drive: &Drive) -> Result<Option<Recovery>, String> {
+        let is_committed = |index, term| self.oracle.is_committed(index, term);
+        let disk = Arc::new(drive.attach());
+        catch_unwind(AssertUnwindSafe(|| self.scenario.restart(disk, server, &self.plan, &is_committed)))
+            .unwrap_or_else(|_| Some(Err("recovery panicked".to_owned())))
+            .transpose()
+    }
+
     /// Recovers from the copy several times. Returns a short result for the trace, or a description of the violation.
-    fn restart(&self, copy: DiskCopy, rng: &mut SeededRng) -> Result<&'static str, String> {
-        let DiskCopy { name, drive, mut known } = copy;
+    fn restart(&mut self, copy: DiskCopy, rng: &mut SeededRng) -> Result<&'static str, String> {
+        let DiskCopy { name, drive, at_startup } = copy;
         let mut steps = format!("if {name} had ");
         if rng.random_bool(0.5) {
             lose_power(&drive, rng);
@@ -211,39 +219,21 @@ impl Runner<'_> {
         } else {
             steps.push_str("been killed");
         }
-        let start = || {
-            let is_committed = |index, term| self.raft.is_committed(index, term);
-            let disk = Arc::new(drive.attach());
-            catch_unwind(AssertUnwindSafe(|| self.scenario.restart(disk, &name, &self.plan, &is_committed)))
-                .unwrap_or_else(|_| Some(Err("recovery panicked".to_owned())))
-                .transpose()
-        };
-        let check = |known: &mut Option<ExpectedDisk>, recovered: &Recovery| {
-            match (known, recovered) {
-                (Some(known), recovered) => known.check_restart(&self.raft, recovered)?,
-                (None, Recovery::Quarantined(reason)) => {
-                    return Err(format!("{name} quarantines undamaged data: {reason}"));
-                }
-                (None, _) => {}
-            }
-            match recovered {
-                Recovery::Member { contents, .. } => self.model.check_contents(contents),
-                Recovery::Unjoined | Recovery::Quarantined(_) => Ok(()),
-            }
-        };
         // Pick the directory first, or the single checkpoint file would rarely be hit among the many WAL segments.
         let prefix = ["log/", "checkpoint/", ""][rng.random_range(0..3)];
-        if known.is_some()
+        if !at_startup
             && rng.random_bool(0.5)
             && let Some(bit) = drive.flip(|path| path.starts_with(prefix) && !path.starts_with("quarantine/"), rng)
         {
             let describe = |reason: String| format!("{steps}, and {bit} had flipped: {reason}");
-            return match start().map_err(describe)? {
+            return match self.recover(&name, &drive).map_err(describe)? {
                 None => Ok("the scenario has no recovery check"),
                 Some(Recovery::Quarantined(_)) => Ok("bit flip detected"),
-                Some(recovered) => {
-                    check(&mut known, &recovered).map_err(describe).map(|()| "a flipped bit had no effect")
-                }
+                Some(recovered) => self
+                    .oracle
+                    .check_recovery(&name, &recovered)
+                    .map_err(describe)
+                    .map(|()| "a flipped bit had no effect"),
             };
         }
         let mut interruptions = 0;
@@ -251,13 +241,14 @@ impl Runner<'_> {
             if rng.random_bool(0.3) {
                 drive.schedule_power_cut(rng.random_range(0..30));
             }
-            let recovered = drive.with_power_cut_at_probe(rng.random_range(0..AMBUSH_OPERATIONS_MAX), start);
+            let recovered = drive
+                .with_power_cut_at_probe(rng.random_range(0..AMBUSH_OPERATIONS_MAX), || self.recover(&name, &drive));
             // Recovery may have finished before the power cut fired.
             if !drive.is_powered_off() {
                 let describe = |reason: String| format!("{steps}: {reason}");
                 match recovered.map_err(describe)? {
                     None => return Ok("the scenario has no recovery check"),
-                    Some(recovered) => check(&mut known, &recovered).map_err(describe)?,
+                    Some(recovered) => self.oracle.check_recovery(&name, &recovered).map_err(describe)?,
                 }
                 steps.push_str(", recovered and lost power");
                 break;
@@ -268,8 +259,8 @@ impl Runner<'_> {
         }
         drive.power_cut();
         let describe = |reason: String| format!("{steps}: {reason}");
-        if let Some(recovered) = start().map_err(describe)? {
-            check(&mut known, &recovered).map_err(describe)?;
+        if let Some(recovered) = self.recover(&name, &drive).map_err(describe)? {
+            self.oracle.check_recovery(&name, &recovered).map_err(describe)?;
         }
         Ok(if interruptions > 0 { "recovered after an interrupted recovery" } else { "recovered after two power cuts" })
     }

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::checkers::Guarantee;
+use crate::guarantee::Guarantee;
 use crate::run::Verdict;
 
 /// The class of a failure.
@@ -96,7 +96,7 @@ fn mask_numbers(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::Violation;
+    use crate::guarantee::Violation;
 
     fn safety(guarantees: &[Guarantee]) -> Verdict {
         let violation = |guarantee: &Guarantee| Violation { guarantee: *guarantee, text: String::new() };

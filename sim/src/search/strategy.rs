@@ -1,6 +1,7 @@
 //! A proptest strategy for plans, which shrinks with [`crate::search::shrink`].
 //!
-//! The test decides whether a smaller plan fails in the same way, since only it sees the verdict; see [`crate::search::check`].
+//! The test decides whether a smaller plan fails in the same way, since only it sees the verdict; see
+//! [`crate::search::check`].
 
 use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::TestRunner;

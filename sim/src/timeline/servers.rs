@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{FaultSpan, Kind, Lane, Moment, find};
-use crate::recording::{RecordedEvent, Recording, Traffic};
+use crate::recording::{RecordedEvent, Recording};
+use crate::scenario::Traffic;
 
 /// A period in which a host was down or paused.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use restante_proto::frame::{self, Frame};
 
 use super::{Reply, Request};
 use crate::history::SendKey;
-use crate::recording::{FrameDecoder, FrameSummary, Traffic};
+use crate::scenario::{FrameDecoder, FrameSummary, Traffic};
 
 /// Queues each connection's pending requests, since replies arrive in request order.
 #[derive(Debug, Default)]

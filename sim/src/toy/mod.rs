@@ -16,9 +16,9 @@ use restante_runtime::{BoxFuture, Connection};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::checkers;
 use crate::plan::{Mix, Plan};
-use crate::recording::FrameDecoder;
-use crate::scenario::{ClientContext, ExitError, Scenario, ServerContext};
+use crate::scenario::{ClientContext, ExitError, FrameDecoder, Oracle, Scenario, ServerContext};
 
 const PORT: u16 = 8080;
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -79,6 +79,10 @@ const TOLERATED_FAULTS: [&str; 17] = [
 ];
 
 impl Scenario for Toy {
+    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
+        checkers::oracle(plan, self.is_replicated())
+    }
+
     fn plan_for_seed(&self, seed: u64) -> Plan {
         let mut plan = Plan::from_seed(seed);
         plan.faults.retain(|interval| TOLERATED_FAULTS.contains(&interval.fault.kind()));

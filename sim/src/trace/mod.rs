@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::recording::Recorder;
 use crate::trace::coverage::Coverage;
 
 /// One trace event.
@@ -35,6 +34,18 @@ impl<'a> Event<'a> {
     }
 }
 
+/// Receives everything that happens in a run, for a detailed recording.
+pub trait TraceSink {
+    /// Records an event that `host` saw at the simulated time `at`.
+    fn add(&self, at: Duration, host: &str, event: &Event<'_>);
+
+    /// Records bytes written to a connection. Called just before the matching `net.write` event is added.
+    fn write(&self, at: Duration, host: &str, connection: &str, bytes: &[u8]);
+
+    /// Records a log line of `host`.
+    fn log(&self, at: Duration, host: &str, level: &'static str, line: String);
+}
+
 /// The destination of trace events.
 pub enum TraceOutput {
     /// Keep only the hash and the count.
@@ -49,7 +60,7 @@ pub enum TraceOutput {
     /// Write every line as it is produced.
     Writer(Box<dyn Write>),
     /// Pass structured events to a recorder.
-    Record(Recorder),
+    Record(Box<dyn TraceSink>),
 }
 
 impl TraceOutput {
@@ -135,9 +146,9 @@ impl Trace {
     }
 
     /// The recorder, if the run is being recorded.
-    pub(crate) fn recorder(&self) -> Option<&Recorder> {
+    pub(crate) fn recorder(&self) -> Option<&dyn TraceSink> {
         match &self.output {
-            TraceOutput::Record(recorder) => Some(recorder),
+            TraceOutput::Record(recorder) => Some(&**recorder),
             _ => None,
         }
     }

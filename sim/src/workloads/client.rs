@@ -1,127 +1,25 @@
-//! One client process. It registers, produces and consumes, and runs the other workloads that the plan's mix enables.
+//! Support code for all workloads: a client's profile, connection setup, retries and waiting for stages.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Either, select, try_join_all};
+use futures::future::{Either, select};
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use restante_client::{Client, ClientSettings, Delivery, Error, Registration};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Instant};
+use restante_runtime::Instant;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{
-    addresses, backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, presence,
-    producer, queries, raw_protocol, read_your_writes, request_reply, reregister,
-};
+use super::addresses;
 use crate::history::{Journal, Observation, Process};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::scenario::{ClientContext, Stage, Stages};
 
 /// Delay before retrying a failed operation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Starts a client process.
-pub(super) fn start(ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run(ctx))
-}
-
-async fn run(mut ctx: ClientContext) -> Result<(), String> {
-    let (profile, asked) = Profile::new(&ctx)?;
-    let profile = Arc::new(profile);
-    let mix = ctx.plan.mix.clone();
-    let client = connect(&mut ctx).await?;
-    profile.register(&client).await?;
-    let checks_read_your_writes = profile.checks_health && mix.read_your_writes > 0;
-    let others = [
-        profile.sends_raw,
-        profile.uses_http,
-        profile.fans_out,
-        profile.sends_requests,
-        profile.fuzzes,
-        profile.runs_queries,
-        profile.views_inbox,
-        profile.checks_health,
-        checks_read_your_writes,
-    ];
-    let programs = mix.producers + others.into_iter().map(u64::from).sum::<u64>();
-    let idle = Arc::new(IdleTracker::new(programs, &ctx));
-    let mut tasks = Vec::new();
-    for program in 0..mix.producers {
-        // The first producer shares the consumer's connection, and others may. Producers on one connection compete for
-        // its capacity, and their publish acks interleave.
-        let shared = program == 0 || ctx.rng.random_bool(0.5);
-        let own = if shared && !profile.quits { client.clone() } else { connect(&mut ctx).await? };
-        let share = u64::from(ctx.plan.messages) / mix.producers;
-        let messages = if program == 0 { u64::from(ctx.plan.messages) - share * (mix.producers - 1) } else { share };
-        tasks.push(boxed(producer::run(fork_context(&mut ctx), own, profile.clone(), idle.clone(), messages)));
-    }
-    if profile.uses_http {
-        tasks.push(boxed(http_consumer::run(fork_context(&mut ctx), profile.clone())));
-        tasks.push(boxed(http::run(fork_context(&mut ctx), profile.clone(), idle.clone())));
-    } else {
-        tasks.push(boxed(consumer::run(fork_context(&mut ctx), client.clone(), profile.clone())));
-    }
-    for n in 2..=mix.inboxes {
-        let other = Arc::new(profile.other_inbox(n)?);
-        other.register(&client).await?;
-        tasks.push(boxed(consumer::run(fork_context(&mut ctx), client.clone(), other)));
-    }
-    if profile.fans_out {
-        let own = if ctx.rng.random_bool(0.5) { client.clone() } else { connect(&mut ctx).await? };
-        tasks.push(boxed(fanout::run(fork_context(&mut ctx), own, profile.clone(), idle.clone())));
-    }
-    if profile.sends_raw {
-        tasks.push(boxed(raw_protocol::run(fork_context(&mut ctx), profile.clone(), idle.clone())));
-    }
-    if profile.fuzzes {
-        tasks.push(boxed(fuzz::run(fork_context(&mut ctx), idle.clone())));
-    }
-    if profile.reregisters {
-        tasks.push(boxed(reregister::run(fork_context(&mut ctx), client.clone(), profile.clone())));
-    }
-    if profile.runs_queries {
-        tasks.push(boxed(queries::run(fork_context(&mut ctx), client.clone(), idle.clone())));
-    }
-    if profile.views_inbox {
-        tasks.push(boxed(inbox_viewer::run(fork_context(&mut ctx), client.clone(), profile.clone(), idle.clone())));
-    }
-    if profile.checks_health {
-        tasks.push(boxed(health::run(fork_context(&mut ctx), profile.clone(), idle.clone())));
-    }
-    if checks_read_your_writes {
-        tasks.push(boxed(read_your_writes::run(fork_context(&mut ctx), client.clone(), profile.clone(), idle.clone())));
-    }
-    if profile.checks_health && mix.failover > 0 {
-        tasks.push(boxed(failover::run(fork_context(&mut ctx))));
-    }
-    if profile.takes_backups {
-        tasks.push(boxed(backups::run(fork_context(&mut ctx), client.clone())));
-    }
-    if profile.sends_requests {
-        let own = if ctx.rng.random_bool(0.5) { client.clone() } else { connect(&mut ctx).await? };
-        tasks.push(boxed(request_reply::ask(fork_context(&mut ctx), own, profile.clone(), idle)));
-    }
-    if mix.request_reply > 0 {
-        tasks.push(boxed(request_reply::reply(fork_context(&mut ctx), client.clone(), profile.clone(), asked)));
-    }
-    if profile.sends_v1 && (profile.runs_queries || profile.uses_http) {
-        tasks.push(boxed(presence::run(fork_context(&mut ctx))));
-    }
-    // Fail on the first task error. Otherwise the follow-up failures of other tasks would hide the cause.
-    let ends = |part| async { runtime::spawn(part).await.map_err(|error| error.to_string())? };
-    try_join_all(tasks.into_iter().map(ends)).await?;
-    client.close().await;
-    Ok(())
-}
-
-fn boxed(part: impl Future<Output = Result<(), String>> + Send + 'static) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(part)
-}
 
 /// A client's identity and enabled workloads. They are the same after every restart, because a request from one process
 /// may take effect during the next.
@@ -147,19 +45,19 @@ pub(super) struct Profile {
     pub(super) consumes_v1: bool,
     /// Some consumers use WebSockets. A socket attaches when it opens, so a delayed one can fence the current consumer.
     pub(super) uses_websockets: bool,
-    runs_queries: bool,
+    pub(super) runs_queries: bool,
     /// Runs the backup workload.
-    takes_backups: bool,
+    pub(super) takes_backups: bool,
     /// Runs the protocol fuzzer.
-    fuzzes: bool,
+    pub(super) fuzzes: bool,
     /// Runs the inbox viewer workload.
-    views_inbox: bool,
+    pub(super) views_inbox: bool,
     /// Runs the health workload. Set for the first client only.
-    checks_health: bool,
+    pub(super) checks_health: bool,
     /// Runs the fan-out workload: topics, several recipients and delivery receipts.
-    fans_out: bool,
+    pub(super) fans_out: bool,
     /// Runs the requesting side of the request/reply workload.
-    sends_requests: bool,
+    pub(super) sends_requests: bool,
     /// Passes received requests to the replier task.
     request_tx: UnboundedSender<Delivery>,
     registration: Mutex<Option<Registration>>,
@@ -167,7 +65,7 @@ pub(super) struct Profile {
 
 impl Profile {
     /// Draws the profile from the seed. Also returns the receiver for the requests that the client's consumers get.
-    fn new(ctx: &ClientContext) -> Result<(Self, UnboundedReceiver<Delivery>), String> {
+    pub(super) fn new(ctx: &ClientContext) -> Result<(Self, UnboundedReceiver<Delivery>), String> {
         let mix = &ctx.plan.mix;
         let mut random = seeded_rng(ctx.plan.seed, &format!("habits of {}", ctx.process.client));
         let mut draw = |share| random.random_range(0..100) < share;
@@ -202,7 +100,7 @@ impl Profile {
     }
 
     /// The profile for the client's `n`th inbox, which is never deregistered.
-    fn other_inbox(&self, n: u64) -> Result<Self, String> {
+    pub(super) fn other_inbox(&self, n: u64) -> Result<Self, String> {
         Ok(Self {
             name: Name::new(&format!("{}.{n}", self.name)).map_err(|error| error.to_string())?,
             process: self.process.clone(),
@@ -294,7 +192,7 @@ pub(super) struct IdleTracker {
 }
 
 impl IdleTracker {
-    fn new(programs: u64, ctx: &ClientContext) -> Self {
+    pub(super) fn new(programs: u64, ctx: &ClientContext) -> Self {
         let (process, journal) = (ctx.process.clone(), ctx.journal.clone());
         Self { programs, idle_counts: Mutex::default(), process, journal }
     }

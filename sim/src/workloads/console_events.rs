@@ -14,7 +14,7 @@ use super::address;
 use super::http::{HttpClient, REQUEST_TIMEOUT};
 use super::sse::EventSource;
 use super::violation::report_violation;
-use crate::checkers::Guarantee;
+use crate::guarantee::Guarantee;
 use restante_runtime as runtime;
 
 /// Maximum number of connections used to follow one range.

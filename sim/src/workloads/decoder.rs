@@ -14,7 +14,7 @@ use restante_proto::{
 };
 
 use crate::history::SendKey;
-use crate::recording::{FrameDecoder, FrameSummary, Traffic};
+use crate::scenario::{FrameDecoder, FrameSummary, Traffic};
 
 /// Describes frames, remembering the ids that later frames refer to.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use super::address;
 use super::client::{IdleTracker, Profile, SERVICE_STAGES, fork_context};
 use super::http::{REQUEST_TIMEOUT, get, get_json};
 use super::violation::{report_overdue, report_violation};
-use crate::checkers::Guarantee;
+use crate::guarantee::Guarantee;
 use crate::scenario::{ClientContext, Stage};
 
 /// Attempts per server. The first request may be lost in a leader change.

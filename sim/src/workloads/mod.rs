@@ -18,6 +18,7 @@ mod http_v1;
 mod inbox_viewer;
 mod operator;
 mod presence;
+mod process;
 mod producer;
 mod queries;
 mod raw_connection;
@@ -43,13 +44,14 @@ use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
 use restante_storage::OpenError;
 
+use crate::checkers;
 use crate::env::context;
-use crate::env::offline::OfflineWorld;
+use crate::env::offline::OfflineRuntime;
 use crate::plan::Plan;
-use crate::recording::FrameDecoder;
 use crate::rng::seeded_rng;
 use crate::scenario::{
-    ClientContext, ClusterView, ExitError, OperatorContext, Recovery, Restored, Scenario, ServerContext,
+    ClientContext, ClusterView, ExitError, FrameDecoder, OperatorContext, Oracle, Recovery, Restored, Scenario,
+    ServerContext,
 };
 
 const PORT: u16 = 8080;
@@ -61,12 +63,16 @@ const BACKUP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Cluster;
 
 impl Scenario for Cluster {
+    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
+        checkers::oracle(plan, self.is_replicated())
+    }
+
     fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
         start_server(ctx)
     }
 
     fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-        client::start(ctx)
+        process::start(ctx)
     }
 
     fn decoder(&self) -> Box<dyn FrameDecoder> {
@@ -82,12 +88,12 @@ impl Scenario for Cluster {
     ) -> Option<Result<Recovery, String>> {
         let seed = seeded_rng(plan.seed, &format!("restarts of {server}")).next_u64();
         let settings = settings(plan, server, &plan.servers);
-        Some(settings.and_then(|settings| OfflineWorld::run(seed, recovery::restart(disk, settings, is_committed))))
+        Some(settings.and_then(|settings| OfflineRuntime::run(seed, recovery::restart(disk, settings, is_committed))))
     }
 
     fn restore_backup(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
         let settings = settings(plan, "new", &["new".to_owned()]);
-        Some(settings.and_then(|settings| OfflineWorld::run(seed, restore::begin_with(backup, &settings))))
+        Some(settings.and_then(|settings| OfflineRuntime::run(seed, restore::begin_with(backup, &settings))))
     }
 
     /// Returns the server that currently claims leadership in the highest term.

@@ -22,7 +22,7 @@ use super::http::{HttpClient, REQUEST_TIMEOUT, SINGLE_ATTEMPT_TIMEOUT, get, next
 use super::sse::EventSource;
 use super::violation::{report_overdue, report_violation};
 use super::websocket::{Incoming, WebSocket};
-use crate::checkers::Guarantee;
+use crate::guarantee::Guarantee;
 use crate::scenario::{ClientContext, Stage};
 
 /// Appended to the client's name to form the private inbox's name.

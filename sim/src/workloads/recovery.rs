@@ -19,7 +19,7 @@ use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::env::disk::Drive;
-use crate::env::offline::OfflineWorld;
+use crate::env::offline::OfflineRuntime;
 use crate::scenario::{Recovery, StateDigest, StoredMessage};
 
 /// Probability of also checking a snapshot transfer of the recovered state.
@@ -115,7 +115,7 @@ async fn recover(
     let (mut log, mut state_machine) = (LogStore::new(log, store.failure.clone())?, StateMachineHandle(store.clone()));
     // Initialize storage the same way openraft does.
     let mut helper = StorageHelper::new(&mut log, &mut state_machine).with_id(replica_id);
-    let (initial, event) = OfflineWorld::capture_event("log.opened", helper.get_initial_state()).await;
+    let (initial, event) = OfflineRuntime::capture_event("log.opened", helper.get_initial_state()).await;
     initial.map_err(|error| match store.failure.cause() {
         Some(FailureCause::Damage(reason)) => StartError::Damaged(reason),
         _ => StartError::Other(ServerError::Stopped(error.to_string())),

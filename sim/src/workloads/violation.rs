@@ -1,7 +1,7 @@
 //! Violations that workloads detect themselves, because no journal would show them.
 
-use crate::checkers::{Guarantee, Violation};
 use crate::env::context;
+use crate::guarantee::{Guarantee, Violation};
 
 /// Fails the run with a violation of `guarantee`.
 pub(super) fn report_violation(guarantee: Guarantee, text: &str) {

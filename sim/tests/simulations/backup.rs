@@ -10,11 +10,12 @@ use restante_client::{Client, ClientSettings, Delivery, Error};
 use restante_proto::{ClusterId, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Disk, Host, OpenMode};
+use restante_sim::checkers;
 use restante_sim::env::disk::Drive;
 use restante_sim::history::Observation;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::scenario::{ClientContext, ExitError, Scenario, ServerContext, Stage};
+use restante_sim::scenario::{ClientContext, ExitError, Oracle, Scenario, ServerContext, Stage};
 use restante_sim::trace::TraceOutput;
 use restante_storage::OpenError;
 
@@ -45,6 +46,10 @@ struct Seen {
 }
 
 impl Scenario for BackupAndRestore {
+    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
+        checkers::oracle(plan, self.is_replicated())
+    }
+
     fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
         serve(ctx, self.file.clone())
     }

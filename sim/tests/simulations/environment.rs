@@ -3,10 +3,10 @@
 
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
+use restante_sim::checkers;
 use restante_sim::plan::Plan;
-use restante_sim::recording::FrameDecoder;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::scenario::{ClientContext, ExitError, Scenario, ServerContext, Stage};
+use restante_sim::scenario::{ClientContext, ExitError, FrameDecoder, Oracle, Scenario, ServerContext, Stage};
 use restante_sim::toy::Toy;
 use restante_sim::trace::TraceOutput;
 
@@ -161,6 +161,10 @@ where
     S: Fn(ServerContext) -> BoxFuture<'static, Result<(), String>>,
     C: Fn(ClientContext) -> BoxFuture<'static, Result<(), String>>,
 {
+    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
+        checkers::oracle(plan, self.is_replicated())
+    }
+
     fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
         let life = (self.0)(ctx);
         Box::pin(async { life.await.map_err(ExitError::Other) })

@@ -17,11 +17,11 @@ use std::time::Duration;
 use rand::RngExt;
 
 use self::clock::Clock;
-use crate::env::network::{Endpoint, SocketBuffers};
+use crate::env::signal::Signal;
+use crate::env::socket::{Endpoint, SocketBuffers};
 use crate::guarantee::Violation;
 use crate::observed::{self, Observed, ServerState};
 use crate::rng::{SeededRng, seeded_rng};
-use crate::scenario::Signal;
 use crate::trace::{Event, Trace};
 
 /// A host's index in [`Context`]. [`RUNNER`] is the runner itself.
@@ -135,10 +135,7 @@ thread_local! {
 
 /// Removes the context from the thread when dropped, including after a panic.
 #[derive(Debug)]
-pub(crate) struct ContextGuard(
-    pub(crate) Rc<Context>,
-    #[expect(dead_code, reason = "held until the run ends")] restante_runtime::RuntimeGuard,
-);
+pub(crate) struct ContextGuard(pub(crate) Rc<Context>);
 
 impl Drop for ContextGuard {
     fn drop(&mut self) {
@@ -211,7 +208,7 @@ impl Context {
             let before = slot.borrow_mut().replace(context.clone());
             assert!(before.is_none(), "simulation runs cannot be nested");
         });
-        ContextGuard(context, restante_runtime::install(&crate::env::runtime::SimRuntime))
+        ContextGuard(context)
     }
 
     pub(crate) fn add_host(&self, name: &str) -> HostIndex {
@@ -315,6 +312,7 @@ impl Context {
     pub(crate) fn reset_connections(&self, host: &str, peer: &str) {
         let endpoints: Vec<_> = self.endpoints.borrow().iter().filter_map(Weak::upgrade).collect();
         for endpoint in endpoints.into_iter().filter(|endpoint| *endpoint.host == *host && endpoint.peer == *peer) {
+            self.trace_as(&endpoint.host, &Event::new("net.cut", &endpoint.label, &[]));
             endpoint.reset();
         }
     }

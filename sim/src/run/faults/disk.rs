@@ -35,7 +35,7 @@ impl Runner<'_> {
             (DiskFault::PutBack(host), Edge::End) => {
                 self.take_down(at, Termination::Killed);
                 self.damage(fault, planned, &drive);
-                self.raft.mark_rolled_back(host);
+                self.oracle.note_disk_reverted(host);
                 self.bring_up(at);
             }
             (DiskFault::FlipSnapshot(host), _) => {

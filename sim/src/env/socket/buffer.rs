@@ -39,12 +39,12 @@ impl SocketBuffers {
     }
 
     /// Whether the connection has a bandwidth limit.
-    pub(super) fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         self.bandwidth < u64::MAX
     }
 
     /// Returns how many in-flight bytes have arrived by `now`, or as `Err` how long to wait before polling again.
-    pub(super) fn arrived(&self, direction: usize, now: Duration) -> Result<usize, Duration> {
+    pub(crate) fn arrived(&self, direction: usize, now: Duration) -> Result<usize, Duration> {
         let direction = &self.directions.lock()[direction];
         let left = direction.last_arrival.saturating_sub(now);
         let in_transit = (left.as_secs_f64() * self.bandwidth as f64).ceil() as usize;
@@ -57,7 +57,7 @@ impl SocketBuffers {
     }
 
     /// Returns how many bytes can be written now, or `Pending` if the buffer is full.
-    pub(super) fn poll_capacity(&self, direction: usize, task: &TaskContext<'_>) -> Poll<usize> {
+    pub(crate) fn poll_capacity(&self, direction: usize, task: &TaskContext<'_>) -> Poll<usize> {
         let direction = &mut self.directions.lock()[direction];
         match self.capacity.saturating_sub(direction.in_flight) {
             _ if direction.is_closed => Poll::Ready(usize::MAX),
@@ -69,7 +69,7 @@ impl SocketBuffers {
         }
     }
 
-    pub(super) fn wrote(&self, direction: usize, bytes: usize, now: Option<Duration>) {
+    pub(crate) fn wrote(&self, direction: usize, bytes: usize, now: Option<Duration>) {
         let direction = &mut self.directions.lock()[direction];
         if let Some(now) = now {
             let transfer_time = Duration::from_secs_f64(bytes as f64 / self.bandwidth as f64);
@@ -78,12 +78,12 @@ impl SocketBuffers {
         direction.in_flight = direction.in_flight.saturating_add(bytes);
     }
 
-    pub(super) fn read(&self, direction: usize, bytes: usize) {
+    pub(crate) fn read(&self, direction: usize, bytes: usize) {
         self.change(direction, |direction| direction.in_flight = direction.in_flight.saturating_sub(bytes));
     }
 
     /// Records that the reader of `direction` was dropped.
-    pub(super) fn close(&self, direction: usize) {
+    pub(crate) fn close(&self, direction: usize) {
         self.change(direction, |direction| direction.is_closed = true);
     }
 

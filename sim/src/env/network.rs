@@ -6,15 +6,13 @@
 //! turmoil never retransmits a lost segment, so a connection that crossed a partition can stay silent forever. Every
 //! wait on a connection therefore needs a timeout.
 
-mod buffer;
-
 use std::fmt::{self, Debug};
 use std::future::Future as _;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll, Waker};
+use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -29,8 +27,8 @@ use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use turmoil::net::{TcpListener, TcpStream};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::buffer::SocketBuffers;
 use crate::env::context;
+use crate::env::socket::Endpoint;
 use crate::rng::SeededRng;
 use crate::trace::Event;
 
@@ -122,58 +120,6 @@ fn connection(stream: TcpStream, event_kind: &str, label: String, host: Arc<str>
         }),
         writer: Box::new(Writer { half: writer, end: Half { endpoint, offset: 0, close_event: "net.close_write" } }),
         peer,
-    }
-}
-
-/// One host's end of a connection. Faults use it to reset the connection.
-#[derive(Debug)]
-pub(crate) struct Endpoint {
-    label: Arc<str>,
-    /// The host that owns this end.
-    pub(crate) host: Arc<str>,
-    /// The host at the other end.
-    pub(crate) peer: String,
-    /// Whether this end accepted the connection.
-    pub(crate) accepted: bool,
-    buffers: Arc<SocketBuffers>,
-    state: Mutex<EndpointState>,
-}
-
-#[derive(Debug, Default)]
-struct EndpointState {
-    is_reset: bool,
-    /// The wakers of the blocked reader and writer.
-    wakers: [Option<Waker>; 2],
-}
-
-impl Endpoint {
-    /// Makes all further reads and writes on this end fail with `ConnectionReset`.
-    pub(crate) fn reset(&self) {
-        let wakers = {
-            let mut state = self.state.lock();
-            state.is_reset = true;
-            std::mem::take(&mut state.wakers)
-        };
-        trace(&self.host, &Event::new("net.cut", &self.label, &[]));
-        wakers.into_iter().flatten().for_each(Waker::wake);
-    }
-
-    /// Index of the direction in which this end writes.
-    fn direction(&self) -> usize {
-        usize::from(self.accepted)
-    }
-
-    /// Fails if the connection was reset. Otherwise stores the task's waker, so that a reset wakes it.
-    fn check(&self, half: usize, task: &TaskContext<'_>) -> io::Result<()> {
-        let mut state = self.state.lock();
-        if state.is_reset {
-            return Err(io::ErrorKind::ConnectionReset.into());
-        }
-        match &mut state.wakers[half] {
-            Some(waker) if waker.will_wake(task.waker()) => {}
-            waker => *waker = Some(task.waker().clone()),
-        }
-        Ok(())
     }
 }
 

@@ -1,5 +1,8 @@
 //! The interface between the generic runner and the software under test.
 
+mod decoder;
+mod oracle;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -9,10 +12,13 @@ use parking_lot::Mutex;
 use restante_runtime::event::LogState;
 use restante_runtime::{BoxFuture, Disk, Host};
 
+pub use self::decoder::{FrameDecoder, FrameSummary, SizeDecoder, Traffic};
+pub use self::oracle::{EventContext, Oracle};
+pub use crate::env::signal::Signal;
+pub use crate::history::Stage;
 use crate::history::{Journal, Process};
 use crate::observed::ServerState;
 use crate::plan::Plan;
-use crate::recording::{FrameDecoder, SizeDecoder};
 use crate::rng::SeededRng;
 
 /// The servers and clients to simulate, with hooks for checking them.
@@ -30,6 +36,9 @@ pub trait Scenario {
     /// [`crate::history::Observation::DoneSending`] for each stage, and exits at [`Stage::Stop`].
     fn client(&self, context: ClientContext) -> BoxFuture<'static, Result<(), String>>;
 
+    /// Creates the oracle that checks one run of `plan`.
+    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle>;
+
     /// Runs the operator, which executes admin tasks and exits at [`Stage::Stop`]. It is started only if the plan has
     /// admin operations.
     fn operator(&self, context: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
@@ -39,8 +48,7 @@ pub trait Scenario {
         })
     }
 
-    /// Whether the servers replicate with Raft. The core stages, the availability bound and the Raft checkers apply
-    /// only if they do.
+    /// Whether the servers replicate with Raft. The core stages and the recovery checks apply only if they do.
     fn is_replicated(&self) -> bool {
         true
     }
@@ -334,70 +342,6 @@ pub struct ClusterView {
     pub plan: Arc<Plan>,
     /// The servers that are expected to be healthy.
     pub healthy: Vec<String>,
-}
-
-/// A stage of a run. Plans without a core skip `Core` and `CoreService`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Stage {
-    /// The safety phase, in which faults are injected.
-    #[default]
-    Faults,
-    /// The core has healed while other servers stay faulty. Without new sends, accepted messages must be delivered and
-    /// the core must converge.
-    Core,
-    /// Like `Core`, and new sends must be accepted and delivered.
-    CoreService,
-    /// All faults have ended. Without new sends, accepted messages must be delivered and all servers must converge.
-    Heal,
-    /// Like `Heal`, and new sends must be accepted and delivered.
-    Service,
-    /// Everything was delivered. Clients close and exit.
-    Stop,
-}
-
-impl Stage {
-    /// All stages, in order.
-    pub const ALL: [Self; 6] = [Self::Faults, Self::Core, Self::CoreService, Self::Heal, Self::Service, Self::Stop];
-
-    /// Whether clients make new sends in this stage to prove that the cluster serves.
-    pub fn is_service(self) -> bool {
-        matches!(self, Self::CoreService | Self::Service)
-    }
-}
-
-/// A one-shot flag that tasks can wait for.
-#[derive(Debug, Clone, Default)]
-pub struct Signal(Arc<Mutex<(bool, Vec<Waker>)>>);
-
-impl Signal {
-    pub(crate) fn raise(&self) {
-        let wakers = {
-            let mut state = self.0.lock();
-            state.0 = true;
-            std::mem::take(&mut state.1)
-        };
-        wakers.into_iter().for_each(Waker::wake);
-    }
-
-    /// Whether the signal has been raised.
-    pub fn is_raised(&self) -> bool {
-        self.0.lock().0
-    }
-
-    /// Waits until the signal is raised.
-    pub async fn raised(&self) {
-        poll_fn(|task| {
-            let mut state = self.0.lock();
-            if state.0 {
-                return Poll::Ready(());
-            }
-            if !state.1.iter().any(|waker| waker.will_wake(task.waker())) {
-                state.1.push(task.waker().clone());
-            }
-            Poll::Pending
-        })
-        .await;
-    }
 }
 
 /// Lets clients observe and wait for the stages of the run.

@@ -1,0 +1,126 @@
+//! Combines all checkers into the [`Oracle`] of a run.
+
+use restante_runtime::Event;
+
+use super::available::{self, IdleChecker};
+use super::backups::BackupChecker;
+use super::bounded;
+use super::clock::ClockChecker;
+use super::linearizable::LinearizabilityChecker;
+use super::membership::MembershipChecker;
+use super::raft::{ExpectedDisk, RaftChecker};
+use super::state_model::ModelChecker;
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::{Entry, History, Observation};
+use crate::observed::Observed;
+use crate::plan::Plan;
+use crate::scenario::{EventContext, Oracle, Recovery, Restored};
+use crate::verdict::Verdict;
+
+/// Returns the oracle for a run of `plan`. Unless `is_replicated`, it checks neither availability nor the events of
+/// Raft and the state machine.
+pub fn oracle(plan: &Plan, is_replicated: bool) -> Box<dyn Oracle> {
+    Box::new(Checkers { plan: plan.clone(), is_replicated, ..Checkers::default() })
+}
+
+#[derive(Default)]
+struct Checkers {
+    plan: Plan,
+    is_replicated: bool,
+    raft: RaftChecker,
+    membership: MembershipChecker,
+    reads: LinearizabilityChecker,
+    clocks: ClockChecker,
+    backups: BackupChecker,
+    model: ModelChecker,
+    idle: IdleChecker,
+    /// What the current disk copy must recover; `None` if its server was still starting.
+    expected_disk: Option<ExpectedDisk>,
+}
+
+impl Oracle for Checkers {
+    fn note_requests(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            if let Observation::SavingBackup { request } = entry.observation {
+                self.backups.asked(request, self.reads.newest());
+            }
+        }
+    }
+
+    fn check_event(&mut self, observed: &Observed, context: EventContext) -> Result<(), Verdict> {
+        let violation = |guarantee, text| Verdict::Safety(vec![Violation { guarantee, text }]);
+        let unavailable = |text| violation(Guarantee::Available, text);
+        let (host, event) = (&*observed.host, &observed.event);
+        if self.is_replicated {
+            self.raft.read(host, event).map_err(Verdict::Disagreement)?;
+            if context.has_undamaged_disk
+                && let Some(reason) = reported_damage(event)
+            {
+                return Err(unavailable(format!("{host} reports damage on an undamaged disk: {reason}")));
+            }
+            self.membership.read(host, event).map_err(Verdict::Disagreement)?;
+            self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
+            self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
+            self.clocks.read(host, event, observed.local_ms).map_err(unavailable)?;
+        }
+        if context.is_idle {
+            self.idle.read(host, event, self.plan.mix.http > 0).map_err(unavailable)?;
+        }
+        available::read(observed).map_err(unavailable)?;
+        bounded::read(observed).map_err(|text| violation(Guarantee::Bounded, text))
+    }
+
+    fn check_journal(&mut self, entries: &[Entry]) -> Result<(), Violation> {
+        entries.iter().try_for_each(|entry| self.model.read_journal(entry))?;
+        self.model.check_consumer_claims()
+    }
+
+    fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String> {
+        self.backups.made(request, restored, |index| self.raft.digest_at(index))?;
+        self.model.check_contents(&restored.contents).map_err(|reason| format!("in a backup: {reason}"))
+    }
+
+    fn expect_recovery(&mut self, server: &str, at_startup: bool) -> bool {
+        self.expected_disk = if at_startup { None } else { self.raft.known(server) };
+        at_startup || self.expected_disk.is_some()
+    }
+
+    fn check_recovery(&mut self, server: &str, recovered: &Recovery) -> Result<(), String> {
+        if let Some(expected) = &mut self.expected_disk {
+            expected.check_restart(&self.raft, recovered)?;
+        }
+        match recovered {
+            Recovery::Member { contents, .. } => self.model.check_contents(contents),
+            Recovery::Quarantined(reason) => Err(format!("{server} quarantines undamaged data: {reason}")),
+            Recovery::Unjoined => Ok(()),
+        }
+    }
+
+    fn note_disk_reverted(&mut self, server: &str) {
+        self.raft.mark_rolled_back(server);
+    }
+
+    fn is_committed(&self, index: u64, term: u64) -> bool {
+        self.raft.is_committed(index, term)
+    }
+
+    fn check_released(&self, servers: &[&str]) -> Result<(), String> {
+        self.model.check_no_leaked_producers(servers.iter().copied())
+    }
+
+    fn check_safety(&self, history: &History) -> Vec<Violation> {
+        super::check(history, &self.plan)
+    }
+
+    fn check_availability(&self, history: &History) -> Vec<Violation> {
+        if self.is_replicated { Guarantee::Available.check(history, &self.plan) } else { Vec::new() }
+    }
+}
+
+/// The reason, if an event shows that a server found damage or quarantined its data.
+fn reported_damage(event: &Event) -> Option<&str> {
+    match event {
+        Event::DamageFound { reason } | Event::Quarantining { reason } => Some(reason),
+        _ => None,
+    }
+}

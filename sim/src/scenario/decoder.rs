@@ -1,0 +1,103 @@
+//! Describes a scenario's network frames for reports.
+
+use std::collections::BTreeMap;
+
+use restante_proto::frame::Frame;
+
+use crate::history::SendKey;
+
+/// The category of a network message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Traffic {
+    /// Client traffic: requests, sends, deliveries and acks.
+    Client,
+    /// Batches forwarded to the leader.
+    Batch,
+    /// Raft appends with entries, and their responses.
+    Append,
+    /// Raft appends without entries, and their responses.
+    Heartbeat,
+    /// Votes and pre-votes.
+    Vote,
+    /// Snapshot transfers.
+    Snapshot,
+    /// Handshakes, bootstrap and join.
+    Hello,
+    /// Anything else.
+    Other,
+}
+
+impl Traffic {
+    /// All variants.
+    pub const ALL: [Self; 8] = [
+        Self::Client,
+        Self::Batch,
+        Self::Append,
+        Self::Heartbeat,
+        Self::Vote,
+        Self::Snapshot,
+        Self::Hello,
+        Self::Other,
+    ];
+
+    /// The label shown in reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Client => "client traffic",
+            Self::Batch => "batches",
+            Self::Append => "appends",
+            Self::Heartbeat => "heartbeats",
+            Self::Vote => "votes",
+            Self::Snapshot => "snapshots",
+            Self::Hello => "hellos",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// A decoded description of a frame.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FrameSummary {
+    /// The frame's category.
+    pub traffic: Traffic,
+    /// A one-line description.
+    pub text: String,
+    /// The sends that the frame carries or answers.
+    pub sends: Vec<SendKey>,
+}
+
+impl FrameSummary {
+    /// Creates a summary that refers to no sends.
+    pub fn new(traffic: Traffic, text: impl Into<String>) -> Self {
+        Self { traffic, text: text.into(), sends: Vec::new() }
+    }
+}
+
+/// Decodes a scenario's frames for display. It sees every frame in write order, so it can keep state.
+pub trait FrameDecoder {
+    /// Given the first bytes from a connection's opener, returns how many are a preamble before the frames, or `None`
+    /// if the connection is unframed.
+    fn preamble_len(&self, first: &[u8; 4]) -> Option<usize>;
+
+    /// Describes `frame`. `opener` is true if the host that opened `connection` wrote it.
+    fn summarize(&mut self, connection: &str, opener: bool, frame: &Frame) -> FrameSummary;
+
+    /// The server names by replica id, as learned from frames.
+    fn replica_ids(&self) -> BTreeMap<u64, String> {
+        BTreeMap::new()
+    }
+}
+
+/// A decoder that reports only each frame's kind and size, and expects no preamble.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SizeDecoder;
+
+impl FrameDecoder for SizeDecoder {
+    fn preamble_len(&self, _: &[u8; 4]) -> Option<usize> {
+        Some(0)
+    }
+
+    fn summarize(&mut self, _: &str, _: bool, frame: &Frame) -> FrameSummary {
+        FrameSummary::new(Traffic::Other, format!("a frame of kind {} ({} B)", frame.kind, frame.payload.len()))
+    }
+}

@@ -1,0 +1,72 @@
+//! The interface through which the runner has a run checked.
+
+use super::{Recovery, Restored};
+use crate::guarantee::Violation;
+use crate::history::{Entry, History};
+use crate::observed::Observed;
+use crate::verdict::Verdict;
+
+/// What the runner knows about the circumstances of an event.
+#[derive(Debug, Clone, Copy)]
+pub struct EventContext {
+    /// Whether the run is in the part of an idle period in which the cluster must be stable.
+    pub is_idle: bool,
+    /// Whether the host has a disk that no fault has ever damaged.
+    pub has_undamaged_disk: bool,
+}
+
+/// Checks one run, step by step and at its end.
+///
+/// After each step the runner calls [`expect_recovery`](Self::expect_recovery) and
+/// [`note_requests`](Self::note_requests) before it passes on that step's events, since some of those may be later than
+/// the disk copy or the request. Every `Err` fails the run and describes what is wrong.
+pub trait Oracle {
+    /// Sees the journal entries of the last step, to record what was already applied when a request started.
+    fn note_requests(&mut self, entries: &[Entry]);
+
+    /// Checks an event that a host reported.
+    ///
+    /// # Errors
+    /// The verdict with which the run ends.
+    fn check_event(&mut self, observed: &Observed, context: EventContext) -> Result<(), Verdict>;
+
+    /// Checks the journal entries of the last step, after its events.
+    ///
+    /// # Errors
+    /// A client recorded a result that is not true yet.
+    fn check_journal(&mut self, entries: &[Entry]) -> Result<(), Violation>;
+
+    /// Checks the state restored from the backup that answered `request`.
+    ///
+    /// # Errors
+    /// The backup is stale or differs from the servers' state.
+    fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String>;
+
+    /// Records what a copy of `server`'s disk, made in the last step, must recover. A server that is `at_startup` has
+    /// reported nothing yet. Returns false if the copy cannot be checked.
+    fn expect_recovery(&mut self, server: &str, at_startup: bool) -> bool;
+
+    /// Checks one recovery from the disk copy last announced with [`expect_recovery`](Self::expect_recovery).
+    ///
+    /// # Errors
+    /// Recovery lost or changed durable data.
+    fn check_recovery(&mut self, server: &str, recovered: &Recovery) -> Result<(), String>;
+
+    /// Records that a `put-back` fault reverted the disk of `server`, which therefore forgets what it had synced.
+    fn note_disk_reverted(&mut self, server: &str);
+
+    /// Whether the log entry with this index and term is committed.
+    fn is_committed(&self, index: u64, term: u64) -> bool;
+
+    /// Checks, after all clients have left, that `servers` hold nothing for them.
+    ///
+    /// # Errors
+    /// What is still held.
+    fn check_released(&self, servers: &[&str]) -> Result<(), String>;
+
+    /// Returns the safety violations in the history of the whole run.
+    fn check_safety(&self, history: &History) -> Vec<Violation>;
+
+    /// Returns the operations in the history that took longer than the plan allows.
+    fn check_availability(&self, history: &History) -> Vec<Violation>;
+}
