@@ -35,9 +35,10 @@ impl FailureKind {
             Verdict::Safety(violations) => {
                 violations.iter().map(|violation| Self::Violation(violation.guarantee)).collect()
             }
-            // Disagreements have the form "SUBJECT is X for HOST and Y for OTHER".
             Verdict::Disagreement(text) => {
-                vec![Self::Disagreement(mask_numbers(text.split(" is ").next().unwrap_or_default()))]
+                // Keep only the subject. The values after it, such as hexadecimal digests, differ between runs.
+                let end = [" is ", " and digest "].into_iter().filter_map(|marker| text.find(marker)).min();
+                vec![Self::Disagreement(mask_numbers(&text[..end.unwrap_or(text.len())]))]
             }
             Verdict::Liveness(_) => vec![Self::Liveness],
             Verdict::Crash(text) => vec![Self::Crash(mask_numbers(strip_host_prefix(text)))],
@@ -130,6 +131,7 @@ mod tests {
             of("the state at index=7 is x for a and y for b"),
             of("the state at index=90 is q for c and y for a")
         );
+        assert_eq!(of("entry 7 has term 2 and digest 0a1f on a"), of("entry 90 has term 3 and digest ffe2 on c"));
         assert_ne!(
             of("the state at index=7 is x for a and y for b"),
             of("the leader of term=7 is x for a and y for b")

@@ -149,8 +149,8 @@ fn add_message_moments(lanes: &[Lane], record: &Recording, moments: &mut Vec<Mom
                     add(message.sent, message.written, &message.from, Kind::Members, format!("members: {now}"));
                 }
             }
-            Traffic::Snapshot if text.starts_with("A snapshot") => {
-                let text = format!("sends {} {text}", message.to).replace("A snapshot", "a snapshot");
+            Traffic::Snapshot if text.starts_with("Snapshot up to") => {
+                let text = format!("sends {} {text}", message.to).replace("Snapshot", "a snapshot");
                 add(message.sent, message.written, &message.from, Kind::Snapshot, text);
             }
             Traffic::Snapshot if text.starts_with("Snapshot installed") => {
