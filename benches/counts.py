@@ -45,7 +45,7 @@ def main():
         with Cluster(settings=SLOW_TIMERS, wrapper=tool) as cluster:
             for workload in WORKLOADS:
                 before = count(cluster)
-                messages = result_of(cluster.bench(*workload, "--silence", "30s"))["delivered"]
+                messages = result_of(cluster.bench(*workload, "--silence-timeout", "30s"))["delivered"]
                 each = round((count(cluster) - before) / messages, 2)
                 print(json.dumps({"w": workload[0], count.__name__: each}), flush=True)
     return 0

@@ -28,7 +28,7 @@ def has_caught_up(name):
         rows = {row["name"]: row for row in status.get("servers", [])}
         row = rows.get(name, {})
         most = max((other.get("applied_index") or 0 for other in rows.values()), default=0)
-        return row.get("answers") is True and row.get("role") == "follower" and most > 0 and row.get("applied_index") == most
+        return row.get("reachable") is True and row.get("role") == "follower" and most > 0 and row.get("applied_index") == most
     return condition
 
 
