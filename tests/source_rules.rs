@@ -159,10 +159,11 @@ fn tests_named_by_the_guarantees_exist() {
 #[test]
 fn checks_detect_violations() {
     let source = |text: &str| Source { path: "src/x.rs".into(), text: text.into() };
-    for good in ["tokio::select! {\n    biased;\n", "select! { biased;", "// select! {\n", "let x = 1; // tokio::spawn"]
+    for allowed in
+        ["tokio::select! {\n    biased;\n", "select! { biased;", "// select! {\n", "let x = 1; // tokio::spawn"]
     {
-        assert!(unbiased_selects(&source(good)).is_empty(), "{good}");
-        assert!(banned_uses(&source(good)).is_empty(), "{good}");
+        assert!(unbiased_selects(&source(allowed)).is_empty(), "{allowed}");
+        assert!(banned_uses(&source(allowed)).is_empty(), "{allowed}");
     }
     for bad in ["tokio::select! {\n    x = y => {}\n", "futures::select!{ a = b => {} }", "select! {\n // biased;\n x"]
     {

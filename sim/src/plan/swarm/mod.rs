@@ -29,6 +29,7 @@ impl Plan {
             plan.messages /= 2;
             plan.payload = *plan.payload.start()..=(*plan.payload.end()).min(20_000);
         }
+        // This label seeds the draws. Changing it would change the plan of every seed.
         plan.draw_read_your_writes(&mut seeded_rng(seed, "plan: locker"));
         plan.draw_idle_period(&mut seeded_rng(seed, "plan: lull"));
         plan.mix.draw_inboxes(&mut seeded_rng(seed, "plan: inboxes"));
