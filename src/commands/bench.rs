@@ -24,7 +24,7 @@ use crate::local::process;
 use crate::local::servers::Servers;
 use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
 
-/// Benchmark a cluster: throughput, latency, backlog, failover and crash recovery.
+/// Benchmark a cluster: throughput, latency, backlog, failover and crash recovery
 ///
 /// Every workload also counts lost, duplicated, reordered and corrupted messages, and the command
 /// exits with 8 if it finds any. It runs against --servers, or with --local against a temporary
