@@ -390,7 +390,7 @@ mod tests {
             (r#""bob""#, "bob"),
             (r#"["bob", "carol"]"#, "2 clients"),
             (r#"{"topic": "orders.new"}"#, "topic orders.new"),
-            (r#"{"all": "clients"}"#, "broadcast"),
+            (r#"{"all": "clients"}"#, "all clients"),
         ] {
             let outgoing = message(&format!(r#"{{"to": {to}, "payload": "x"}}"#)).unwrap();
             assert_eq!(outgoing.describe(), described);

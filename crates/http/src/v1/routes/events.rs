@@ -34,11 +34,11 @@ pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
 /// Streams this server's activity.
 ///
 /// Events: `status` every second; `event` for each entry of the event log (elections, reassignments, disk problems);
-/// `traffic` with a sample of messages; `end` when the server stops. `Last-Event-ID` is the number of the last `event`
+/// `traffic` with a sample of messages; `end` when the server stops. `Last-Event-ID` is the id of the last `event`
 /// received, and stays valid across server restarts.
 #[utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "watchCluster",
-    params(("after" = Option<u64>, Query, description = "Send only event log entries after this number.", minimum = 0)),
+    params(("after" = Option<u64>, Query, description = "Send only event log entries after this id.", minimum = 0)),
     responses(
         (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),

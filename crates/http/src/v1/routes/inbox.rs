@@ -59,7 +59,7 @@ pub(super) async fn get(
 
 /// Returns the raw payload of one unacked message, with the content type it was sent with.
 #[utoipa::path(
-    get, path = "/v1/clients/{name}/messages/{position}", tag = "inbox", operation_id = "getMessage",
+    get, path = "/v1/clients/{name}/messages/{offset}", tag = "inbox", operation_id = "getMessage",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("offset" = u64, Path, description = "The message's offset.", minimum = 0),
@@ -97,7 +97,7 @@ pub(super) async fn message(
 
 /// Attaches as the inbox's consumer. The previous consumer is fenced and can no longer ack.
 #[utoipa::path(
-    post, path = "/v1/clients/{name}/inbox/reader", tag = "inbox", operation_id = "attachConsumer",
+    post, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "attachConsumer",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     request_body(content = AttachRequest, content_type = "application/json"),
     responses(
@@ -137,7 +137,7 @@ pub(super) async fn attach(
 /// Detaches the consumer. This is optional, but `delivered` limits which messages the next consumer sees as
 /// redelivered.
 #[utoipa::path(
-    delete, path = "/v1/clients/{name}/inbox/reader", tag = "inbox", operation_id = "detachConsumer",
+    delete, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "detachConsumer",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("consumer" = String, Query, description = "The consumer to detach, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
@@ -171,7 +171,7 @@ pub(super) async fn detach(
 
 /// Acks messages, removing them from the inbox. Valid only for the given registration and epoch. Idempotent.
 #[utoipa::path(
-    post, path = "/v1/clients/{name}/inbox/acknowledgements", tag = "inbox", operation_id = "ack",
+    post, path = "/v1/clients/{name}/inbox/acks", tag = "inbox", operation_id = "ack",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     request_body(content = AckRequest, content_type = "application/json"),
     responses(

@@ -179,7 +179,7 @@ pub(super) async fn send_batch(
 /// Retrying with the same `request_id` returns the same producer and its `next` sequence. By default a producer is
 /// closed after an hour without use.
 #[utoipa::path(
-    post, path = "/v1/streams", tag = "producers", operation_id = "openProducer",
+    post, path = "/v1/producers", tag = "producers", operation_id = "openProducer",
     request_body(content = OpenProducerRequest, content_type = "application/json"),
     responses(
         (status = 201, description = "The producer is open.", body = Producer),
@@ -207,7 +207,7 @@ pub(super) async fn open_producer(
 
 /// Returns an open producer.
 #[utoipa::path(
-    get, path = "/v1/streams/{producer}", tag = "producers", operation_id = "getProducer",
+    get, path = "/v1/producers/{producer}", tag = "producers", operation_id = "getProducer",
     params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
         (status = 200, description = "The producer.", body = Producer),
@@ -234,7 +234,7 @@ pub(super) async fn get_producer(
 /// Sends the message with this sequence. A retry, at any server and any time, returns the first outcome and stores
 /// nothing.
 #[utoipa::path(
-    put, path = "/v1/streams/{producer}/{number}", tag = "producers", operation_id = "putMessage",
+    put, path = "/v1/producers/{producer}/{sequence}", tag = "producers", operation_id = "putMessage",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
         ("sequence" = u64, Path, description = "The message's sequence: the next one, or an earlier one to retry it.", minimum = 1),
@@ -301,7 +301,7 @@ pub(super) async fn put(
 /// A send with `?receipt=delivered` gets a receipt once no inbox holds the message any more. Receipts are returned
 /// until they are collected: pass the last `index` as `collected` in the next request. With `wait` this is a long poll.
 #[utoipa::path(
-    get, path = "/v1/streams/{producer}/receipts", tag = "producers", operation_id = "collectReceipts",
+    get, path = "/v1/producers/{producer}/receipts", tag = "producers", operation_id = "collectReceipts",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
         ("collected" = Option<u64>, Query, description = "Discards the receipts up to this index.", minimum = 0),
@@ -337,7 +337,7 @@ pub(super) async fn receipts(
 
 /// Closes a producer permanently. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/streams/{producer}", tag = "producers", operation_id = "closeProducer",
+    delete, path = "/v1/producers/{producer}", tag = "producers", operation_id = "closeProducer",
     params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
         (status = 204, description = "The producer is closed."),

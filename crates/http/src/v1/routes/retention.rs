@@ -60,7 +60,7 @@ pub(super) async fn set(
 
 /// Returns acked messages that the inbox retains, in offset order. Does not affect the consumer.
 #[utoipa::path(
-    get, path = "/v1/clients/{name}/inbox/history", tag = "inbox", operation_id = "getRetained",
+    get, path = "/v1/clients/{name}/inbox/retained", tag = "inbox", operation_id = "getRetained",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("from" = Option<u64>, Query, description = "The first offset to return.", minimum = 0),

@@ -16,7 +16,7 @@ use crate::v1::reply::Reply;
 
 /// Lists topics in name order.
 #[utoipa::path(
-    get, path = "/v1/channels", tag = "topics", operation_id = "listTopics",
+    get, path = "/v1/topics", tag = "topics", operation_id = "listTopics",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
@@ -39,7 +39,7 @@ pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> 
 
 /// Creates a topic. Idempotent: an existing topic keeps its subscribers.
 #[utoipa::path(
-    post, path = "/v1/channels", tag = "topics", operation_id = "createTopic",
+    post, path = "/v1/topics", tag = "topics", operation_id = "createTopic",
     request_body(content = CreateTopicRequest, content_type = "application/json"),
     responses(
         (status = 200, description = "The topic already existed.", body = CreateTopicResponse),
@@ -68,7 +68,7 @@ pub(super) async fn create(
 
 /// Deletes a topic. Messages already published stay in the subscribers' inboxes.
 #[utoipa::path(
-    delete, path = "/v1/channels/{channel}", tag = "topics", operation_id = "deleteTopic",
+    delete, path = "/v1/topics/{topic}", tag = "topics", operation_id = "deleteTopic",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
         (status = 204, description = "The topic was deleted."),
@@ -88,7 +88,7 @@ pub(super) async fn delete(
 
 /// Lists a topic's direct subscribers in registration order. Clients that match it by a filter are not included.
 #[utoipa::path(
-    get, path = "/v1/channels/{channel}/members", tag = "topics", operation_id = "listSubscribers",
+    get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("after" = Option<u64>, Query, description = "Return only registration ids after this one.", minimum = 0),
@@ -119,7 +119,7 @@ pub(super) async fn subscribers(
 
 /// Subscribes a client to a topic. Later messages go to its inbox even while it is offline. Idempotent.
 #[utoipa::path(
-    put, path = "/v1/channels/{channel}/members/{name}", tag = "topics", operation_id = "addSubscriber",
+    put, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "addSubscriber",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
@@ -145,7 +145,7 @@ pub(super) async fn add_subscriber(
 
 /// Unsubscribes a client from a topic. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/channels/{channel}/members/{name}", tag = "topics", operation_id = "removeSubscriber",
+    delete, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "removeSubscriber",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
@@ -190,7 +190,7 @@ pub(super) async fn subscriptions(
 /// Subscribes a client to every topic that matches a filter, including topics created later. `*` matches one level and
 /// a final `>` matches one or more. Idempotent.
 #[utoipa::path(
-    put, path = "/v1/clients/{name}/subscriptions/{pattern}", tag = "topics", operation_id = "subscribe",
+    put, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "subscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
@@ -216,7 +216,7 @@ pub(super) async fn subscribe(
 
 /// Removes a filter subscription. Idempotent.
 #[utoipa::path(
-    delete, path = "/v1/clients/{name}/subscriptions/{pattern}", tag = "topics", operation_id = "unsubscribe",
+    delete, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "unsubscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("filter" = String, Path, description = "The percent-encoded filter.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
