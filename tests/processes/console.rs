@@ -265,7 +265,7 @@ fn console_pages_through_a_large_backlog() {
     let cluster = ready_cluster(3);
     let mut browser = Browser::start();
     register(&cluster, "alice");
-    let messages: Vec<Value> = (1..=500).map(|n| json!({ "to": "alice", "text": format!("number {n}.") })).collect();
+    let messages: Vec<Value> = (1..=500).map(|n| json!({ "to": "alice", "payload": format!("number {n}.") })).collect();
     post(&cluster.address(0), "/v1/messages/batch", &json!({ "from": "alice", "messages": messages }))
         .expect_status(200);
     let page = browser.open(&url(&cluster, 0, "#/client/alice"), (720, 900), false);
