@@ -274,6 +274,8 @@ fn drained_server_serves_only_as_last_resort() {
     for index in [first, second] {
         cluster.run(&["server", "undrain", &cluster.name(index)]).ok();
     }
+    // Leadership can move only after the leader has reconnected to the restarted server.
+    cluster.wait_until("the server to serve again", |status| row(status, &name)["serving"] == true);
     cluster.run(&["server", "transfer", &name]).ok();
     // Each of the three messages was stored exactly once.
     cluster.run(&["consume", "alice", "--count", "3"]).ok();

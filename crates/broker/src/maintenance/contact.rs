@@ -84,7 +84,7 @@ impl ContactMonitor {
                     append_rejected,
                     late,
                     leader_unreachable,
-                    hangs = replica.disk.stalled(),
+                    stalled = replica.disk.stalled(),
                     "lost contact with the leader, fell behind, or the disk stalled; redirecting clients"
                 );
             }
