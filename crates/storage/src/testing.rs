@@ -18,6 +18,7 @@ const SECTOR: usize = 512;
 pub struct SplitMix64(pub u64);
 
 impl SplitMix64 {
+    #[allow(clippy::should_implement_trait, reason = "the sequence never ends, so an `Option` would only add noise")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -181,6 +182,12 @@ pub struct Faults {
 pub struct FaultDisk {
     core: Arc<Mutex<Core>>,
     generation: u64,
+}
+
+impl Default for FaultDisk {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl FaultDisk {

@@ -71,7 +71,7 @@ impl<'a> Check<'a> {
         };
         match seen {
             Exchange::Requested { send, to, http, .. } => {
-                drop(self.requests.insert(send, Request { to, finished: *http }))
+                self.requests.insert(send, Request { to, finished: *http });
             }
             Exchange::Replied { send, from, reply, digest } => {
                 self.end(send);

@@ -335,12 +335,9 @@ impl FanoutWorkload {
     fn wait_for(&mut self, send: SendKey, delivered: ReceiptFuture) {
         let (journal, process) = (self.ctx.journal.clone(), self.ctx.process.clone());
         let waits: BoxFuture<'static, ()> = Box::pin(async move {
-            match delivered.await {
-                Ok(outcome) => {
-                    let (acked, ended) = outcome_counts(outcome);
-                    journal.write(&process, Observation::ReceiptReceived { send, acked, ended });
-                }
-                Err(_) => {}
+            if let Ok(outcome) = delivered.await {
+                let (acked, ended) = outcome_counts(outcome);
+                journal.write(&process, Observation::ReceiptReceived { send, acked, ended });
             }
         });
         self.receipts.push(runtime::spawn(waits));

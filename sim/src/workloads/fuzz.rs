@@ -245,7 +245,7 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
     let content = encode_content(&Vec::new(), &vec![b'w'; random.random_range(0..300)]);
     let mut sent = &[][..];
     let command = match random.random_range(0..20) {
-        0 | 1 => Command::Register { request_id, name, server: server },
+        0 | 1 => Command::Register { request_id, name, server },
         2 if random.random_bool(0.4) => Command::Deregister {
             request_id,
             name,
@@ -273,7 +273,7 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
         11 | 12 => {
             let resumes = Some(registration).filter(|_| random.random_bool(0.4));
             let prefetch = random.random_range(1..20);
-            Command::Attach { request_id, name, server: server, expected: epoch, resumes, prefetch }
+            Command::Attach { request_id, name, server, expected: epoch, resumes, prefetch }
         }
         13 => {
             let delivered = Some(offset(random)).filter(|_| random.random_bool(0.5));

@@ -52,8 +52,7 @@ impl SessionRegistry {
         let mut found = false;
         for (registration, epoch) in attached {
             if !consumers.contains_key(registration) {
-                *last =
-                    batcher.push(&Command::ConsumerLost { registration: *registration, epoch: *epoch, server: server });
+                *last = batcher.push(&Command::ConsumerLost { registration: *registration, epoch: *epoch, server });
                 found = true;
             }
         }

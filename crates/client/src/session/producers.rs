@@ -441,7 +441,7 @@ impl Session {
                         expired.push((
                             token,
                             Sequence(producer.timed_out_below),
-                            AbortReason::TimedOut { timeout: timeout, last_error },
+                            AbortReason::TimedOut { timeout, last_error },
                         ));
                     }
                     producer.timed_out_below += 1;
