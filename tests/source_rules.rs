@@ -1,10 +1,13 @@
 //! Checks the source text for determinism rules that clippy cannot express.
 //!
 //! `clippy.toml` bans individual functions. These tests also catch whole modules, a `select!` without `biased;`, and
-//! production code that depends on the simulator.
+//! production code that depends on the simulator. They also check that the reference documentation names existing tests
+//! and states the real limits.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository's files")]
 
 use std::path::{Path, PathBuf};
+
+use restante_proto::limits;
 
 /// Sources of nondeterminism, each with its replacement in `restante_runtime`.
 const BANNED: &[(&str, &str)] = &[
@@ -134,10 +137,10 @@ fn production_code_does_not_reference_the_simulator() {
     report("production code must be identical in simulations and releases", &problems);
 }
 
-/// Extracts test references of the form `` `file.rs`: `one`, `another` ``. Files are separated by `;`.
+/// Extracts test references of the form `` `file.rs`: `one`, `another` ``. Files are separated by `;` or `|`.
 fn named_tests(text: &str) -> Vec<(String, String)> {
     let mut named = Vec::new();
-    for part in text.lines().flat_map(|line| line.split(';')) {
+    for part in text.lines().flat_map(|line| line.split([';', '|'])) {
         let mut quoted = part.split('`').skip(1).step_by(2);
         let Some(file) = quoted.next().filter(|file| file.ends_with(".rs") && part.contains("`:")) else { continue };
         named.extend(quoted.map(|test| (file.to_owned(), test.to_owned())));
@@ -154,6 +157,75 @@ fn tests_named_by_the_guarantees_exist() {
     let missing = named.iter().filter(|(file, test)| !read(file).contains(&format!("fn {test}(")));
     let problems: Vec<_> = missing.map(|(file, test)| format!("{file}: {test}")).collect();
     report("docs/reference/guarantees.md names tests that do not exist", &problems);
+}
+
+#[test]
+fn every_operational_rule_names_a_test() {
+    let (_, section) = include_str!("../docs/reference/guarantees.md").split_once("## Operational rules").expect("a section");
+    let rows: Vec<&str> = section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| rule ")).collect();
+    assert!(rows.len() > 20, "found {} rules: has the table's format changed?", rows.len());
+    let problems: Vec<_> = rows.into_iter().filter(|row| named_tests(row).is_empty()).map(str::to_owned).collect();
+    report("docs/reference/guarantees.md states rules that no test checks", &problems);
+}
+
+/// Tests use the constants, so they would not notice a changed value.
+#[test]
+fn limits_reference_states_the_real_values() {
+    let count = |value: u64| value.to_string();
+    let bytes = |value: u64| {
+        let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+        let (shift, unit) = units.into_iter().find(|(shift, _)| value.trailing_zeros() >= *shift).unwrap_or((0, "bytes"));
+        format!("{} {unit}", value >> shift)
+    };
+    let seconds = |value: std::time::Duration| format!("{} s", value.as_secs());
+    let expected = [
+        ("`--inbox-messages`", count(limits::INBOX_MESSAGES_DEFAULT)),
+        ("`--inbox-bytes`", bytes(limits::INBOX_BYTES_DEFAULT)),
+        ("`--clients`", count(limits::CLIENTS_DEFAULT)),
+        ("`--producers-per-client`", count(limits::PRODUCERS_PER_CLIENT_DEFAULT.into())),
+        ("`--producer-max-in-flight`", count(limits::PRODUCER_IN_FLIGHT_DEFAULT.into())),
+        ("`--producer-idle-timeout`", format!("{} hour", limits::PRODUCER_IDLE_MS_DEFAULT / 3_600_000)),
+        ("`--connections`", count(limits::CONNECTIONS_DEFAULT as u64)),
+        ("`--max-pending-bytes`", bytes(limits::PENDING_BYTES_DEFAULT as u64)),
+        ("`--payload-cache`", bytes(limits::PAYLOAD_CACHE_BYTES_DEFAULT)),
+        ("`--log-cache`", bytes(limits::LOG_CACHE_BYTES_DEFAULT)),
+        ("`--checkpoint-cache`", bytes(limits::CHECKPOINT_CACHE_BYTES_DEFAULT as u64)),
+        ("`--checkpoint-interval-bytes`", bytes(limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT)),
+        ("`--segment`", bytes(limits::SEGMENT_BYTES_DEFAULT)),
+        ("`--disk-reserve`", bytes(limits::DISK_RESERVE_BYTES_DEFAULT)),
+        ("`--disk-stall-timeout`", seconds(limits::DISK_STALL_TIMEOUT_DEFAULT)),
+        ("`--backups`", count(limits::BACKUPS_DEFAULT as u64)),
+        ("Client server or topic name", bytes(limits::NAME_BYTES_MAX as u64)),
+        ("Payload", bytes(limits::PAYLOAD_BYTES_MAX as u64)),
+        ("Headers", bytes(limits::HEADERS_BYTES_MAX as u64)),
+        ("Named recipients", count(limits::RECIPIENTS_MAX as u64)),
+        ("Inboxes reached", count(limits::FANOUT_MAX as u64)),
+        ("Topics", count(limits::TOPICS_MAX)),
+        ("Levels", count(limits::TOPIC_LEVELS_MAX as u64)),
+        ("Subscriptions", count(limits::SUBSCRIPTIONS_MAX as u64)),
+        ("Delayed messages", count(limits::SCHEDULED_MAX.into())),
+        ("Retained messages", count(limits::RETAINED_MESSAGES_MAX.into())),
+        ("Prefetch", format!("{} (default {})", limits::PREFETCH_MAX, limits::PREFETCH_DEFAULT)),
+        ("Ranges", count(limits::ACK_RANGES_MAX as u64)),
+        ("Servers", count(limits::SERVERS_MAX as u64)),
+        ("Request line", bytes(limits::HTTP_HEAD_BYTES_MAX as u64)),
+        ("Request line", seconds(limits::HTTP_HEAD_TIMEOUT)),
+        ("Request body", bytes(limits::HTTP_BODY_BYTES_MAX as u64)),
+        ("Request body", seconds(limits::HTTP_BODY_TIMEOUT)),
+        ("Messages in one batch", count(limits::HTTP_BATCH_MAX as u64)),
+        ("Messages in one inbox", count(limits::HTTP_INBOX_MESSAGES_MAX as u64)),
+        ("Long poll", seconds(limits::HTTP_WAIT_MAX)),
+        ("Long poll", seconds(limits::PRESENCE_WAIT_MAX)),
+        ("`Idempotency-Key`", bytes(limits::IDEMPOTENCY_KEY_BYTES_MAX as u64)),
+        ("`Idempotency-Key`", format!("{} minutes", limits::IDEMPOTENCY_WINDOW_MIN.as_secs() / 60)),
+    ];
+    let reference = include_str!("../docs/reference/limits.md").replace([',', ';', '.'], "");
+    let is_stated = |item: &str, value: &str| {
+        reference.lines().any(|row| row.starts_with(&format!("| {item}")) && row.contains(&format!(" {value} ")))
+    };
+    let wrong = expected.iter().filter(|(item, value)| !is_stated(item, value));
+    let problems: Vec<_> = wrong.map(|(item, value)| format!("{item}: {value}")).collect();
+    report("docs/reference/limits.md does not state these values", &problems);
 }
 
 #[test]
@@ -180,5 +252,6 @@ fn checks_detect_violations() {
         named_tests("- The check: `a.rs`: `b`, `c`; `d.rs`: `e`\n`a.rs` has no test\n- `--flag`: x"),
         [pair("a.rs", "b"), pair("a.rs", "c"), pair("d.rs", "e")]
     );
+    assert_eq!(named_tests("| A rule about `x`. | `a.rs`: `b` |"), [pair("a.rs", "b")]);
     assert!(simulator_references(&source("#[cfg(test)]\n// turmoil cannot pause a host\nlet similar = 1;")).is_empty());
 }

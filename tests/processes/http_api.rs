@@ -227,6 +227,23 @@ fn idempotency_keys_use_at_most_half_the_producer_quota() {
 }
 
 #[test]
+fn batch_page_and_key_limits_are_exact() {
+    let cluster = ready_cluster(1, &["alice"], &[]);
+    let address = cluster.address(0);
+    let send = |count: usize, key: &str| {
+        let messages = vec![json!({ "to": "alice", "payload": "x" }); count];
+        let body = json!({ "from": "alice", "messages": messages }).to_string();
+        request(&address, "POST", "/v1/messages/batch", &[JSON, ("Idempotency-Key", key)], Some(body.as_bytes()))
+    };
+    expect_status(&send(1001, "a"), 400);
+    assert_eq!(expect_status(&send(1000, "b"), 200)["accepted"], 1000);
+    expect_status(&send(1, &"k".repeat(256)), 400);
+    assert_eq!(expect_status(&send(1, &"k".repeat(255)), 200)["accepted"], 1);
+    let inbox = expect_status(&call(&address, "GET", "/clients/alice/inbox", None), 200);
+    assert_eq!(payloads(&inbox).len(), 1000, "of 1001 pending messages");
+}
+
+#[test]
 fn producer_sequence_is_stored_once() {
     let cluster = ready_cluster(3, &["alice", "bob"], &[]);
     let opening = json!({ "client": "alice", "request_id": "5f0e" });

@@ -67,6 +67,8 @@ pub enum Event {
     ScrubFinished { bytes: u64 },
     /// A running server found damaged data.
     DamageFound { reason: String },
+    /// A server that kept running with damaged data decided that the cluster can spare it.
+    QuarantineDecided,
     /// A server is quarantining its data and has no replica id until it rejoins.
     Quarantining { reason: String },
 
@@ -84,6 +86,8 @@ pub enum Event {
 
     /// A client connected to `server`, or lost its connection if it is `None`.
     ClientConnection { server: Option<String> },
+    /// A client dropped its connection because the server sent something invalid.
+    ClientProtocolViolation { reason: String },
     /// A client queued a message of `bytes` payload bytes.
     ClientSend { client: String, sequence: u64, to: String, bytes: usize },
     /// A client got a send's outcome. `offset` is set if the message was stored in a single inbox.
@@ -247,6 +251,7 @@ impl Event {
             Self::DiskStall { .. } => "disk_stall",
             Self::ScrubFinished { .. } => "scrub",
             Self::DamageFound { .. } => "damage",
+            Self::QuarantineDecided => "quarantine.decided",
             Self::Quarantining { .. } => "quarantine",
             Self::ConnectionAccepted { .. } => "connection.accepted",
             Self::ConnectionClosed { .. } => "connection.closed",
@@ -254,6 +259,7 @@ impl Event {
             Self::Resources(_) => "usage.resources",
             Self::PooledProducers(_) => "usage.producers",
             Self::ClientConnection { .. } => "client_connection",
+            Self::ClientProtocolViolation { .. } => "client_protocol_violation",
             Self::ClientSend { .. } => "client_send",
             Self::ClientPublishAck { .. } => "client_publish_ack",
             Self::ClientDelivery { .. } => "client_delivery",
@@ -298,6 +304,7 @@ impl fmt::Display for Event {
             Self::DiskStall { stalled } => write!(f, "stalled={stalled}"),
             Self::ScrubFinished { bytes } => write!(f, "bytes={bytes}"),
             Self::DamageFound { reason } | Self::Quarantining { reason } => f.write_str(reason),
+            Self::QuarantineDecided => Ok(()),
             Self::ConnectionAccepted { counted } => write!(f, "counted={counted}"),
             Self::ConnectionClosed { connections, http, push, body_bytes } => {
                 write!(f, "connections={connections} http={http} push={push} body_bytes={body_bytes}")
@@ -306,6 +313,7 @@ impl fmt::Display for Event {
             Self::Resources(resources) => write!(f, "{resources:?}"),
             Self::PooledProducers(ids) => write!(f, "{ids:?}"),
             Self::ClientConnection { server } => f.write_str(server.as_deref().unwrap_or("(none)")),
+            Self::ClientProtocolViolation { reason } => f.write_str(reason),
             Self::ClientSend { client, sequence, to, bytes } => {
                 write!(f, "{client} sequence={sequence} to={to} bytes={bytes}")
             }

@@ -75,6 +75,8 @@ probes! {
     PayloadsLoaded,
     /// A message left its inbox while its payload was being read.
     LoadedPayloadObsolete,
+    /// Payloads could not be read from the checkpoint.
+    PayloadReadFailed,
     /// A WAL write failed.
     WalWriteFailed,
     /// The WAL ran out of disk space.
@@ -119,7 +121,11 @@ probes! {
     SendOverInFlightLimit,
     /// A send was rejected because the inbox is full.
     SendToFullInbox,
-    /// The state machine rejected a request.
+    /// A registration was rejected by the quota of clients.
+    ClientQuotaReached,
+    /// Opening a producer was rejected by the quota of producers per client.
+    ProducerQuotaReached,
+    /// The state machine rejected a request for another reason.
     RequestRejected,
     /// A fan-out reached all of its recipients.
     FanoutAccepted,

@@ -70,6 +70,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+    use restante_proto::sharing::SendOptions;
     use restante_proto::{Epoch, Id, Offset, RequestId, Sequence};
 
     fn payload(command: &Command<'_>, content: &[u8]) -> Vec<u8> {
@@ -110,6 +111,16 @@ mod tests {
         assert!(reason(&payload(&close, b"x")).is_some());
         assert!(check_command(command::KIND + 1, &payload(&close, b"")).is_err());
         assert!(reason(b"\xff\xff").is_some());
+    }
+
+    #[test]
+    fn named_recipients_are_limited() {
+        let is_valid = |recipients: usize| {
+            let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
+            let (to, options) = (Target::Clients(vec!["b"; recipients]), SendOptions::default());
+            reason(&payload(&Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")).is_none()
+        };
+        assert_eq!([0, 1, limits::RECIPIENTS_MAX, limits::RECIPIENTS_MAX + 1].map(is_valid), [false, true, true, false]);
     }
 
     #[test]

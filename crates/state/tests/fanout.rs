@@ -200,3 +200,21 @@ fn delayed_fanout_is_truncated_to_the_limit() {
         "the newest registration is left out"
     );
 }
+
+#[test]
+fn topics_are_limited() {
+    let mut cluster = Cluster::new();
+    let mut create = |numbers: std::ops::Range<u64>| {
+        numbers.for_each(|n| cluster.put(&Command::CreateTopic { request_id: 1, topic: &format!("t{n}") }, b""));
+        match cluster.apply().pop() {
+            Some(Effect::Responded { response, .. }) => response,
+            other => panic!("{other:?}"),
+        }
+    };
+    let limit = limits::TOPICS_MAX;
+    for first in (0..limit).step_by(4096) {
+        assert_eq!(create(first..limit.min(first + 4096)), Response::Done);
+    }
+    assert_eq!(create(limit..limit + 1), Response::Rejected(ErrorCode::TooManyTopics { limit }));
+    assert_eq!(create(0..1), Response::Done, "a retry needs no capacity");
+}

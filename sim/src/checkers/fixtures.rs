@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante_runtime::event::{EntryRun, Event, LogState, ServerSet, Vote};
+use restante_runtime::event::{EntryRun, Event, LogState, MembershipStep, ServerSet, Vote};
 
 use crate::history::{Entry, Exchange, History, Observation, Process, SendKey};
 use crate::observed::Observed;
@@ -177,6 +177,12 @@ pub(super) enum Op {
     Installed(u64),
     /// Index, voters, learners and listed servers. Each letter is a server.
     Servers(u64, &'static str, &'static str, &'static str),
+    Changes(MembershipStep),
+    /// The server accepts a connection.
+    Accepted,
+    FoundDamage,
+    /// The server decides to quarantine its data.
+    Leaves,
     BarrierStarted,
     BarrierPassed,
 }
@@ -206,10 +212,22 @@ impl Op {
                     [voters, learners, listed].map(|names| names.chars().map(String::from).collect());
                 Event::Servers { index, servers: ServerSet { voters, learners, listed, joint: false } }
             }
+            Self::Changes(step) => Event::MembershipChange(step),
+            Self::Accepted => Event::ConnectionAccepted { counted: 1 },
+            Self::FoundDamage => Event::DamageFound { reason: String::new() },
+            Self::Leaves => Event::QuarantineDecided,
             Self::BarrierStarted => Event::ReadBarrierStarted { id: 0 },
             Self::BarrierPassed => Event::ReadBarrierPassed { id: 0 },
         }
     }
+}
+
+/// A cluster in which the leader `a` has applied entry 100, `b` has synced it, and `c` has no entries.
+pub(super) fn three_voters() -> Vec<Step> {
+    let started = [("a", Op::Started(1, 1)), ("b", Op::Started(2, 1)), ("c", Op::Started(3, 1))];
+    let log = |host| [Op::Follows(1, 1), Op::Appended(0, 100, 1), Op::Synced(100)].map(|op| (host, op));
+    let applied = [("a", Op::Voters(0, 1, &[&[1, 2, 3]])), ("a", Op::Applied(100, 1, 0))];
+    [&started[..], &log("a"), &log("b"), &applied].concat()
 }
 
 /// An event from host `a`, which has a fast disk and two open connections.

@@ -6,7 +6,8 @@
 //! presence, fan-out, timing and request/reply.
 //!
 //! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
-//! linearizable reads, cluster time, the effects of each entry, backups and resource limits.
+//! linearizable reads, cluster time, the effects of each entry, backups, resource limits, and the preconditions of
+//! promotion and quarantine.
 
 mod available;
 mod backups;
@@ -25,6 +26,10 @@ mod names;
 mod oracle;
 mod ordered;
 mod presence;
+mod promotion;
+mod protocol;
+mod quarantine;
+mod quotas;
 mod raft;
 mod request_reply;
 mod state_model;

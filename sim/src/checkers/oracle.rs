@@ -4,12 +4,14 @@ use restante_runtime::Event;
 
 use super::available::{self, IdleChecker};
 use super::backups::BackupChecker;
-use super::bounded;
 use super::clock::ClockChecker;
 use super::linearizable::LinearizabilityChecker;
 use super::membership::MembershipChecker;
+use super::promotion::PromotionChecker;
+use super::quarantine::QuarantineChecker;
 use super::raft::{ExpectedDisk, RaftChecker};
 use super::state_model::ModelChecker;
+use super::{bounded, protocol, quotas};
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Entry, History, Observation};
 use crate::observed::Observed;
@@ -29,6 +31,8 @@ struct Checkers {
     is_replicated: bool,
     raft: RaftChecker,
     membership: MembershipChecker,
+    promotions: PromotionChecker,
+    quarantines: QuarantineChecker,
     reads: LinearizabilityChecker,
     clocks: ClockChecker,
     backups: BackupChecker,
@@ -59,6 +63,10 @@ impl Oracle for Checkers {
                 return Err(unavailable(format!("{host} reports damage on an undamaged disk: {reason}")));
             }
             self.membership.read(host, event).map_err(Verdict::Disagreement)?;
+            self.promotions.read(&self.raft, host, event, observed.local_ms).map_err(unavailable)?;
+            self.quarantines.read(&self.raft, host, event).map_err(unavailable)?;
+            quotas::read(&self.plan, host, event).map_err(|text| violation(Guarantee::Bounded, text))?;
+            protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
             self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
             self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
             self.clocks.read(host, event, observed.local_ms).map_err(unavailable)?;

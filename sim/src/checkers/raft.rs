@@ -12,6 +12,7 @@
 //! identified by replica id, so a disk that lost its data counts as a new one.
 
 mod expected_disk;
+mod progress;
 
 use std::collections::BTreeMap;
 

@@ -89,6 +89,8 @@ pub struct Mix {
     pub max_connections: u64,
     /// Maximum number of open producers per client.
     pub producers_per_client: u64,
+    /// Number of names that can be registered besides the plan's inboxes. Only the `fuzz` workload tolerates reaching it.
+    pub spare_clients: u64,
     /// Maximum backlog of an inbox, in bytes.
     pub inbox_bytes: u64,
     /// Size of a snapshot chunk, in bytes.
@@ -152,6 +154,7 @@ impl Default for Mix {
             max_batch: limits::BATCH_COMMANDS_MAX as u64,
             max_connections: limits::CONNECTIONS_DEFAULT as u64,
             producers_per_client: u64::from(limits::PRODUCERS_PER_CLIENT_DEFAULT),
+            spare_clients: limits::CLIENTS_DEFAULT,
             inbox_bytes: limits::INBOX_BYTES_DEFAULT,
             snapshot_chunk: limits::SNAPSHOT_CHUNK_BYTES as u64,
             read_batch_bytes: 1 << 20,
@@ -168,7 +171,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 46];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 47];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -207,6 +210,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("max-batch", |mix| &mut mix.max_batch, 1..=limits::BATCH_COMMANDS_MAX as u64),
     ("max-connections", |mix| &mut mix.max_connections, 1..=u64::MAX),
     ("producers-per-client", |mix| &mut mix.producers_per_client, 1..=u32::MAX as u64),
+    ("spare-clients", |mix| &mut mix.spare_clients, 0..=limits::CLIENTS_DEFAULT),
     ("inbox-bytes", |mix| &mut mix.inbox_bytes, 1..=u64::MAX),
     ("snapshot-chunk", |mix| &mut mix.snapshot_chunk, 1..=1 << 30),
     ("read-batch-bytes", |mix| &mut mix.read_batch_bytes, 1..=1 << 20),

@@ -33,6 +33,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use restante_proto::Quotas;
+
 pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, Groups, HostFault, Interval, LEADER, MembershipFault, NetworkFault,
     Operation, Rate,
@@ -191,6 +193,19 @@ impl Plan {
             names.extend(self.client_names().iter().map(|client| format!("{client}.{n}")));
         }
         names
+    }
+
+    /// The quotas that the bootstrap server is configured with.
+    pub fn quotas(&self) -> Quotas {
+        let mix = &self.mix;
+        Quotas {
+            inbox_messages: mix.inbox_messages,
+            inbox_bytes: mix.inbox_bytes,
+            producers_per_client: u32::try_from(mix.producers_per_client).unwrap_or(u32::MAX),
+            producer_max_in_flight: u32::try_from(mix.max_in_flight).unwrap_or(u32::MAX),
+            clients: (u64::from(self.clients) * mix.inboxes + mix.spare_clients).min(Quotas::default().clients),
+            producer_idle_ms: mix.producer_idle_ms,
+        }
     }
 
     /// Returns the core if it can serve while the other servers are faulty.

@@ -88,6 +88,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::SnapshotOutOfSpace).rare(),
     explicit(Explicit::PayloadsLoaded),
     explicit(Explicit::LoadedPayloadObsolete).rare(),
+    explicit(Explicit::PayloadReadFailed).rare(),
     // Disks.
     explicit(Explicit::WalWriteFailed).rare(),
     explicit(Explicit::DiskFull).rare(),
@@ -119,6 +120,8 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::SendAlreadyConfirmed).rare(),
     explicit(Explicit::SendOverInFlightLimit).rare(),
     explicit(Explicit::SendToFullInbox).rare(),
+    explicit(Explicit::ClientQuotaReached).rare(),
+    explicit(Explicit::ProducerQuotaReached).rare(),
     explicit(Explicit::RequestRejected),
     inferred("SendOutcomeUnknown", "client.unknown", "").rare(),
     // Fan-out, TTL and delay.

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::client::{IdleTracker, SERVICE_STAGES, fork_context, sleep_in_faults};
 use super::http::HttpClient;
 use super::raw_connection::RawConnection;
+use crate::history::Observation;
 use crate::rng::SeededRng;
 use crate::scenario::{ClientContext, Stage};
 
@@ -36,6 +37,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(super) async fn run(mut ctx: ClientContext, idle: Arc<IdleTracker>) -> Result<(), String> {
     let stages = ctx.stages.clone();
+    if ctx.plan.mix.spare_clients < NAMES.len() as u64 {
+        wait_for_registrations(&ctx).await;
+    }
     let http = HttpClient::new(fork_context(&mut ctx));
     let mut fuzzer = Fuzzer { ctx, http, connection: None, observed: Observed::default() };
     for _ in 0..STEP_COUNT {
@@ -56,6 +60,23 @@ pub(super) async fn run(mut ctx: ClientContext, idle: Arc<IdleTracker>) -> Resul
         idle.mark_idle(service);
     }
     Ok(())
+}
+
+/// Waits until the plan's inboxes are registered or the faults end. The fuzzer could otherwise use up the quota of
+/// clients and lock their owners out.
+async fn wait_for_registrations(ctx: &ClientContext) {
+    let (mut missing, mut read) = (ctx.plan.inbox_names(), 0);
+    while !missing.is_empty() && !ctx.stages.have_reached(Stage::Core) {
+        sleep_in_faults(&ctx.stages, LISTEN_DURATION).await;
+        ctx.journal.read_from(read, |entries| {
+            read += entries.len();
+            for entry in entries {
+                if let Observation::Registered { name, .. } = &entry.observation {
+                    missing.retain(|other| other != name);
+                }
+            }
+        });
+    }
 }
 
 struct Fuzzer {

@@ -236,11 +236,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.checkpoint_cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
     settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);
-    settings.quotas.inbox_messages = plan.mix.inbox_messages;
-    settings.quotas.inbox_bytes = plan.mix.inbox_bytes;
-    settings.quotas.producers_per_client = u32::try_from(plan.mix.producers_per_client).unwrap_or(u32::MAX);
-    settings.quotas.producer_idle_ms = plan.mix.producer_idle_ms;
-    settings.quotas.producer_max_in_flight = u32::try_from(plan.mix.max_in_flight).unwrap_or(u32::MAX);
+    settings.quotas = plan.quotas();
     settings.connections = usize::try_from(plan.mix.max_connections).unwrap_or(usize::MAX);
     settings.snapshot_chunk_bytes = usize::try_from(plan.mix.snapshot_chunk).unwrap_or(usize::MAX);
     settings.batch_limits = BatchLimits::capped_at(usize::try_from(plan.mix.read_batch_bytes).unwrap_or(usize::MAX));

@@ -14,6 +14,7 @@ mod known_incidents;
 mod membership;
 mod random_plans;
 mod report;
+mod rules;
 mod shrink;
 mod suite;
 mod timeline;

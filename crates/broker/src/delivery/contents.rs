@@ -5,6 +5,7 @@ use std::io;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::{Content, PendingMessage, content_key, content_of};
 use restante_storage::Checkpoint;
 
@@ -38,9 +39,12 @@ pub(crate) async fn load_contents(store: &StateStore, pending: Vec<PendingMessag
         io::Result::Ok(found.collect::<Vec<_>>())
     };
     let found = if stored { runtime::blocking(read).await } else { read() };
-    let failed = |error: &io::Error| {
-        tracing::error!(%error, "cannot read a payload from the checkpoint");
-        store.failure.record(error);
-    };
-    found.inspect_err(failed).ok()
+    found.inspect_err(|error| report_read_error(store, error)).ok()
+}
+
+/// Records an error of [`read_contents`], so that the server stops or quarantines its data.
+pub(crate) fn report_read_error(store: &StateStore, error: &io::Error) {
+    runtime::probe(Probe::PayloadReadFailed);
+    tracing::error!(%error, "cannot read payloads from the checkpoint");
+    store.failure.record(error);
 }

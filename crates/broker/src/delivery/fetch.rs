@@ -11,7 +11,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::delivery::contents::read_contents;
+use crate::delivery::contents::{read_contents, report_read_error};
 use crate::delivery::pull::{Fetch, Need, queue_frame};
 use crate::metrics::DeliveryStats;
 use crate::registry::SessionRegistry;
@@ -61,8 +61,7 @@ async fn complete(replica: Arc<Replica>, registry: Arc<SessionRegistry>, fetch: 
     })
     .await;
     if let Err(error) = &read {
-        tracing::error!(%error, "cannot read payloads from the checkpoint");
-        replica.store.failure.record(error);
+        report_read_error(&replica.store, error);
         runtime::sleep(READ_RETRY_DELAY).await;
     }
     let state_machine = replica.store.state_machine.lock();

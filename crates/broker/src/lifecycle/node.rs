@@ -188,6 +188,9 @@ impl Node {
             replica.report_role(&mut role);
             replica.report_member_status(&mut member_status);
             if let Some(exit) = exit_signal.take() {
+                if matches!(exit, ExitReason::Damaged(_)) {
+                    runtime::observe(|| Event::QuarantineDecided);
+                }
                 self.end(&exit).await;
                 return exit;
             }

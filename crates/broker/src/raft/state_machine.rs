@@ -20,7 +20,7 @@ use super::checkpoint::{CheckpointBuilder, CompactionState, SpaceShortage};
 use super::failure::StorageFailure;
 use super::types::{EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
-use restante_proto::{Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};
+use restante_proto::{ErrorCode, Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
 use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
 use restante_runtime::{Disk, Event, Instant, Probe};
@@ -442,7 +442,11 @@ fn probe_of(effect: &Effect<'_>) -> Option<Probe> {
         Effect::Sent { result: Err(SendFailure::ProducerClosed), .. } => Probe::SendOnClosedProducer,
         Effect::Sent { result: Err(SendFailure::AlreadyConfirmed), .. } => Probe::SendAlreadyConfirmed,
         Effect::Sent { result: Err(SendFailure::TooManyInFlight { .. }), .. } => Probe::SendOverInFlightLimit,
-        Effect::Responded { response: Response::Rejected(_), .. } => Probe::RequestRejected,
+        Effect::Responded { response: Response::Rejected(code), .. } => match code {
+            ErrorCode::TooManyClients { .. } => Probe::ClientQuotaReached,
+            ErrorCode::TooManyProducers { .. } => Probe::ProducerQuotaReached,
+            _ => Probe::RequestRejected,
+        },
         Effect::Responded { response: Response::Joined { .. }, .. } => Probe::ReplicaIdAssigned,
         Effect::Responded { response: Response::Detached, .. } => Probe::ConsumerDetached,
         Effect::Fenced { by: Some(_), .. } => Probe::ConsumerFenced,

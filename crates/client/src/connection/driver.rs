@@ -198,6 +198,7 @@ impl Driver {
 
     /// Feeds a wakeup to the session: received frames first, then any disconnect.
     fn report(&mut self, wakeup: Wakeup) {
+        let mut violation = None;
         let Self { shared, connection, inbound, .. } = self;
         shared.with(|state, now| {
             let session = &mut state.session;
@@ -217,10 +218,11 @@ impl Driver {
                 session.on_bytes_received(now);
                 loop {
                     match frame::split(inbound, limits::CLIENT_FRAME_BYTES_MAX) {
-                        Ok(Some(frame)) => session.received(now, &frame),
+                        Ok(Some(frame)) => violation = session.received(now, &frame).or(violation.take()),
                         Ok(None) => break,
                         Err(error) => {
                             lost = Some(format!("protocol violation by the server: {error}"));
+                            violation.clone_from(&lost);
                             break;
                         }
                     }
@@ -236,6 +238,9 @@ impl Driver {
                 *connection = None;
             }
         });
+        if let Some(reason) = violation {
+            runtime::observe(|| Event::ClientProtocolViolation { reason: reason.clone() });
+        }
         if self.connection.is_none() {
             self.inbound = BytesMut::new();
             self.outbound.clear();

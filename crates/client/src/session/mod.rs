@@ -181,25 +181,28 @@ impl Session {
         self.link.mark_alive(now);
     }
 
-    /// Handles a received frame.
-    pub fn received(&mut self, now: Duration, frame: &Frame) {
+    /// Handles a received frame. If it breaks the protocol, drops the connection and returns the reason.
+    pub fn received(&mut self, now: Duration, frame: &Frame) -> Option<String> {
         if !self.link.is_open() {
-            return;
+            return None;
         }
         self.link.last_received(now);
-        if frame.kind != REPLY_KIND {
-            return self.drop_link(now, format!("the server sent a frame of unknown kind {}", frame.kind));
-        }
-        match frame::take::<Reply>(&frame.payload) {
-            Ok((reply, rest)) => {
-                let contents = frame.payload.slice(frame.payload.len() - rest.len()..);
-                if let Err(violation) = self.on_reply(now, reply, contents) {
-                    self.drop_link(now, format!("protocol violation by the server: {violation}"));
-                }
-            }
-            Err(error) => self.drop_link(now, format!("cannot decode a frame from the server: {error}")),
+        let violation = self.on_frame(now, frame).err();
+        if let Some(reason) = &violation {
+            self.drop_link(now, reason.clone());
         }
         self.close_if_done();
+        violation
+    }
+
+    fn on_frame(&mut self, now: Duration, frame: &Frame) -> Result<(), String> {
+        if frame.kind != REPLY_KIND {
+            return Err(format!("the server sent a frame of unknown kind {}", frame.kind));
+        }
+        let (reply, rest) = frame::take::<Reply>(&frame.payload)
+            .map_err(|error| format!("cannot decode a frame from the server: {error}"))?;
+        let contents = frame.payload.slice(frame.payload.len() - rest.len()..);
+        self.on_reply(now, reply, contents).map_err(|violation| format!("protocol violation by the server: {violation}"))
     }
 
     /// Dispatches a reply. An error is a protocol violation, after which the connection must be dropped.

@@ -50,6 +50,21 @@ fn no_more_clients_than_the_quota() {
 }
 
 #[test]
+fn no_more_producers_than_the_quota() {
+    let mut fixture = Fixture::default();
+    fixture.run(&[(Command::SetQuotas(Quotas { producers_per_client: 2, ..Quotas::default() }), b"")]);
+    fixture.register("a");
+    fixture.register("b");
+    let [first, _] = [1, 2].map(|request_id| fixture.open(request_id, "a"));
+    let third = fixture.request(Command::OpenProducer { request_id: 3, name: "a" });
+    assert_eq!(third, Response::Rejected(ErrorCode::TooManyProducers { quota: 2 }));
+    assert_eq!(fixture.open(1, "a"), first, "a retry needs no quota");
+    fixture.open(3, "b");
+    fixture.request(Command::CloseProducer { request_id: 4, producer: first });
+    fixture.open(3, "a");
+}
+
+#[test]
 fn subscriptions_per_client_are_limited() {
     /// An update for `b` that follows `others` earlier updates.
     fn update(b: RegistrationId, others: u64, change: ClientUpdate<'_>) -> Command<'_> {

@@ -5,6 +5,7 @@
 
 mod aborted_joins;
 mod faults;
+mod rare_paths;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -66,6 +67,7 @@ impl Plan {
             // This workload is sequential, and at high latency it would not finish within the run's bounds.
             plan.mix.read_your_writes = 0;
         }
+        plan.draw_rare_path(&mut seeded_rng(seed, "plan: rare path"));
         plan
     }
 
@@ -158,7 +160,6 @@ impl Plan {
         }
         // Use a tight producer limit only if no client can leak producers by crashing, dropping them or timing out
         // while one opens.
-        let hits_client = |fault: &Fault| fault.hosts().iter().any(|host| host.starts_with("client"));
         let others = self.mix.reconnect
             + self.mix.odd_settings
             + self.mix.drop_producer
@@ -166,9 +167,13 @@ impl Plan {
             + self.mix.http
             + self.mix.fanout
             + self.mix.request_reply;
-        if others == 0 && !self.faults.iter().any(|interval| hits_client(&interval.fault)) {
+        if others == 0 && !self.has_client_faults() {
             self.mix.producers_per_client = self.mix.producers;
         }
+    }
+
+    fn has_client_faults(&self) -> bool {
+        self.faults.iter().flat_map(|interval| interval.fault.hosts()).any(|host| host.starts_with("client"))
     }
 
     /// Sometimes limits the bandwidth to clients or between servers.

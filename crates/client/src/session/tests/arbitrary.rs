@@ -218,7 +218,8 @@ impl Checker {
             }
             ArbitraryReply::Garbage(payload) => {
                 let frame = Frame { kind: REPLY_KIND, payload: payload.into() };
-                return harness.session.received(harness.now, &frame);
+                harness.session.received(harness.now, &frame);
+                return;
             }
         };
         harness.reply(&reply);

@@ -104,6 +104,29 @@ fn full_disk_is_reported_early_and_recovers() {
 }
 
 #[test]
+fn disk_is_full_below_the_reserve_and_half_of_it_stays_free() {
+    const RESERVE: u64 = 8 * SEGMENT;
+    TestRuntime::install(2);
+    let disk = FaultDisk::new();
+    disk.faults(|faults| faults.capacity = Some(RESERVE + 6 * SEGMENT));
+    run(async {
+        let settings = WalSettings { reserve_bytes: RESERVE, ..settings(SEGMENT) };
+        let log = Wal::open(Arc::new(disk.clone()), settings).await.unwrap();
+        let (mut index, mut appended_while_full) = (1, 0);
+        while append(&log, vec![entry(index, 1500)]).await.is_ok() {
+            index += 1;
+            // Let the allocator check free space.
+            runtime::sleep(std::time::Duration::from_millis(1)).await;
+            let free = disk.free_bytes().unwrap();
+            assert_eq!(log.disk_full(), free < RESERVE, "{free} bytes are free");
+            appended_while_full += u64::from(log.disk_full());
+        }
+        assert!(appended_while_full * 1500 > SEGMENT, "acks must still fit after sends are rejected");
+        assert!(disk.free_bytes().unwrap() >= RESERVE / 2);
+    });
+}
+
+#[test]
 fn append_rejected_on_full_disk_is_not_written() {
     TestRuntime::install(2);
     let disk = FaultDisk::new();
