@@ -161,8 +161,10 @@ fn tests_named_by_the_guarantees_exist() {
 
 #[test]
 fn every_operational_rule_names_a_test() {
-    let (_, section) = include_str!("../docs/reference/guarantees.md").split_once("## Operational rules").expect("a section");
-    let rows: Vec<&str> = section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| rule ")).collect();
+    let (_, section) =
+        include_str!("../docs/reference/guarantees.md").split_once("## Operational rules").expect("a section");
+    let rows: Vec<&str> =
+        section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| rule ")).collect();
     assert!(rows.len() > 20, "found {} rules: has the table's format changed?", rows.len());
     let problems: Vec<_> = rows.into_iter().filter(|row| named_tests(row).is_empty()).map(str::to_owned).collect();
     report("docs/reference/guarantees.md states rules that no test checks", &problems);
@@ -174,7 +176,8 @@ fn limits_reference_states_the_real_values() {
     let count = |value: u64| value.to_string();
     let bytes = |value: u64| {
         let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-        let (shift, unit) = units.into_iter().find(|(shift, _)| value.trailing_zeros() >= *shift).unwrap_or((0, "bytes"));
+        let (shift, unit) =
+            units.into_iter().find(|(shift, _)| value.trailing_zeros() >= *shift).unwrap_or((0, "bytes"));
         format!("{} {unit}", value >> shift)
     };
     let seconds = |value: std::time::Duration| format!("{} s", value.as_secs());

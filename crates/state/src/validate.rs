@@ -120,7 +120,10 @@ mod tests {
             let (to, options) = (Target::Clients(vec!["b"; recipients]), SendOptions::default());
             reason(&payload(&Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")).is_none()
         };
-        assert_eq!([0, 1, limits::RECIPIENTS_MAX, limits::RECIPIENTS_MAX + 1].map(is_valid), [false, true, true, false]);
+        assert_eq!(
+            [0, 1, limits::RECIPIENTS_MAX, limits::RECIPIENTS_MAX + 1].map(is_valid),
+            [false, true, true, false]
+        );
     }
 
     #[test]

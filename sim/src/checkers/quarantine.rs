@@ -70,7 +70,8 @@ impl Damage {
         // The log of a restored cluster starts without a membership entry.
         let Some(latest) = memberships.last() else { return Ok(()) };
         let has_majority = |counts: &dyn Fn(u64) -> bool| {
-            let others = |voters: &BTreeSet<u64>| voters.iter().filter(|other| **other != id && counts(**other)).count();
+            let others =
+                |voters: &BTreeSet<u64>| voters.iter().filter(|other| **other != id && counts(**other)).count();
             memberships.iter().any(|voters| others(voters) > voters.len() / 2)
         };
         if !has_majority(&|other| self.up.contains(&other)) {

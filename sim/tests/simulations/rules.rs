@@ -64,7 +64,8 @@ fn scrub_finds_damage_in_an_unused_checkpoint() {
 #[test]
 fn damaged_majority_quarantines_one_server_at_a_time() {
     let faults = "at 1s for 2s crash a\nat 1500ms for 1ms flip b identity\nat 1500ms for 1ms flip c identity";
-    let outcome = passes(&Cluster, &format!("{LIGHT_LOAD}\nsegment-bytes 131072\nscrub-ms 1000\nduration 9s\n{faults}"));
+    let outcome =
+        passes(&Cluster, &format!("{LIGHT_LOAD}\nsegment-bytes 131072\nscrub-ms 1000\nduration 9s\n{faults}"));
     assert_eq!(outcome.coverage.hits("DataQuarantined"), 2);
 }
 

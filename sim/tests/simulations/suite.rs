@@ -20,10 +20,7 @@ const MAX_SEEDS_PER_PLAN: u64 = 60;
 /// Probes that no plan hits, each with the reason.
 const UNREACHABLE_PROBES: &[(&str, &str)] = &[
     ("ClusterRestored", "restores are checked outside the run, where probes are not counted"),
-    ("BackupTooSlow", "hit by one seed in 2,000"),
-    ("SnapshotOfUnreadableCheckpoint", "hit by no seed in 2,000"),
     ("AbandonedReplyInboxRemoved", "needs a day of cluster time"),
-    ("HttpBatchOutOfCapacity", "capacity has to run out mid-batch and stay exhausted"),
     ("HttpBatchRemainderResent", "needs more inboxes than one entry may reach"),
 ];
 

@@ -202,7 +202,8 @@ impl Session {
         let (reply, rest) = frame::take::<Reply>(&frame.payload)
             .map_err(|error| format!("cannot decode a frame from the server: {error}"))?;
         let contents = frame.payload.slice(frame.payload.len() - rest.len()..);
-        self.on_reply(now, reply, contents).map_err(|violation| format!("protocol violation by the server: {violation}"))
+        self.on_reply(now, reply, contents)
+            .map_err(|violation| format!("protocol violation by the server: {violation}"))
     }
 
     /// Dispatches a reply. An error is a protocol violation, after which the connection must be dropped.

@@ -33,7 +33,8 @@ impl RaftChecker {
 
     /// The voters of each membership that a server can use once it has applied entry `index`.
     pub(crate) fn voters_since(&self, index: u64) -> Vec<BTreeSet<u64>> {
-        let committed = self.memberships.iter().filter(|one| one.index <= index && self.is_committed(one.index, one.term));
+        let committed =
+            self.memberships.iter().filter(|one| one.index <= index && self.is_committed(one.index, one.term));
         let first = committed.map(|one| one.index).max().unwrap_or(0);
         let possible = self.memberships.iter().filter(|one| one.index >= first);
         possible.map(|one| one.voters.iter().flatten().copied().collect()).collect()

@@ -30,8 +30,14 @@ impl Plan {
     fn basic_mix(&self) -> Mix {
         let Mix { producers, inboxes, hotspot, slow_consumer, no_ack, takeover, port_change, .. } = self.mix;
         let Mix { max_batch, snapshot_chunk, read_batch_bytes, checkpoint_sync_ms, mismatched_quotas, .. } = self.mix;
-        let limits =
-            Mix { max_batch, snapshot_chunk, read_batch_bytes, checkpoint_sync_ms, mismatched_quotas, ..Mix::default() };
+        let limits = Mix {
+            max_batch,
+            snapshot_chunk,
+            read_batch_bytes,
+            checkpoint_sync_ms,
+            mismatched_quotas,
+            ..Mix::default()
+        };
         Mix { producers, inboxes, hotspot, slow_consumer, no_ack, takeover, port_change, ..limits }
     }
 
@@ -56,7 +62,8 @@ impl Plan {
             self.faults.push(Interval { at: Millis(at), duration: Millis(duration), fault });
         };
         if rng.random_bool(0.75) {
-            (0..FLIP_COUNT).for_each(|n| push(at + n, 1, Fault::Disk(DiskFault::Flip(victim.clone(), Files::Checkpoint))));
+            (0..FLIP_COUNT)
+                .for_each(|n| push(at + n, 1, Fault::Disk(DiskFault::Flip(victim.clone(), Files::Checkpoint))));
         } else {
             let rate = Rate(rng.random_range(500..=5000));
             push(at, 3000, Fault::Disk(DiskFault::IoErrors(victim.clone(), Operation::Read, rate)));
