@@ -89,7 +89,7 @@ pub struct Mix {
     pub max_connections: u64,
     /// Maximum number of open producers per client.
     pub producers_per_client: u64,
-    /// Number of names that can be registered besides the plan's inboxes. Only the `fuzz` workload tolerates reaching it.
+    /// Number of names that can be registered besides the plan's inboxes. Only `fuzz` tolerates reaching this quota.
     pub spare_clients: u64,
     /// Maximum backlog of an inbox, in bytes.
     pub inbox_bytes: u64,
