@@ -49,12 +49,12 @@ pub struct Serve {
     insecure: bool,
 
     /// Interval between the leader's heartbeats
-    #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "40ms",
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "100ms",
           value_parser = values::duration, help_heading = "Elections")]
     heartbeat: Duration,
-    /// Election timeout. A follower starts an election after hearing nothing from the leader for MAX plus a random time
-    /// in this range
-    #[arg(long, value_name = "MIN..MAX", env = "RESTANTE_ELECTION_TIMEOUT", default_value = "100ms..150ms",
+    /// A follower starts an election when the leader has been silent for MIN, which must be at least five round trips.
+    /// A leader stops accepting writes when a majority has been silent for MAX. A crashed leader is replaced at once
+    #[arg(long, value_name = "MIN..MAX", env = "RESTANTE_ELECTION_TIMEOUT", default_value = "1s..1500ms",
           value_parser = values::duration_range, help_heading = "Elections")]
     election_timeout: (Duration, Duration),
 
@@ -98,7 +98,7 @@ pub struct Serve {
           help_heading = "Server limits")]
     disk_reserve: Size,
     /// Treat the disk as stalled, and give up leadership, when a write makes no progress for this long
-    #[arg(long, value_name = "DURATION", env = "RESTANTE_DISK_STALL_TIMEOUT", default_value = "1s",
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_DISK_STALL_TIMEOUT", default_value = "3s",
           value_parser = values::duration, help_heading = "Server limits")]
     disk_stall_timeout: Duration,
     /// Read and verify all data on disk once per period

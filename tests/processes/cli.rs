@@ -117,7 +117,7 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["serve", "--name", "x", "--data", "d", "--cluster", "a=localhost:1,b=localhost:2"], "which lists a, b"),
         (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--election-timeout", "9ms..1ms"], "longer"),
         (
-            &["serve", "--name", "a", "--data", "d", "--cluster", "a=localhost:1", "--heartbeat", "140ms"],
+            &["serve", "--name", "a", "--data", "d", "--cluster", "a=localhost:1", "--heartbeat", "900ms"],
             "must be at most half the minimum election timeout",
         ),
         (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--payload-cache", "much"], "not a size"),
@@ -409,12 +409,12 @@ fn config_check_reports_effective_values_and_all_errors() {
     run(restante().args(["config", "check", &good]).env("RESTANTE_CONFIG", &bad)).ok();
     run(restante().args(["--help"]).env("RESTANTE_CONFIG", &bad)).ok();
 
-    let contradictory = "name = \"a\"\ndata = \"d\"\nheartbeat = \"90ms\"\n[cluster]\na = \"127.0.0.1:1\"\n";
+    let contradictory = "name = \"a\"\ndata = \"d\"\nheartbeat = \"900ms\"\n[cluster]\na = \"127.0.0.1:1\"\n";
     let (_directory, contradictory) = config(contradictory);
     run_args(&["config", "check", &contradictory]).fails(2, "must be at most half");
 
     let example = run_args(&["config", "example"]).ok();
-    assert!(example.contains("#: heartbeat = \"40ms\"") && example.contains("RESTANTE_HEARTBEAT"), "{example}");
+    assert!(example.contains("#: heartbeat = \"100ms\"") && example.contains("RESTANTE_HEARTBEAT"), "{example}");
 }
 
 #[test]

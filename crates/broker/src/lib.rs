@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `api` | [`Broker`], [`Session`], [`Pipeline`] and the gate |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
+//! | `election` | heartbeats, failure detection and campaigns |
 //! | `maintenance` | checkpoints, scrubbing, health checks and cleanup |
 //! | `monitoring` | status and the Prometheus page |
 //! | `cluster` | bootstrap, joining, membership and administration |
@@ -39,6 +40,7 @@ pub mod backup;
 mod cluster;
 mod config;
 mod delivery;
+mod election;
 mod error;
 mod lifecycle;
 mod maintenance;

@@ -169,7 +169,7 @@ pub const CHECKPOINT_CACHE_BYTES_DEFAULT: usize = 64 << 20;
 /// Default amount of free disk space, in bytes, below which a server rejects new sends.
 pub const DISK_RESERVE_BYTES_DEFAULT: u64 = 256 << 20;
 /// Default time that a pending write may make no progress before the disk counts as stalled.
-pub const DISK_STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
+pub const DISK_STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 /// Default limit on concurrent backups per server.
 pub const BACKUPS_DEFAULT: usize = 2;
 /// How long a backup waits for its client to request the next part.

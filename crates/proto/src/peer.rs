@@ -54,6 +54,9 @@ pub const SNAPSHOT_KEEPALIVE: u8 = 36;
 /// Frame kind of an empty [`APPEND`] that only advances the commit index. Answered only on rejection, since a success
 /// would repeat the previous append's reply.
 pub const COMMITTED: u8 = 37;
+/// Frame kind of an empty request on a [`Purpose::Forward`] connection, and of its reply. The leader replies once it has
+/// queued all earlier batches.
+pub const PING: u8 = 48;
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;

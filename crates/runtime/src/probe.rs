@@ -43,6 +43,12 @@ probes! {
     LeaderElected,
     /// A restarted leader started an election without waiting for the timeout.
     FormerLeaderCampaigned,
+    /// A follower suspected the leader because its port refused a connection.
+    LeaderRefusedConnection,
+    /// A follower suspected the leader because it sends heartbeats but does not answer.
+    LeaderUnreachable,
+    /// The leader asked to be replaced because it cannot commit.
+    LeaderStalled,
     /// This server stopped being leader.
     LeaderSteppedDown,
     /// A joint membership was applied.
@@ -67,6 +73,8 @@ probes! {
     LogRetainedForLaggingReplica,
     /// A snapshot was sent to a peer.
     SnapshotSent,
+    /// A snapshot transfer was abandoned because of a later term or transfer.
+    SnapshotSuperseded,
     /// A received snapshot was installed.
     SnapshotInstalled,
     /// A snapshot did not fit on the disk.

@@ -374,6 +374,7 @@ impl FrameInterpreter {
             peer::SNAPSHOT_KEEPALIVE => FrameSummary::new(Traffic::Snapshot, "Snapshot installation in progress"),
             peer::SNAPSHOT_REPLY => FrameSummary::new(Traffic::Snapshot, "Snapshot installed"),
             peer::TRANSFER_REPLY => FrameSummary::new(Traffic::Vote, "Transfer answered"),
+            peer::PING => FrameSummary::new(Traffic::Heartbeat, "Ping"),
             peer::FORWARD_REJECTED => text(Traffic::Batch),
             peer::UNAVAILABLE => text(Traffic::Other),
             kind => FrameSummary::new(Traffic::Other, format!("a frame of kind {kind} ({} B)", frame.payload.len())),

@@ -32,10 +32,9 @@ use crate::raft::link::{Link, LinkError};
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Probe rounds before problems are logged. Servers that start together need a moment to find each other.
 const QUIET_ROUNDS: u32 = 20;
-pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// How long all other servers must report being empty before a quarantined bootstrap record counts as unused. By then
-/// any probe answered before the quarantine has timed out or been acted on.
-const UNUSED_RECORD_GRACE: Duration = PROBE_TIMEOUT.saturating_mul(3);
+/// For how many probe timeouts all other servers must report being empty before a quarantined bootstrap record counts as
+/// unused. By then any probe answered before the quarantine has timed out or been acted on.
+const UNUSED_RECORD_GRACE_TIMEOUTS: u32 = 3;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a server without a replica id reports about itself.
@@ -135,7 +134,7 @@ pub(crate) async fn find_identity(
         let probe = Bootstrap::Probe { disk, servers: servers.clone() };
         let probe = &probe;
         let probes = others.iter().enumerate().map(|(at, other)| async move {
-            let answer = call_peer(&server.host, name, other, probe, PROBE_TIMEOUT).await;
+            let answer = call_peer(&server.host, name, other, probe, server.settings.request_timeout()).await;
             let counts = at < configured || matches!(answer, Ok(BootstrapReply::Member { .. }));
             counts.then_some((other, answer))
         });
@@ -145,9 +144,10 @@ pub(crate) async fn find_identity(
         if !matches!(decided, Decision::Bootstrap(_)) {
             unused_since = None;
         }
+        let grace = server.settings.request_timeout() * UNUSED_RECORD_GRACE_TIMEOUTS;
         let identity = match decided {
             Decision::Adopt(identity) => Some(identity),
-            Decision::Bootstrap(_) if me.quarantined && since(&mut unused_since) < UNUSED_RECORD_GRACE => None,
+            Decision::Bootstrap(_) if me.quarantined && since(&mut unused_since) < grace => None,
             Decision::Bootstrap(members) => {
                 let cluster = ClusterId(rand::RngExt::random(&mut runtime::rng()));
                 let replica_id = members.iter().find(|f| f.server.name == *name).map_or(0, |f| f.replica_id);
@@ -390,7 +390,12 @@ pub(crate) async fn call_peer(
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(LinkError::Io(error))) => Err(error),
         Ok(Err(other)) => Err(io::Error::other(other)),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")),
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!(
+                "timed out after {timeout:?}; if it is running and reachable, raise --election-timeout to five round trips"
+            ),
+        )),
     }
 }
 

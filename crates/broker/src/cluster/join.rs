@@ -12,7 +12,7 @@ use restante_state::Response;
 
 use crate::cluster::admin::is_address;
 use crate::cluster::announcer::other_servers;
-use crate::cluster::bootstrap::{PROBE_TIMEOUT, call_peer};
+use crate::cluster::bootstrap::call_peer;
 use crate::cluster::leader::ask_leader;
 use crate::registry::SessionRegistry;
 use crate::registry::cancel::CancelOnDrop;
@@ -122,7 +122,8 @@ pub(crate) async fn watch_for_retirement(replica: Arc<Replica>, registry: Arc<Se
         }
         let join = Bootstrap::Join { disk, address: replica.settings.address().to_owned() };
         for other in other_servers(&replica) {
-            let answer = call_peer(&replica.host, &replica.me.name, &other, &join, PROBE_TIMEOUT).await;
+            let answer =
+                call_peer(&replica.host, &replica.me.name, &other, &join, replica.settings.request_timeout()).await;
             if matches!(answer, Ok(BootstrapReply::Retired)) {
                 runtime::probe(Probe::NonVoterLearnedOfRemoval);
                 replica.reachability.retire(PeerRejection::Removed { replica_id: replica.me.replica_id });

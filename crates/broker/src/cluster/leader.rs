@@ -12,9 +12,10 @@ use crate::replica::Replica;
 use crate::replica::servers::CAUGHT_UP_LAG;
 
 /// Timeout for a request to the leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a leadership transfer, which takes about six round trips.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a request to the leader, which may be this server.
 pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Result<(), ErrorCode> {

@@ -13,12 +13,13 @@ use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name, Time};
 use restante_runtime as runtime;
-use restante_runtime::{Instant, Probe};
+use restante_runtime::Probe;
 
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
-/// A server is down after this long without contact, or after four maximum election timeouts if that is longer.
+/// Minimum time without contact before a server is down. One that does not refuse connections also gets the contact
+/// timeout.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a proposed reassignment stays valid, in milliseconds of cluster time.
@@ -68,21 +69,26 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
 
 /// The servers that are up. Returns `None` unless this server has led long enough to tell and still reaches a majority.
 fn servers_up(replica: &Replica) -> Option<BTreeSet<Name>> {
-    let timeout = DOWN_AFTER.max(replica.settings.contact_timeout());
     let led_since = (*replica.led_since.lock())?;
-    if runtime::now().saturating_duration_since(led_since) <= timeout {
-        return None;
-    }
-    let recent = |at: Instant| runtime::now().saturating_duration_since(at) <= timeout;
     let metrics = replica.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    let is_up = |id| id == replica.me.replica_id || replica.reachability.status(id).0.is_some_and(recent);
-    let voters: Vec<_> = membership.voter_ids().collect();
-    if voters.iter().filter(|id| is_up(**id)).count() <= voters.len() / 2 {
-        return None;
+    let mut up = BTreeMap::new();
+    for (&id, member) in membership.nodes() {
+        let timeout = if replica.reachability.refuses(id) {
+            DOWN_AFTER
+        } else {
+            DOWN_AFTER.max(replica.settings.contact_timeout())
+        };
+        let is_recent = |at| runtime::now().saturating_duration_since(at) <= timeout;
+        if id == replica.me.replica_id || replica.reachability.status(id).0.is_some_and(is_recent) {
+            up.insert(id, member.name.clone());
+        } else if is_recent(led_since) {
+            return None;
+        }
     }
-    Some(membership.nodes().filter(|(id, _)| is_up(**id)).map(|(_, member)| member.name.clone()).collect())
+    let voters_up = membership.voter_ids().filter(|id| up.contains_key(id)).count();
+    (voters_up > membership.voter_ids().count() / 2).then(|| up.into_values().collect())
 }
 
 /// Answers, as the leader, whether `server` is down. It also tries to connect, which detects a dead process

@@ -9,6 +9,13 @@ use crate::config::batch_limits::BatchLimits;
 
 /// Lower bound on the timeout for a peer connection and handshake.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// Lower bound on the timeout for a request to a peer.
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Lower bound on the time without contact after which a peer counts as unreachable.
+const CONTACT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Lower bound on the time that a leader may go without progress. It must exceed the timeout of a single append, so that
+/// one broken connection is replaced before the leader is.
+const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
 /// The settings of one server. [`Settings::new`] fills in the defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +28,8 @@ pub struct Settings {
     pub cluster: Vec<ServerAddress>,
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// Minimum and maximum election timeout. A follower campaigns after the maximum plus a random time in this range.
+    /// Minimum and maximum election timeout. A follower campaigns when the leader has been silent for the minimum. A
+    /// leader stops accepting writes when a quorum has been silent for the maximum.
     pub election_timeout: (Duration, Duration),
     /// Quotas for a newly bootstrapped cluster. An existing cluster keeps its own.
     pub quotas: Quotas,
@@ -114,10 +122,10 @@ impl Settings {
             name,
             listen: listen.into(),
             cluster,
-            // A follower campaigns after the leader lease (the maximum timeout) plus a random timeout: 200 to 300 ms in
-            // all.
-            heartbeat: Duration::from_millis(40),
-            election_timeout: (Duration::from_millis(100), Duration::from_millis(150)),
+            // The timeouts tolerate distant and overloaded servers. They do not delay failover after a crash, which
+            // followers detect by a refused connection.
+            heartbeat: Duration::from_millis(100),
+            election_timeout: (Duration::from_secs(1), Duration::from_millis(1500)),
             quotas: Quotas::default(),
             connections: limits::CONNECTIONS_DEFAULT,
             max_pending_bytes: limits::PENDING_BYTES_DEFAULT,
@@ -203,13 +211,22 @@ impl Settings {
 
     /// A peer counts as unreachable after this long without contact. It is long enough to ride out a normal election.
     pub(crate) fn contact_timeout(&self) -> Duration {
-        self.election_timeout.1 * 4
+        CONTACT_TIMEOUT_MIN.max(self.election_timeout.1 * 2)
     }
 
-    /// Timeout for a peer connection and handshake. That takes two round trips, each up to a heartbeat interval on a
-    /// slow link.
+    /// A leader is replaced after this long without committing waiting entries, or without answering a majority.
+    pub(crate) fn progress_timeout(&self) -> Duration {
+        PROGRESS_TIMEOUT_MIN.max(self.contact_timeout())
+    }
+
+    /// Timeout for a request to a peer that takes about three round trips, such as a bootstrap probe or a forwarded batch.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        REQUEST_TIMEOUT_MIN.max(self.election_timeout.0)
+    }
+
+    /// Timeout for a peer connection and handshake, which take two round trips.
     pub(crate) fn connect_timeout(&self) -> Duration {
-        CONNECT_TIMEOUT_MIN.max(self.heartbeat.saturating_mul(3))
+        CONNECT_TIMEOUT_MIN.max(self.election_timeout.0)
     }
 
     /// The address at which other servers reach this one.
@@ -251,20 +268,11 @@ mod tests {
     }
 
     #[test]
-    fn connect_timeout_scales_with_the_heartbeat() {
-        let mut settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
-        assert_eq!(settings.connect_timeout(), CONNECT_TIMEOUT_MIN);
-        settings.heartbeat = Duration::from_millis(350);
-        assert!(settings.connect_timeout() > Duration::from_millis(2 * 300));
-    }
-
-    #[test]
-    fn dead_leader_is_detected_within_200_to_300_ms() {
+    fn default_timeouts_allow_a_round_trip_of_200_ms() {
         let settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
-        let (min_ms, max_ms) = settings.election_timeout;
-        // The leader may die just before or just after a heartbeat.
-        assert!(max_ms + min_ms - settings.heartbeat >= Duration::from_millis(200));
-        assert!(max_ms + max_ms <= Duration::from_millis(300));
+        let round_trip = Duration::from_millis(200);
+        assert!(settings.election_timeout.0 >= round_trip * 5);
+        assert!(settings.connect_timeout() > round_trip * 2 && settings.request_timeout() > round_trip * 3);
     }
 
     #[test]

@@ -24,6 +24,7 @@ use crate::config::settings::Settings;
 use crate::delivery::dispatcher::Dispatcher;
 use crate::delivery::fetch::run_fetches;
 use crate::delivery::pull::Fetch;
+use crate::election::run_elections;
 use crate::error::{ExitReason, ServerError, StartError};
 use crate::maintenance::reply_inboxes::reap_reply_inboxes;
 use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
@@ -105,7 +106,7 @@ impl Node {
             storage_failure.clone(),
             settings.snapshot_chunk_bytes,
         );
-        let config = raft::config(settings.heartbeat, settings.election_timeout, settings.log_entries_kept)
+        let config = raft::config(settings.election_timeout, settings.log_entries_kept)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
         let store = LogStore::new(log.clone(), storage_failure.clone())?;
         let state_machine = StateMachineHandle(state.clone());
@@ -160,6 +161,7 @@ impl Node {
         let (replica, registry) = (|| self.replica.clone(), || self.registry.clone());
         let mut tasks = vec![
             exit.spawn_critical(watch_for_retirement(replica(), registry())),
+            exit.spawn_critical(run_elections(replica())),
             exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_proposer(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(reconcile(replica())),

@@ -15,19 +15,15 @@ use crate::replica::Replica;
 const APPEND_REJECTED_WINDOW: Duration = Duration::from_secs(2);
 /// Minimum apply lag that counts as lost contact. A single fsync can take a second on a busy disk.
 const APPLY_LAG_MIN: Duration = Duration::from_secs(2);
-/// Minimum time that the leader must be unreachable, while its heartbeats still arrive, to count as lost contact.
-/// Several addresses may have to be tried.
-const UNREACHABLE_MIN: Duration = Duration::from_secs(4);
 
-/// Redirects clients when this server's state may be stale: it hears no leader, cannot connect to the leader, or has a
-/// disk that is stalled, full or too slow.
+/// Redirects clients when this server's state may be stale: it hears no leader, cannot send to the leader, has a
+/// leader that cannot commit, or has a disk that is stalled, full or too slow.
 #[derive(Debug, Default)]
 pub(crate) struct ContactMonitor {
     /// The last contact with a leader or, as leader, with a quorum. Kept across leader changes, because the new role's
     /// own timestamp is stale at first.
     last: Option<Instant>,
     lag: Lag,
-    isolation: Isolation,
 }
 
 impl ContactMonitor {
@@ -47,8 +43,6 @@ impl ContactMonitor {
         };
         self.last = self.last.max(replica.leader_contact.last()).max(acked).max(alone.then(runtime::now));
         let in_contact = self.last.is_some_and(|at| runtime::now().saturating_duration_since(at) <= timeout);
-        let is_isolated = self.isolation.has_lasted(leads && !in_contact, runtime::now(), timeout.max(APPLY_LAG_MIN));
-        replica.raft.runtime_config().heartbeat(!is_isolated);
         let append_rejected = replica
             .disk
             .append_rejected_at()
@@ -56,11 +50,8 @@ impl ContactMonitor {
         let committed = replica.leader_contact.committed();
         let applied = if leads { committed } else { replica.store.applied().0.map_or(0, |id| id.index) };
         let late = self.lag.is_late(committed, applied, runtime::now(), timeout.max(APPLY_LAG_MIN));
-        // The reachability of the previous leader is irrelevant while this server leads.
-        let leader_unreachable = replica.leader_contact.unreachable_since().filter(|_| !leads);
-        let leader_unreachable = leader_unreachable
-            .is_some_and(|since| runtime::now().saturating_duration_since(since) > timeout.max(UNREACHABLE_MIN));
-        let in_contact = in_contact && !append_rejected && !late && !leader_unreachable && !replica.disk.stalled();
+        let is_leader_unusable = replica.leader_problem().is_some();
+        let in_contact = in_contact && !append_rejected && !late && !is_leader_unusable && !replica.disk.stalled();
         let current = registry.lock().unavailable.clone();
         let reason = match (in_contact, is_draining) {
             (false, _) => Some(ErrorCode::NoLeader),
@@ -83,7 +74,7 @@ impl ContactMonitor {
                 tracing::warn!(
                     append_rejected,
                     late,
-                    leader_unreachable,
+                    is_leader_unusable,
                     stalled = replica.disk.stalled(),
                     "lost contact with the leader, fell behind, or the disk stalled; redirecting clients"
                 );
@@ -115,22 +106,6 @@ impl Lag {
     }
 }
 
-/// Tracks how long a leader has been without a quorum. It eventually stops sending heartbeats, because followers that
-/// hear it keep serving in vain and refuse to vote for another server.
-#[derive(Debug, Default)]
-struct Isolation {
-    since: Option<Instant>,
-}
-
-impl Isolation {
-    /// Whether isolation has lasted longer than `timeout`, counted from its first observation so that a process pause
-    /// is excluded.
-    fn has_lasted(&mut self, isolated: bool, now: Instant, timeout: Duration) -> bool {
-        self.since = if isolated { self.since.or(Some(now)) } else { None };
-        self.since.is_some_and(|since| now.saturating_duration_since(since) > timeout)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,18 +130,5 @@ mod tests {
         assert!(is_late(103, 51, 50));
         assert!(is_late(104, 51, 51), "the previous target was reached late");
         assert!(!is_late(105, 51, 51));
-    }
-
-    #[test]
-    fn process_pause_does_not_count_as_isolation() {
-        let begin = runtime::now();
-        let (mut alone, timeout) = (Isolation::default(), Duration::from_secs(2));
-        let mut long = |isolated, seconds| alone.has_lasted(isolated, begin + Duration::from_secs(seconds), timeout);
-        assert!(!long(false, 0));
-        assert!(!long(true, 99), "the process was paused");
-        assert!(!long(true, 101));
-        assert!(long(true, 102));
-        assert!(!long(false, 103));
-        assert!(!long(true, 104));
     }
 }

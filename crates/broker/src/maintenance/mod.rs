@@ -1,6 +1,5 @@
 //! Background maintenance: periodic checks, checkpoints, scrubbing and cleanup.
 
-pub(crate) mod campaign;
 pub(crate) mod checkpoints;
 pub(crate) mod contact;
 pub(crate) mod events;

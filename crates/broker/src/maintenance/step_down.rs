@@ -8,8 +8,6 @@ use restante_runtime::{Event, Instant, Probe};
 use crate::replica::Replica;
 use crate::replica::disk::StallDetector;
 
-/// A drained server campaigns only after this many maximum election timeouts. Other servers campaign after one or two.
-const LAST_RESORT_TIMEOUTS: u32 = 4;
 /// Initial delay between transfers by a leader whose disk stays full or damaged.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// Maximum delay between those transfers.
@@ -34,9 +32,6 @@ impl StalledDisk {
             } else {
                 tracing::warn!("disk is responding again");
             }
-            // Stop Raft's ticks during a stall. They queue up while Raft waits for the disk, and a full queue would
-            // deadlock it even after the disk recovers.
-            replica.raft.runtime_config().tick(!stalled);
             runtime::observe(|| Event::DiskStall { stalled });
         }
     }
@@ -79,9 +74,8 @@ impl FullDisk {
 
 /// Keeps a drained server from leading or serving. A server with a damaged checkpoint is treated the same, because it
 /// can neither send snapshots nor deliver evicted payloads.
+#[derive(Debug, Default)]
 pub(crate) struct Drain {
-    /// When maintenance started. The wait for a leader is measured from here at the earliest.
-    started: Instant,
     last_transfer: Option<Instant>,
     /// Backoff for transfers due to damage, since the successor may be damaged too.
     backoff: Backoff,
@@ -90,27 +84,17 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
-    pub fn new() -> Self {
-        Self { started: runtime::now(), last_transfer: None, backoff: Backoff::default(), last_resort: false }
-    }
-
     /// Returns whether this server should stop serving clients. A drained server still leads and serves if no other
     /// can, so that draining never causes an outage.
     pub async fn tick(&mut self, replica: &Replica) -> bool {
-        let longest = replica.settings.election_timeout.1;
         let damaged = replica.store.damage().is_some();
-        let drained = damaged || replica.store.state_machine.lock().is_drained(&replica.me.name);
-        let heard = replica.leader_contact.last().map_or(self.started, |at| at.max(self.started));
-        // Give the other servers a head start, but campaign eventually: they may all be down or behind.
-        let may_campaign = !drained || runtime::now().saturating_duration_since(heard) > longest * LAST_RESORT_TIMEOUTS;
-        replica.raft.runtime_config().elect(may_campaign);
+        let drained = replica.is_drained_or_damaged();
         if !drained || !replica.raft.is_leader() {
             self.last_resort = false;
             return drained;
         }
         // Give a pending transfer time to complete before trying again.
-        let transfer_pending =
-            self.last_transfer.is_some_and(|at| runtime::now() <= at + longest * LAST_RESORT_TIMEOUTS);
+        let transfer_pending = self.last_transfer.is_some_and(|at| replica.is_recent(at));
         if !transfer_pending
             && replica.ready_voters_except(&replica.me.name) > 0
             && (!damaged || self.backoff.should_retry(true, runtime::now()))

@@ -11,7 +11,6 @@ use restante_runtime::Event;
 
 use crate::backup::export::BackupSlots;
 use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
-use crate::maintenance::campaign::campaign_after_restart;
 use crate::maintenance::checkpoints::{LogTruncation, PurgeWatch, excess_payload_bytes};
 use crate::maintenance::contact::ContactMonitor;
 use crate::maintenance::events::EventRecorder;
@@ -20,7 +19,6 @@ use crate::maintenance::step_down::{Drain, FullDisk, StalledDisk};
 use crate::raft::LogId;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
-use crate::task::AbortOnDrop;
 
 /// Minimum time between tick entries, which bounds how late a timer fires on an idle cluster.
 const TICK_INTERVAL_MIN_MS: u64 = 50;
@@ -31,10 +29,9 @@ const CLOCK_PERSIST_INTERVAL_MS: u64 = 60_000;
 /// Runs the maintenance loop until the task is aborted.
 pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: BackupSlots) {
     let interval = (replica.settings.heartbeat / 2).max(Duration::from_millis(5));
-    let _campaign = AbortOnDrop(runtime::spawn(campaign_after_restart(replica.clone())));
     let mut events = EventRecorder::default();
     let mut stalled_disk = StalledDisk::default();
-    let mut drain = Drain::new();
+    let mut drain = Drain::default();
     let mut leader_contact = ContactMonitor::default();
     let mut stale_consumers = StaleConsumerReaper::new();
     let mut members = MembershipWatcher::default();

@@ -183,14 +183,11 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     };
     let mut problems = Vec::new();
     if leader.is_none() {
-        let is_heard = replica.leader_contact.last().is_some_and(|at| replica.is_recent(at));
-        let heard = metrics.current_leader.filter(|_| is_heard && replica.leader_contact.unreachable_since().is_some());
-        problems.push(match heard.and_then(name_of) {
-            Some(leader) => {
-                format!("{} receives heartbeats from the leader, {leader}, but cannot connect to it", replica.me.name)
-            }
+        problems.push(match metrics.current_leader.and_then(name_of).zip(replica.leader_problem()) {
+            Some((leader, problem)) => format!("{} is not serving: the leader, {leader}, {problem}", replica.me.name),
             None => explain_no_leader(replica, &servers),
         });
+        problems.extend(replica.slow_link());
     }
     // A follower talks only to the leader, so its knowledge of other servers may be stale.
     let has_fresh_view = metrics.state == ServerState::Leader || leader.is_none();
@@ -245,7 +242,8 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         servers,
         problems,
         sessions: registry.sessions() as u64,
-        ready: unavailable.is_none(),
+        // A server whose WAL is out of space stays reachable for reads, but commits nothing.
+        ready: unavailable.is_none() && replica.can_append(0),
         disk: None,
     }
 }

@@ -5,7 +5,7 @@
 //! announced, the one in the Raft membership and the one in the local configuration. The handshake rejects any server
 //! with the wrong cluster or replica id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,7 +17,10 @@ use restante_proto::{Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Network;
 
-/// The candidate addresses of every peer.
+/// The round trip to a peer is the shortest of this many measurements, because load only ever lengthens one.
+const ROUND_TRIP_SAMPLES: usize = 3;
+
+/// The candidate addresses of every peer, and the round trip to it.
 #[derive(Debug, Default)]
 pub struct AddressBook(Mutex<BTreeMap<Name, Candidates>>);
 
@@ -28,6 +31,8 @@ struct Candidates {
     announced: Option<String>,
     /// Index of the candidate to try next, modulo their number.
     attempt: usize,
+    /// The round trips measured by the latest connections, newest last.
+    round_trips: VecDeque<Duration>,
 }
 
 impl Candidates {
@@ -83,6 +88,22 @@ impl AddressBook {
         self.0.lock().entry(member.name.clone()).or_default().next(member).to_owned()
     }
 
+    /// Returns the most distant peer and the round trip to it.
+    pub fn slowest_link(&self) -> Option<(Name, Duration)> {
+        let known = self.0.lock();
+        let links = known.iter().filter_map(|(name, known)| Some((name, *known.round_trips.iter().min()?)));
+        links.max_by_key(|(_, round_trip)| *round_trip).map(|(name, round_trip)| (name.clone(), round_trip))
+    }
+
+    fn record_round_trip(&self, member: &Member, round_trip: Duration) {
+        let mut known = self.0.lock();
+        let samples = &mut known.entry(member.name.clone()).or_default().round_trips;
+        if samples.len() == ROUND_TRIP_SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(round_trip);
+    }
+
     /// Moves on to the next candidate after `address` failed.
     fn record_failure(&self, member: &Member, address: &str) {
         let mut known = self.0.lock();
@@ -108,14 +129,19 @@ impl AddressBook {
         let (address, started) = (self.next_address(member), runtime::now());
         let opened = runtime::timeout(timeout, Link::open(network, &member.name, &address, hello)).await;
         let opened = opened.unwrap_or_else(|_| {
-            let text = format!("timed out connecting to {} at {address}", member.name);
+            let text = format!(
+                "timed out connecting to {} at {address} after {timeout:?}; if it is running and reachable, \
+                 raise --election-timeout to five round trips",
+                member.name
+            );
             Err(LinkError::Io(std::io::Error::new(std::io::ErrorKind::TimedOut, text)))
         });
-        if opened.is_err() {
-            self.record_failure(member, &address);
-        }
         // Cap the measurement in case this process was paused: it determines how long heartbeat replies are awaited.
         let opened_in = runtime::now().saturating_duration_since(started).min(timeout);
+        match opened {
+            Ok(_) => self.record_round_trip(member, opened_in / 2),
+            Err(_) => self.record_failure(member, &address),
+        }
         opened.map(|link| Link { connect_time: opened_in, ..link })
     }
 }

@@ -228,6 +228,19 @@ pub enum LinkError {
     Protocol(String),
 }
 
+impl LinkError {
+    /// Whether the address answered that the expected replica is not running there.
+    pub fn is_connection_refused(&self) -> bool {
+        match self {
+            Self::Io(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Self::Rejected { reason, .. } => {
+                matches!(reason, peer::PeerRejection::NotReady | peer::PeerRejection::WrongReplicaId { .. })
+            }
+            Self::Protocol(_) => false,
+        }
+    }
+}
+
 impl Link {
     /// Connects to `server` at `address` and performs the handshake. The caller must apply a timeout.
     ///

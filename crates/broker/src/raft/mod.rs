@@ -5,6 +5,7 @@
 mod addresses;
 mod async_runtime;
 mod checkpoint;
+mod contact;
 mod failure;
 mod identity;
 pub mod link;
@@ -19,11 +20,12 @@ mod types;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use contact::{LeaderContact, LeaderEvidence, Suspicion, end_lease};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;
 pub use network::{NetworkFactory, Reachability};
-pub use serve::{AdmissionChecks, LeaderContact, serve_raft, serve_snapshot};
+pub use serve::{AdmissionChecks, serve_raft, serve_snapshot};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};
 pub use summary::{EntryContent, EntrySummary, MessageSummary, summarize};
 pub use types::*;
@@ -36,14 +38,13 @@ pub const PURGE_BATCH_ENTRIES: u64 = 64;
 ///
 /// # Errors
 /// Returns a description of the problem if the timeouts are inconsistent.
-pub fn config(
-    heartbeat: Duration,
-    election_timeout: (Duration, Duration),
-    retained_entries: u64,
-) -> Result<Arc<openraft::Config>, String> {
+pub fn config(election_timeout: (Duration, Duration), retained_entries: u64) -> Result<Arc<openraft::Config>, String> {
     let config = openraft::Config {
         cluster_name: "restante".to_owned(),
-        heartbeat_interval: heartbeat.as_millis() as u64,
+        // The `election` module triggers heartbeats and elections, so openraft uses this interval only as the timeout
+        // of a heartbeat.
+        enable_tick: false,
+        heartbeat_interval: election_timeout.0.as_millis() as u64 / 2,
         election_timeout_min: election_timeout.0.as_millis() as u64,
         election_timeout_max: election_timeout.1.as_millis() as u64,
         // The maintenance loop triggers snapshots by log bytes, not by entry count.

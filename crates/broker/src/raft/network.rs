@@ -8,7 +8,7 @@ mod snapshot;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -37,11 +37,9 @@ use restante_runtime::{BoxFuture, Host, Instant};
 /// With this many appends in flight, commit-only updates are deferred until a reply arrives or more entries are sent.
 /// Below it they go out at once, since clients on the follower may be waiting.
 const COMMIT_DEFER_THRESHOLD: usize = 2;
-/// How long an append may go unread or unanswered, excluding transfer time. openraft's own deadline, one heartbeat
-/// interval, would reset connections under load.
+/// How long an append may go unread or unanswered, excluding transfer time. openraft's own deadline, that of a
+/// heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Warn after this many consecutive requests over a link too slow for the heartbeat interval.
-const SLOW_LINK_WARNING_COUNT: u32 = 20;
 
 /// Connectivity to each peer, shared by the Raft network and `status`.
 #[derive(Debug, Default)]
@@ -52,6 +50,8 @@ pub struct Reachability {
     pub connect_timeout: Duration,
     /// The index up to which slow followers have blocked log purging for too long, or 0.
     pub overdue_purge_index: AtomicU64,
+    /// Whether this server leads but cannot commit. Every append tells the follower.
+    leader_stalled: AtomicBool,
     servers: Mutex<BTreeMap<ReplicaId, Contact>>,
     retired: Mutex<Option<PeerRejection>>,
 }
@@ -62,6 +62,20 @@ struct Contact {
     /// When the peer last reported snapshot progress. It answers nothing else until the snapshot is installed.
     snapshot_progress: Option<Instant>,
     problem: Option<(Instant, String)>,
+    /// The last connection attempt was refused, and the peer has not responded since.
+    refuses: bool,
+    sending: Sending,
+}
+
+/// The state of the transfer of entries to a peer.
+#[derive(Debug, Clone, Copy, Default)]
+enum Sending {
+    #[default]
+    Idle,
+    /// Entries are in flight, and may take until this instant on a slow link.
+    Until(Instant),
+    /// Entries were lost with their connection, and none have been acked since. Their size no longer explains a delay.
+    Failed,
 }
 
 impl Reachability {
@@ -71,7 +85,39 @@ impl Reachability {
     }
 
     fn record_success(&self, server: ReplicaId) {
-        self.servers.lock().insert(server, Contact { reached: Some(runtime::now()), ..Contact::default() });
+        let mut servers = self.servers.lock();
+        let contact = servers.entry(server).or_default();
+        *contact = Contact { reached: Some(runtime::now()), sending: contact.sending, ..Contact::default() };
+    }
+
+    fn update_sending(&self, server: ReplicaId, update: impl FnOnce(Sending) -> Sending) {
+        let mut servers = self.servers.lock();
+        let sending = &mut servers.entry(server).or_default().sending;
+        *sending = update(*sending);
+    }
+
+    /// Returns whether entries or a snapshot are on their way to `server`, and not yet overdue.
+    pub fn is_sending_to(&self, server: ReplicaId) -> bool {
+        let now = runtime::now();
+        self.servers
+            .lock()
+            .get(&server)
+            .is_some_and(|contact| matches!(contact.sending, Sending::Until(at) if now < at))
+    }
+
+    /// Returns whether `server` has refused a connection since it last responded.
+    pub fn refuses(&self, server: ReplicaId) -> bool {
+        self.servers.lock().get(&server).is_some_and(|contact| contact.refuses)
+    }
+
+    /// Sets whether this server leads but cannot commit, and returns the previous value.
+    pub fn set_leader_stalled(&self, is_stalled: bool) -> bool {
+        self.leader_stalled.swap(is_stalled, Ordering::Relaxed)
+    }
+
+    /// Returns whether this server leads but cannot commit.
+    pub fn is_leader_stalled(&self) -> bool {
+        self.leader_stalled.load(Ordering::Relaxed)
     }
 
     fn record_snapshot_progress(&self, server: ReplicaId) {
@@ -79,7 +125,12 @@ impl Reachability {
     }
 
     fn record_failure(&self, server: ReplicaId, problem: &LinkError) {
-        self.servers.lock().entry(server).or_default().problem = Some((runtime::now(), problem.to_string()));
+        {
+            let mut servers = self.servers.lock();
+            let contact = servers.entry(server).or_default();
+            contact.problem = Some((runtime::now(), problem.to_string()));
+            contact.refuses |= problem.is_connection_refused();
+        }
         if let LinkError::Rejected { reason: rejection, .. } = problem
             && matches!(rejection, PeerRejection::Retired { .. } | PeerRejection::Removed { .. })
         {
@@ -149,7 +200,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             member: node.clone(),
             link: None,
             abandoned: None,
-            slow_requests: 0,
             last_dropped_for: 0,
             connecting: Mutex::new(None),
         }
@@ -168,12 +218,10 @@ pub struct PeerNetwork {
     link: Option<Link>,
     /// Responses still due on `link` for cancelled requests.
     abandoned: Option<AbandonedRequests>,
-    /// Consecutive requests over a link whose round trip exceeds the heartbeat interval.
-    slow_requests: u32,
     /// The [`Reachability::overdue_purge_index`] for which the connection was last dropped. The error lets openraft
     /// purge the log and send a snapshot.
     last_dropped_for: u64,
-    /// A connection attempt in progress. It outlives a cancelled heartbeat, whose interval may be too short to connect
+    /// A connection attempt in progress. It outlives a cancelled heartbeat, whose timeout may be too short to connect
     /// to a distant peer. The mutex is never contended; it only provides the [`Sync`] that openraft requires.
     connecting: Mutex<Option<BoxFuture<'static, Result<Link, LinkError>>>>,
 }
@@ -207,19 +255,6 @@ impl PeerNetwork {
             self.reachability.record_failure(self.target, error);
         }
         opened
-    }
-
-    /// Warns once if the link's round trip persistently exceeds `timeout`. A single slow connection is ignored.
-    fn warn_if_slow(&mut self, link: &Link, timeout: Duration) {
-        let round_trip = link.connect_time / 2;
-        self.slow_requests = if round_trip > timeout { self.slow_requests + 1 } else { 0 };
-        if self.slow_requests == SLOW_LINK_WARNING_COUNT {
-            tracing::warn!(
-                server = %self.member.name, ?round_trip, heartbeat = ?timeout,
-                "the round trip to this server exceeds the heartbeat interval; on all servers, raise \
-                     --heartbeat and set --election-timeout to at least three times that"
-            );
-        }
     }
 
     /// Sends one request and waits up to `timeout` for the response.
@@ -301,7 +336,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> futures::future::BoxFuture<'s, Result<futures::stream::BoxStream<'s, Reply>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -315,7 +350,6 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 return Ok(none);
             };
             let link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
-            self.warn_if_slow(&link, option.hard_ttl());
             let abandoned = self.abandoned.take();
             let mut append = AppendStream {
                 network: self,
@@ -325,6 +359,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 in_flight: VecDeque::new(),
                 is_writing: false,
                 has_sent_entries: false,
+                is_sending_entries: false,
                 deferred_commit: None,
                 has_ended: false,
                 out: BytesMut::new(),
@@ -374,6 +409,8 @@ struct AppendStream<'s, S> {
     is_writing: bool,
     /// Whether this stream has sent entries. If so, their reply establishes whether the follower's log matches.
     has_sent_entries: bool,
+    /// Entries have been sent, at least in part, and not all of them are acked.
+    is_sending_entries: bool,
     /// A commit-only update that waits for fewer appends in flight. Sending entries supersedes it.
     deferred_commit: Option<AppendEntriesRequest<TypeConfig>>,
     /// The peer closed its side of the connection.
@@ -444,16 +481,24 @@ where
     async fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RPCError<TypeConfig>> {
         let is_awaited = !self.is_commit_only(request);
         let kind = if is_awaited { peer::APPEND } else { peer::COMMITTED };
-        let bodies = messages::put_append(&mut self.out, kind, request);
+        let reachability = &self.network.reachability;
+        let bodies = messages::put_append(&mut self.out, kind, request, reachability.is_leader_stalled());
         let bytes = self.out.len() + bodies.iter().map(Bytes::len).sum::<usize>();
+        // The reply queues after earlier appends, so allow for their transfer time too.
+        let allowance = transfer_time(self.in_flight.iter().map(|pending| pending.bytes).sum::<u64>() + bytes as u64);
+        if !request.entries.is_empty() {
+            self.is_sending_entries = true;
+            reachability.update_sending(self.network.target, |sending| match sending {
+                Sending::Failed => Sending::Failed,
+                Sending::Idle | Sending::Until(_) => Sending::Until(runtime::now() + allowance),
+            });
+        }
         let Some(link) = &mut self.link else { return Err(network(&io::Error::from(io::ErrorKind::NotConnected))) };
         self.is_writing = true;
         link.writer.send_with_bodies(&mut self.out, &bodies, APPEND_TIMEOUT).await.map_err(|e| network(&e))?;
         self.is_writing = false;
         if is_awaited {
-            // The reply queues after earlier appends, so allow for their transfer time too.
-            let in_flight_bytes = self.in_flight.iter().map(|pending| pending.bytes).sum::<u64>() + bytes as u64;
-            let deadline = runtime::now() + APPEND_TIMEOUT + transfer_time(in_flight_bytes);
+            let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
             self.in_flight.push_back(InFlight { since: runtime::now(), deadline, bytes: bytes as u64 });
         }
         if !request.entries.is_empty() {
@@ -489,6 +534,10 @@ where
         let reply: AppendReply = super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
         self.in_flight.pop_front();
         self.network.reachability.record_success(self.network.target);
+        if self.is_sending_entries && self.in_flight.is_empty() {
+            self.is_sending_entries = false;
+            self.network.reachability.update_sending(self.network.target, |_| Sending::Idle);
+        }
         let overdue = self.network.reachability.overdue_purge_index.load(Ordering::Relaxed);
         Ok(match reply {
             AppendReply::Appended(Some(id))
@@ -504,10 +553,13 @@ where
     }
 }
 
-/// Keeps the connection when openraft cancels a heartbeat. Connecting plus one round trip can exceed the heartbeat
-/// interval, so reconnecting each time would starve all heartbeats.
+/// Keeps the connection when openraft cancels a heartbeat. Connecting plus one round trip can exceed the heartbeat's
+/// timeout, so reconnecting each time would starve all heartbeats.
 impl<S> Drop for AppendStream<'_, S> {
     fn drop(&mut self) {
+        if self.is_sending_entries {
+            self.network.reachability.update_sending(self.network.target, |_| Sending::Failed);
+        }
         let Some(link) = self.link.take().filter(|_| !self.is_writing) else { return };
         let since =
             self.abandoned.map(|abandoned| abandoned.since).or(self.in_flight.front().map(|pending| pending.since));

@@ -2,15 +2,17 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::StreamExt;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest};
-use parking_lot::Mutex;
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft_rt::watch::WatchReceiver as _;
 
+use super::contact::{LeaderContact, end_lease};
 use super::link::{FrameReader, Link, decode_payload};
 use super::messages::{self, AppendReply, SnapshotBegin};
 use super::state_machine::{SnapshotData, StateStore};
@@ -19,7 +21,7 @@ use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::peer;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Instant};
+use restante_runtime::{Event, Probe};
 use restante_storage::{SealedSnapshot, is_full};
 
 /// Maximum number of appends queued for openraft per connection.
@@ -31,47 +33,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the receiver of a snapshot reports progress.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A follower's view of the leader: last contact, commit index and reachability.
-#[derive(Debug, Default)]
-pub struct LeaderContact {
-    last: Mutex<Option<Instant>>,
-    committed: AtomicU64,
-    unreachable_since: Mutex<Option<Instant>>,
-}
-
-impl LeaderContact {
-    /// Records contact with a leader.
-    pub fn record(&self) {
-        *self.last.lock() = Some(runtime::now());
-    }
-
-    /// Records a commit index reported by a leader.
-    fn record_committed(&self, index: u64) {
-        self.committed.fetch_max(index, Ordering::Relaxed);
-    }
-
-    /// Returns the highest commit index that any leader has reported.
-    pub fn committed(&self) -> u64 {
-        self.committed.load(Ordering::Relaxed)
-    }
-
-    /// Returns when a leader's append or snapshot chunk was last accepted.
-    pub fn last(&self) -> Option<Instant> {
-        *self.last.lock()
-    }
-
-    /// Records whether this server can reach the leader. In a one-way partition the leader's messages still arrive.
-    pub fn set_reachable(&self, reachable: bool) {
-        let mut since = self.unreachable_since.lock();
-        *since = if reachable { None } else { since.or_else(|| Some(runtime::now())) };
-    }
-
-    /// Returns since when the leader has been unreachable, if it is.
-    pub fn unreachable_since(&self) -> Option<Instant> {
-        *self.unreachable_since.lock()
-    }
-}
 
 /// Checks that run before a request reaches openraft.
 pub struct AdmissionChecks<R, M> {
@@ -160,7 +121,8 @@ pub async fn serve_raft(
                 }
                 match frame.kind {
                     peer::APPEND | peer::COMMITTED => {
-                        let request = messages::take_append(&frame.payload).map_err(invalid)?;
+                        let (request, is_stalled) = messages::take_append(&frame.payload).map_err(invalid)?;
+                        contact.record_heard(request.vote.leader_id.term, is_stalled);
                         contact.record_committed(request.leader_commit.map_or(0, |id| id.index));
                         unadmitted = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
@@ -172,7 +134,7 @@ pub async fn serve_raft(
                     }
                     peer::PRE_VOTE => {
                         let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
-                        let response = unless_disconnected(raft.pre_vote(request), &mut reader).await?;
+                        let response = unless_disconnected(pre_vote(&raft, &contact, request), &mut reader).await?;
                         let Some(response) = response else { return Ok(()) };
                         writer.put(peer::VOTE_REPLY, &response).await?;
                     }
@@ -186,6 +148,26 @@ pub async fn serve_raft(
             }
         }
     }
+}
+
+/// Answers a pre-vote according to the failure detector instead of openraft's lease, which only expires with time and,
+/// once ended, is not renewed for the rest of the term.
+async fn pre_vote(
+    raft: &Raft,
+    contact: &LeaderContact,
+    request: VoteRequest<TypeConfig>,
+) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let (vote, leads) = raft.with_raft_state(|state| (*state.vote_ref(), state.server_state.is_leader())).await?;
+    let evidence = contact.evidence(vote.leader_id.term);
+    let follows = vote.committed && !leads && evidence.heard_at.is_some();
+    // A leader that asks for votes has restarted.
+    let has_failed = evidence.suspicion.is_some() || request.vote.leader_id.voted_for == vote.leader_id.voted_for;
+    if follows && has_failed {
+        end_lease(raft, vote).await?;
+    }
+    let mut response = raft.pre_vote(request).await?;
+    response.vote_granted &= !follows || has_failed;
+    Ok(response)
 }
 
 /// Waits for Raft's vote response, or returns `None` if the candidate disconnects. Raft does not respond while its disk
@@ -246,10 +228,14 @@ async fn receive_and_install(
     vote: Vote,
     meta: SnapshotMeta,
 ) -> io::Result<Vote> {
-    store.wait_for_space().await?;
-    let _receiving = store.receiving.lock().await;
+    let mut superseded = pin!(superseded(raft, contact, vote.leader_id.term));
+    let ready = async {
+        store.wait_for_space().await?;
+        Ok(store.receiving.lock().await)
+    };
+    let _receiving = unless_superseded(ready, superseded.as_mut()).await?;
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
-    let sealed = match receive_snapshot(store, reader, contact, &meta).await {
+    let sealed = match receive_snapshot(store, reader, contact, &meta, superseded).await {
         Err(error) if is_full(&error) => {
             tracing::warn!(
                 %error,
@@ -273,16 +259,59 @@ async fn receive_and_install(
     Ok(installed.vote)
 }
 
+/// Registers a snapshot transfer from the leader of `term`. The future resolves when this server learns of a later term
+/// or a later transfer starts. A transfer whose sender is gone would otherwise block the next one until it timed out.
+fn superseded(raft: &Raft, contact: &LeaderContact, term: u64) -> impl Future<Output = ()> + use<> {
+    let mut transfer = None;
+    contact.latest_snapshot.send_if_modified(|latest| {
+        if term >= latest.0 {
+            *latest = (term, latest.1 + 1);
+            transfer = Some(*latest);
+        }
+        transfer.is_some()
+    });
+    let (mut latest, mut metrics) = (contact.latest_snapshot.subscribe(), raft.server_metrics());
+    async move {
+        while Some(*latest.borrow_and_update()) == transfer && metrics.borrow_watched().vote.leader_id.term <= term {
+            let is_running = tokio::select! {
+                biased;
+                changed = latest.changed() => changed.is_ok(),
+                changed = metrics.changed() => changed.is_ok(),
+            };
+            if !is_running {
+                return;
+            }
+        }
+    }
+}
+
+/// Runs one cancel-safe step of a snapshot transfer.
+async fn unless_superseded<T>(
+    step: impl Future<Output = io::Result<T>>,
+    superseded: Pin<&mut impl Future<Output = ()>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        () = superseded => {
+            runtime::probe(Probe::SnapshotSuperseded);
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, "a later term or transfer superseded the snapshot"))
+        }
+        result = step => result,
+    }
+}
+
 /// Writes the incoming chunks to a temporary file next to the checkpoint and syncs it.
 async fn receive_snapshot(
     store: &StateStore,
     reader: &mut FrameReader,
     contact: &LeaderContact,
     meta: &SnapshotMeta,
+    mut superseded: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<SealedSnapshot> {
     let mut writer = store.receive().await?;
     loop {
-        let Some(frame) = next_frame_with_progress(reader, CHUNK_TIMEOUT).await? else {
+        let frame = unless_superseded(next_frame_with_progress(reader, CHUNK_TIMEOUT), superseded.as_mut()).await?;
+        let Some(frame) = frame else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
         contact.record();
@@ -323,19 +352,6 @@ mod tests {
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn unreachable_since_keeps_first_failure_time() {
-        let contact = LeaderContact::default();
-        let begin = runtime::now();
-        for _ in 0..2 {
-            contact.set_reachable(false);
-            runtime::sleep(Duration::from_secs(1)).await;
-        }
-        assert_eq!(contact.unreachable_since(), Some(begin));
-        contact.set_reachable(true);
-        assert_eq!(contact.unreachable_since(), None);
-    }
 
     #[tokio::test]
     async fn vote_is_abandoned_when_candidate_disconnects() {

@@ -8,7 +8,7 @@ use restante_proto::ReplicaId;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe};
 
-use crate::raft::TypeConfig;
+use crate::raft::{Suspicion, TypeConfig};
 use crate::replica::Replica;
 
 /// How long a stopping leader tries to transfer leadership.
@@ -20,6 +20,35 @@ impl Replica {
         let metrics = self.raft.server_metrics();
         let seen = LeaderWatch::read(&metrics);
         LeaderWatch { metrics, seen }
+    }
+
+    /// Whether this server should neither lead nor serve while another can.
+    pub fn is_drained_or_damaged(&self) -> bool {
+        self.store.damage().is_some() || self.store.state_machine.lock().is_drained(&self.me.name)
+    }
+
+    /// Returns why the leader, which may be this server, is of no use although it is alive.
+    pub fn leader_problem(&self) -> Option<Suspicion> {
+        if self.raft.is_leader() {
+            return self.reachability.is_leader_stalled().then_some(Suspicion::Stalled);
+        }
+        let suspicion = self.leader_contact.evidence(self.leader().term()).suspicion;
+        suspicion.filter(|suspicion| matches!(suspicion, Suspicion::Stalled | Suspicion::Unreachable))
+    }
+
+    /// Describes a link that is too slow for elections, if there is one. A vote request takes three round trips and
+    /// must complete within the minimum election timeout.
+    pub fn slow_link(&self) -> Option<String> {
+        let (server, round_trip) = self.reachability.addresses.slowest_link()?;
+        let (round_trip_ms, timeout_ms) = (round_trip.as_millis(), self.settings.election_timeout.0.as_millis());
+        (round_trip_ms * 4 > timeout_ms).then(|| {
+            format!(
+                "the round trip to {server} is {round_trip_ms} ms, too long for an election timeout of {timeout_ms} ms; \
+                 set --election-timeout {}ms..{}ms on all servers",
+                round_trip_ms * 5,
+                round_trip_ms * 8
+            )
+        })
     }
 
     /// Picks the most up-to-date voter as the next leader. A drained one is chosen only if no other is reachable.
@@ -103,6 +132,11 @@ impl LeaderWatch {
     /// The leader as of the last refresh.
     pub fn current(&self) -> Option<ReplicaId> {
         self.seen.0
+    }
+
+    /// The term as of the last refresh.
+    pub fn term(&self) -> u64 {
+        self.seen.1
     }
 
     /// Waits for the leader or term to change. Returns `false` if Raft has stopped.

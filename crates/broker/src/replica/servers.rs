@@ -36,11 +36,12 @@ impl Replica {
         let mut rows: Vec<ServerInfo> = Vec::new();
         for (&id, member) in membership.nodes() {
             let me = id == self.me.replica_id;
-            let (reached, problem) = self.reachability.status(id);
+            let (_, problem) = self.reachability.status(id);
             // A follower knows only whether it hears the leader. The leader knows about all servers.
-            let heard =
-                metrics.current_leader == Some(id) && self.leader_contact.last().is_some_and(|at| self.is_recent(at));
-            let reachable = me || heard || reached.is_some_and(|at| self.is_recent(at));
+            let heard = metrics.current_leader == Some(id)
+                && self.leader_contact.last().is_some_and(|at| self.is_recent(at))
+                && !self.leader_contact.evidence(metrics.current_term).refuses;
+            let reachable = me || heard || self.is_reached(id);
             let matched = metrics.replication.as_ref().and_then(|r| r.get(&id)).cloned().flatten();
             let lag = metrics
                 .replication
@@ -78,9 +79,10 @@ impl Replica {
         rows
     }
 
-    /// Whether the replica responded recently.
+    /// Whether the replica responded recently and has not refused a connection since.
     pub fn is_reached(&self, replica_id: ReplicaId) -> bool {
         self.reachability.status(replica_id).0.is_some_and(|at| self.is_recent(at))
+            && !self.reachability.refuses(replica_id)
     }
 
     /// Whether `at` is within the contact timeout.

@@ -1,4 +1,7 @@
 //! Forwards batches to the leader in order, and resends them whenever they may have been lost.
+//!
+//! The forwarding connection also tells the failure detector whether the leader can be used. It stays open and is
+//! pinged while idle, so a leader that exits or stops answering is noticed before any client needs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,165 +18,215 @@ use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replication::proposer::Proposer;
 
-/// A batch not applied within this time, plus an allowance for its size, is resent. Batches are deduplicated, so a
-/// needless resend only costs bandwidth.
-const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before retrying after the leader was unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Time between an answer to a ping and the next ping.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the forwarder until Raft stops.
 pub(crate) async fn run_forwarder(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
     let mut leader = replica.leader();
-    let mut link: Option<(ReplicaId, Link)> = None;
-    // The oldest batch in flight and when it became the oldest. Kept across iterations, because other traffic wakes the
-    // loop.
-    let mut oldest: Option<(u64, Instant)> = None;
     loop {
-        let (forwarded, bytes) = registry.forwarded();
-        let timeout = RESEND_TIMEOUT + transfer_time(bytes as u64);
-        oldest = match (forwarded, oldest) {
-            (Some(sequence), Some((known, since))) if sequence == known => Some((known, since)),
-            (Some(sequence), _) => Some((sequence, runtime::now())),
-            (None, _) => None,
+        let (current, term) = (leader.current(), leader.term());
+        let forwarding = async {
+            let Some(to) = current else { return std::future::pending().await };
+            Forwarder { replica: &replica, registry: &registry, proposer: &proposer, to, term, address: None }
+                .run()
+                .await
         };
-        if let Some((sequence, since)) = oldest
-            && runtime::now() >= since + timeout
-        {
-            runtime::probe(Probe::BatchesResentAfterTimeout);
-            tracing::debug!(sequence, "batch not applied in time; resending");
-            oldest = None;
-            link = None;
-            registry.rewind();
-        }
-        if leader.refresh() {
-            link = None;
-            if registry.forwarded().0.is_some() {
-                runtime::probe(Probe::BatchesResentToNewLeader);
-            }
-            registry.rewind();
-        }
-        let current = leader.current();
-        if current.is_none() || link.as_ref().is_some_and(|(to, _)| Some(*to) != current) {
-            link = None;
-        }
-        let checked_at = runtime::now();
-        let step = match current {
-            None => Step::Wait,
-            Some(to) if to == replica.me.replica_id => local(&replica, &registry, &proposer).await,
-            Some(to) => remote(&replica, &registry, to, &mut link).await,
-        };
-        // A server that hears the leader but cannot connect to it must stop serving clients.
-        let reachable = link.is_some() || current.is_none_or(|to| to == replica.me.replica_id);
-        replica.leader_contact.set_reachable(reachable);
-        match step {
-            Step::Continue => continue,
-            Step::Retry => {
-                registry.rewind();
-                runtime::sleep(RETRY_DELAY).await;
-                continue;
-            }
-            Step::Wait => {}
-        }
-        let answer = async {
-            match &mut link {
-                Some((_, link)) => drop(link.reader.next().await),
-                None => std::future::pending().await,
-            }
-        };
-        // Ignore a linger deadline that had already passed: that batch is waiting for a leader or for the in-flight
-        // limit, and sleeping on it would spin.
-        let linger_deadline = registry.linger_deadline().filter(|until| *until > checked_at);
+        // A new leader or term cancels any connect or write that waits for the old one.
         tokio::select! {
             biased;
-            changed = leader.changed() => {
-                if !changed {
-                    return;
+            is_running = leader.changed() => if !is_running {
+                return;
+            },
+            () = forwarding => {}
+        }
+        // Batches in flight may have been lost with the old leader.
+        if registry.forwarded().0.is_some() {
+            runtime::probe(Probe::BatchesResentToNewLeader);
+        }
+        registry.rewind();
+    }
+}
+
+/// Forwards batches to the leader of one term.
+struct Forwarder<'a> {
+    replica: &'a Replica,
+    registry: &'a SessionRegistry,
+    proposer: &'a Proposer,
+    to: ReplicaId,
+    term: u64,
+    /// The address at which the leader last accepted a connection.
+    address: Option<String>,
+}
+
+/// A connection to a remote leader.
+struct Connection {
+    link: Link,
+    ping: Ping,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Ping {
+    /// The next ping is to be sent at this instant.
+    Due(Instant),
+    /// A ping was sent and must be answered by this instant.
+    Sent(Instant),
+}
+
+/// Why forwarding stopped. In every case the unapplied batches are sent again.
+enum Interruption {
+    /// A batch or ping is overdue.
+    Timeout,
+    /// The leader cannot take batches now.
+    Failed,
+    /// The connection ended. Reconnecting at once reveals whether the leader's process has exited.
+    Closed,
+}
+
+impl Forwarder<'_> {
+    /// Forwards until cancelled.
+    async fn run(&mut self) {
+        loop {
+            let interruption = if self.to == self.replica.me.replica_id {
+                self.forward(None).await
+            } else {
+                match self.connect().await {
+                    Ok(link) => self.forward(Some(Connection { link, ping: Ping::Due(runtime::now()) })).await,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot reach the leader");
+                        Interruption::Failed
+                    }
                 }
-                // Batches in flight may have been lost with the old leader.
-                link = None;
-                registry.rewind();
-            }
-            () = registry.forward.notified() => {}
-            // The leader writes to this connection only to reject further batches.
-            () = answer => {
-                link = None;
-                registry.rewind();
+            };
+            // It is unknown what the connection delivered.
+            self.registry.rewind();
+            if matches!(interruption, Interruption::Failed) {
                 runtime::sleep(RETRY_DELAY).await;
             }
-            () = runtime::sleep_until(oldest.map_or_else(runtime::now, |(_, since)| since + timeout)), if oldest.is_some() => {}
-            // The linger timer expired: flush the ack-only batch.
-            () = runtime::sleep_until(linger_deadline.unwrap_or_else(runtime::now)), if linger_deadline.is_some() => {}
         }
     }
-}
 
-enum Step {
-    /// More batches may be ready.
-    Continue,
-    /// Forwarding failed: rewind and retry after a delay.
-    Retry,
-    /// Nothing to forward.
-    Wait,
-}
-
-async fn local(replica: &Replica, registry: &SessionRegistry, proposer: &Proposer) -> Step {
-    match registry.next_batch(runtime::now()) {
-        // The batch stays in the batcher until the disk has space or another server leads.
-        Some(batch) if !replica.wal.has_space_for(batch.frames.len() as u64) => Step::Retry,
-        Some(batch) => {
-            replica.metrics.batch_started(batch.header.sequence, runtime::now());
-            proposer.propose(batch).await;
-            Step::Continue
-        }
-        None => Step::Wait,
-    }
-}
-
-async fn remote(
-    replica: &Arc<Replica>,
-    registry: &SessionRegistry,
-    to: ReplicaId,
-    link: &mut Option<(ReplicaId, Link)>,
-) -> Step {
-    if link.is_none() {
-        match open(replica, to).await {
-            Ok(opened) => {
-                // Resend everything unapplied: it is unknown what the old connection delivered.
-                registry.rewind();
-                *link = Some((to, opened));
+    async fn connect(&mut self) -> Result<Link, LinkError> {
+        let Replica { leader_contact, reachability, host, me, .. } = self.replica;
+        leader_contact.expect_answer(self.term, runtime::now());
+        let Some(member) = self.replica.member(self.to) else {
+            return Err(LinkError::Protocol(format!("the leader's replica id {} is not in the membership", self.to)));
+        };
+        let (hello, address) = (me.hello(self.to, Purpose::Forward), reachability.addresses.next_address(&member));
+        let opened = reachability.addresses.dial(&*host.network, &member, &hello, reachability.connect_timeout).await;
+        match &opened {
+            Ok(_) => self.address = Some(address),
+            // Any other address may be one that the leader has moved away from.
+            Err(error) if error.is_connection_refused() && self.address == Some(address) => {
+                leader_contact.record_refusal(self.term);
             }
-            Err(error) => {
-                tracing::debug!(%error, "cannot reach the leader");
-                return Step::Retry;
+            Err(_) => {}
+        }
+        opened
+    }
+
+    /// Passes batches to the local proposer, or to `connection` if the leader is remote, until that fails.
+    async fn forward(&self, mut connection: Option<Connection>) -> Interruption {
+        let (replica, registry) = (self.replica, self.registry);
+        // The oldest batch in flight and when it became the oldest.
+        let mut oldest: Option<(u64, Instant)> = None;
+        let mut has_answered = false;
+        loop {
+            let checked_at = runtime::now();
+            let batch = registry.next_batch(checked_at);
+            let is_idle = batch.is_none();
+            if let Some(batch) = batch
+                && !self.send(batch, connection.as_mut()).await
+            {
+                return Interruption::Failed;
+            }
+            let (forwarded, bytes) = registry.forwarded();
+            let allowance = transfer_time(bytes as u64);
+            let timeout = self.resend_timeout() + allowance;
+            let now = runtime::now();
+            // The first ping follows the first batch, so its answer shows that a batch of that size gets through.
+            if let Some(connection) = &mut connection
+                && matches!(connection.ping, Ping::Due(at) if at <= now)
+            {
+                replica.leader_contact.expect_answer(self.term, now + allowance);
+                connection.ping = Ping::Sent(now + timeout);
+                let mut ping = BytesMut::new();
+                frame::put(&mut ping, peer::PING, &(), &[]);
+                if connection.link.writer.send_with_timeout(&mut ping, self.resend_timeout()).await.is_err() {
+                    return Interruption::Failed;
+                }
+            }
+            oldest =
+                forwarded.map(|sequence| oldest.filter(|(known, _)| *known == sequence).unwrap_or((sequence, now)));
+            let resend_at = oldest.map(|(_, since)| since + timeout);
+            if resend_at.is_some_and(|at| at <= now) {
+                runtime::probe(Probe::BatchesResentAfterTimeout);
+                tracing::debug!(sequence = forwarded, "batch not applied in time; resending");
+                return Interruption::Timeout;
+            }
+            if !is_idle {
+                continue;
+            }
+            let ping = connection.as_ref().map(|connection| connection.ping);
+            // Ignore a linger deadline that had already passed: that batch is waiting for the in-flight limit, and
+            // sleeping on it would spin.
+            let linger_deadline = registry.linger_deadline().filter(|until| *until > checked_at);
+            let ping_at = ping.map(|(Ping::Due(at) | Ping::Sent(at))| at);
+            let wake_at = [resend_at, linger_deadline, ping_at].into_iter().flatten().min();
+            let answer = async {
+                match &mut connection {
+                    Some(connection) => connection.link.reader.next().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                answer = answer => match (answer, &mut connection) {
+                    (Ok(Some(frame)), Some(connection)) if frame.kind == peer::PING => {
+                        replica.leader_contact.record_answer(self.term);
+                        connection.ping = Ping::Due(runtime::now() + PING_INTERVAL);
+                        has_answered = true;
+                    }
+                    (Ok(Some(_rejection)), _) => {
+                        // A leader that is out of disk space is not at fault if this server is too.
+                        if replica.wal.disk_full() {
+                            replica.leader_contact.record_answer(self.term);
+                        }
+                        return Interruption::Failed;
+                    }
+                    _ if has_answered => return Interruption::Closed,
+                    _ => return Interruption::Failed,
+                },
+                () = registry.forward.notified() => {}
+                () = runtime::sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
+            }
+            if connection.as_ref().is_some_and(|open| matches!(open.ping, Ping::Sent(at) if at <= runtime::now())) {
+                return Interruption::Timeout;
             }
         }
     }
-    let Some(batch) = registry.next_batch(runtime::now()) else { return Step::Wait };
-    replica.metrics.batch_started(batch.header.sequence, runtime::now());
-    let Some((_, open)) = link else { return Step::Continue };
-    match send(open, &batch).await {
-        Ok(()) => Step::Continue,
-        Err(_) => {
-            *link = None;
-            Step::Retry
+
+    /// Returns whether the batch was handed over. If not, it stays in the batcher and is sent again.
+    async fn send(&self, batch: Batch, connection: Option<&mut Connection>) -> bool {
+        if connection.is_none() && !self.replica.wal.has_space_for(batch.frames.len() as u64) {
+            return false;
         }
+        self.replica.metrics.batch_started(batch.header.sequence, runtime::now());
+        let Some(Connection { link, .. }) = connection else {
+            self.proposer.propose(batch).await;
+            return true;
+        };
+        let mut head = BytesMut::with_capacity(64);
+        frame::put_head(&mut head, peer::FORWARD, &batch.header, batch.frames.len());
+        let bodies = std::slice::from_ref(&batch.frames);
+        link.writer.send_with_bodies(&mut head, bodies, self.resend_timeout()).await.is_ok()
     }
-}
 
-async fn open(replica: &Arc<Replica>, to: ReplicaId) -> Result<Link, LinkError> {
-    let Some(member) = replica.member(to) else {
-        return Err(LinkError::Protocol(format!("the leader's replica id {to} is not in the membership")));
-    };
-    let hello = replica.me.hello(to, Purpose::Forward);
-    replica
-        .reachability
-        .addresses
-        .dial(&*replica.host.network, &member, &hello, replica.reachability.connect_timeout)
-        .await
-}
-
-async fn send(link: &mut Link, batch: &Batch) -> std::io::Result<()> {
-    let mut head = BytesMut::with_capacity(64);
-    frame::put_head(&mut head, peer::FORWARD, &batch.header, batch.frames.len());
-    link.writer.send_with_bodies(&mut head, std::slice::from_ref(&batch.frames), RESEND_TIMEOUT).await
+    /// How long a batch may stay unapplied, or a ping unanswered, before the connection is replaced. Batches are
+    /// deduplicated, so a needless resend only costs bandwidth.
+    fn resend_timeout(&self) -> Duration {
+        self.replica.settings.request_timeout()
+    }
 }

@@ -247,6 +247,10 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
             () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
             frame = link.reader.next() => {
                 let Some(frame) = frame? else { return Ok(()) };
+                if frame.kind == peer::PING {
+                    link.writer.put(peer::PING, &()).await?;
+                    continue;
+                }
                 if frame.kind != peer::FORWARD {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {}", frame.kind)));
                 }

@@ -170,6 +170,7 @@ fn magics_versions_and_kinds() {
         ("snapshot-end", peer::SNAPSHOT_END),
         ("snapshot-reply", peer::SNAPSHOT_REPLY),
         ("forward", peer::FORWARD),
+        ("ping", peer::PING),
         ("forward-rejected", peer::FORWARD_REJECTED),
         ("unavailable", peer::UNAVAILABLE),
         ("leader-request", peer::LEADER_REQUEST),

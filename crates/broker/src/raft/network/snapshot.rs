@@ -10,7 +10,7 @@ use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::{NetSnapshot, RPCOption};
 use openraft::raft::SnapshotResponse;
 
-use super::{PeerNetwork, network, unreachable_peer};
+use super::{PeerNetwork, Sending, network, unreachable_peer};
 use crate::raft::failure::StorageFailure;
 use crate::raft::link::{Link, decode_payload, transfer_time};
 use crate::raft::messages::SnapshotBegin;
@@ -26,6 +26,15 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a keepalive while the peer installs the snapshot.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A sign that a transfer is advancing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// A chunk was written to the connection.
+    Sending,
+    /// The peer sent a keepalive.
+    Installing,
+}
+
 impl NetSnapshot<TypeConfig> for PeerNetwork {
     type SnapshotData = SnapshotData;
 
@@ -38,10 +47,18 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         (self.link, *self.connecting.get_mut()) = (None, None);
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
-        let on_progress = || self.reachability.record_snapshot_progress(self.target);
+        let on_progress = |progress| {
+            if progress == Progress::Installing {
+                self.reachability.record_snapshot_progress(self.target);
+            }
+            let until = runtime::now() + KEEPALIVE_TIMEOUT;
+            self.reachability.update_sending(self.target, |_| Sending::Until(until));
+        };
         let sending = send_snapshot(&mut link, vote, snapshot, self.failure.clone(), self.chunk_bytes, on_progress);
         futures::pin_mut!(sending, cancel);
-        match futures::future::select(sending, cancel).await {
+        let ended = futures::future::select(sending, cancel).await;
+        self.reachability.update_sending(self.target, |_| Sending::Idle);
+        match ended {
             futures::future::Either::Left((sent, _)) => {
                 let vote = sent.map_err(|e| network(&e))?;
                 self.reachability.record_success(self.target);
@@ -58,7 +75,7 @@ async fn send_snapshot(
     snapshot: Snapshot,
     failure: StorageFailure,
     chunk_bytes: usize,
-    on_progress: impl Fn(),
+    on_progress: impl Fn(Progress),
 ) -> io::Result<Vote> {
     let SnapshotData::Reader(reader) = snapshot.snapshot else {
         return Err(io::Error::other(
@@ -79,6 +96,7 @@ async fn send_snapshot(
         // An oversized chunk takes longer to transfer, and the peer writes it to disk before reading on.
         timeout = timeout.max(CHUNK_TIMEOUT + transfer_time(buffer.len().saturating_sub(chunk_bytes) as u64));
         link.writer.send_with_timeout(&mut buffer, timeout).await?;
+        on_progress(Progress::Sending);
         if chunk.end {
             break;
         }
@@ -90,7 +108,7 @@ async fn send_snapshot(
     loop {
         let frame = runtime::timeout(KEEPALIVE_TIMEOUT, link.reader.next()).await??;
         match frame.ok_or(io::ErrorKind::UnexpectedEof)? {
-            frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => on_progress(),
+            frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => on_progress(Progress::Installing),
             frame if frame.kind == peer::SNAPSHOT_REPLY => return decode_payload(&frame.payload),
             frame => {
                 return Err(io::Error::new(
