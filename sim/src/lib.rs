@@ -1,7 +1,7 @@
 //! Deterministic simulation of Restante's servers and clients.
 //!
 //! A [`plan::Plan`] describes one run as text: the cluster, the workload and the faults. [`run::run`] executes it on
-//! turmoil's [`env::network`], with a simulated [`env::disk`] per server and a simulated runtime for tasks, timers and
+//! turmoil's hosts, with a simulated [`env::network`], an [`env::disk`] per server and a runtime for tasks, timers and
 //! random numbers. A [`scenario::Scenario`] supplies the software on the hosts and its oracle; Restante's are the
 //! `workloads` and the [`checkers`]. Clients record a [`history`] for the oracle. Every event is hashed into the
 //! [`trace`], so two runs of a plan can be compared.

@@ -32,6 +32,7 @@ mod quarantine;
 mod quotas;
 mod raft;
 mod request_reply;
+mod stable_leader;
 mod state_model;
 mod timing;
 

@@ -1,5 +1,7 @@
 //! Combines all checkers into the [`Oracle`] of a run.
 
+use std::time::Duration;
+
 use restante_runtime::Event;
 
 use super::available::{self, IdleChecker};
@@ -10,12 +12,13 @@ use super::membership::MembershipChecker;
 use super::promotion::PromotionChecker;
 use super::quarantine::QuarantineChecker;
 use super::raft::{ExpectedDisk, RaftChecker};
+use super::stable_leader::StableLeaderChecker;
 use super::state_model::ModelChecker;
 use super::{bounded, protocol, quotas};
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Entry, History, Observation};
 use crate::observed::Observed;
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 use crate::scenario::{EventContext, Oracle, Recovery, Restored};
 use crate::verdict::Verdict;
 
@@ -38,6 +41,7 @@ struct Checkers {
     backups: BackupChecker,
     model: ModelChecker,
     idle: IdleChecker,
+    stable_leader: StableLeaderChecker,
     /// What the current disk copy must recover; `None` if its server was still starting.
     expected_disk: Option<ExpectedDisk>,
 }
@@ -51,6 +55,10 @@ impl Oracle for Checkers {
         }
     }
 
+    fn note_fault(&mut self, fault: &Fault, is_active: bool, now: Duration) {
+        self.stable_leader.note_fault(fault, is_active, now);
+    }
+
     fn check_event(&mut self, observed: &Observed, context: EventContext) -> Result<(), Verdict> {
         let violation = |guarantee, text| Verdict::Safety(vec![Violation { guarantee, text }]);
         let unavailable = |text| violation(Guarantee::Available, text);
@@ -61,6 +69,9 @@ impl Oracle for Checkers {
                 && let Some(reason) = reported_damage(event)
             {
                 return Err(unavailable(format!("{host} reports damage on an undamaged disk: {reason}")));
+            }
+            if let Event::Role { term, is_leader: true } = *event {
+                self.stable_leader.check_election(&self.plan, host, term, context.now).map_err(unavailable)?;
             }
             self.membership.read(host, event).map_err(Verdict::Disagreement)?;
             self.promotions.read(&self.raft, host, event, observed.local_ms).map_err(unavailable)?;

@@ -7,4 +7,4 @@ pub mod network;
 pub(crate) mod offline;
 pub mod runtime;
 pub(crate) mod signal;
-mod socket;
+pub(crate) mod socket;

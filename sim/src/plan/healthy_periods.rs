@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Fault, Groups, HostFault, Interval, LEADER, MembershipFault, NetworkFault, Plan};
+use super::{Fault, Groups, HostFault, Interval, LEADER, MembershipFault, NetworkFault, Plan, Selector};
 
 /// Time for a server that exited on a disk error to serve again.
 const RESTART_MS: u64 = 2000;
@@ -17,8 +17,8 @@ const ADMIN_GRACE_MS: u64 = 6000;
 /// The hosts that an active fault impairs.
 enum Impact {
     Hosts(Vec<String>),
-    /// One server that the plan does not identify.
-    SomeServer,
+    /// These hosts, and one more server that the plan does not identify.
+    LeaderAnd(Vec<String>),
     /// All hosts, or an unknown set of them.
     All,
 }
@@ -69,9 +69,14 @@ impl Plan {
                 continue;
             }
             match impact(&interval.fault, self) {
-                Impact::Hosts(hosts) if hosts.iter().any(|host| host == client) => return false,
+                Impact::Hosts(hosts) | Impact::LeaderAnd(hosts) if hosts.iter().any(|host| host == client) => {
+                    return false;
+                }
                 Impact::Hosts(hosts) => working.retain(|server| !hosts.contains(server)),
-                Impact::SomeServer => unknown += 1,
+                Impact::LeaderAnd(hosts) => {
+                    working.retain(|server| !hosts.contains(server));
+                    unknown += 1;
+                }
                 Impact::All => return false,
             }
         }
@@ -82,16 +87,10 @@ impl Plan {
     /// can still serve it.
     fn unreachable_servers(&self, fault: &Fault, client: &str) -> Option<Vec<String>> {
         let Fault::Network(fault) = fault else { return None };
-        let groups = match fault {
-            NetworkFault::Partition(groups)
-            | NetworkFault::Bridge(groups)
-            | NetworkFault::Hold(groups)
-            | NetworkFault::Loss(_, groups)
-            | NetworkFault::Delay(_, groups)
-            | NetworkFault::Reset(groups) => groups.clone(),
-            NetworkFault::OneWay(from, to) => vec![from.clone(), to.clone()],
-            NetworkFault::Isolate(_) => return None,
-        };
+        if is_single_connection(fault) {
+            return None;
+        }
+        let groups = fault.sides();
         let (own, others): (Groups, Groups) =
             groups.into_iter().partition(|group| group.iter().any(|host| host == client));
         let (own, others) = (own.concat(), others.concat());
@@ -127,26 +126,30 @@ fn impact(fault: &Fault, plan: &Plan) -> Impact {
         Fault::Host(HostFault::PowerCut | HostFault::Ambush(_)) => Impact::All,
         // A drained server still votes, and serves if no other server can, so draining excuses no outage.
         Fault::Membership(MembershipFault::Drain(_)) => Impact::Hosts(Vec::new()),
-        Fault::Host(_) | Fault::Network(NetworkFault::Isolate(_)) if names_leader => Impact::SomeServer,
-        Fault::Disk(_) if names_leader => Impact::SomeServer,
-        Fault::Host(_) | Fault::Disk(_) => Impact::Hosts(hosts),
-        Fault::Network(NetworkFault::Isolate(_)) => Impact::Hosts(hosts),
-        _ if names_leader => Impact::All,
-        Fault::Network(fault) => match fault {
-            NetworkFault::Partition(groups)
-            | NetworkFault::Bridge(groups)
-            | NetworkFault::Hold(groups)
-            | NetworkFault::Loss(_, groups)
-            | NetworkFault::Delay(_, groups)
-            | NetworkFault::Reset(groups) => Impact::Hosts(outside_largest_group(groups, plan)),
-            NetworkFault::OneWay(from, to) => {
-                Impact::Hosts(outside_largest_group(&vec![from.clone(), to.clone()], plan))
+        // A new connection works, so every host can still use every other.
+        Fault::Network(fault) if is_single_connection(fault) => Impact::Hosts(Vec::new()),
+        Fault::Host(_) | Fault::Disk(_) | Fault::Network(NetworkFault::Isolate(_) | NetworkFault::ClosePort(_)) => {
+            if names_leader {
+                Impact::LeaderAnd(Vec::new())
+            } else {
+                Impact::Hosts(hosts)
             }
-            NetworkFault::Isolate(_) => Impact::Hosts(hosts),
-        },
+        }
+        // Whichever server leads, the others are affected as if the fault did not name it.
+        Fault::Network(fault) if names_leader => {
+            let mut sides = fault.sides();
+            sides.iter_mut().for_each(|side| side.retain(|host| host != LEADER));
+            sides.retain(|side| !side.is_empty());
+            Impact::LeaderAnd(outside_largest_group(&sides, plan))
+        }
+        Fault::Network(fault) => Impact::Hosts(outside_largest_group(&fault.sides(), plan)),
         // Leadership can move at any time during an admin operation, and a wrong clock distorts its host's timeouts.
         _ => Impact::All,
     }
+}
+
+fn is_single_connection(fault: &NetworkFault) -> bool {
+    matches!(fault, NetworkFault::Filter { selector: Selector::One, .. })
 }
 
 /// The hosts of every group except the one with the most servers. The remaining hosts can all reach each other.
@@ -185,6 +188,28 @@ mod tests {
             healthy("at 2s for 3s drain a\nat 2s for 3s drain b\nat 3s for 1s crash c", "client1"),
             [(0, 10_000)]
         );
+    }
+
+    #[test]
+    fn partial_failure_of_one_server_excuses_no_outage() {
+        for fault in [
+            "close-port leader",
+            "close-port a",
+            "partition leader | a b c",
+            "drop replication leader > a b c",
+            "reject new a b c client1 > leader",
+            "drop forwarding a > b c",
+            "mtu 1400 leader | a b c client1",
+            "mtu 1400 leader | client1",
+        ] {
+            let fault = format!("at 2s for 3s {fault}");
+            assert_eq!(healthy(&fault, "client1"), [(0, 10_000)], "{fault}");
+            let two = format!("{fault}\nat 4s for 3s crash b");
+            assert_eq!(healthy(&two, "client1"), [(0, 4000), (5000, 10_000)], "{fault}");
+        }
+        assert_eq!(healthy("at 2s for 3s drop one a > b\nat 2s for 3s crash c", "client1"), [(0, 10_000)]);
+        assert_eq!(healthy("at 2s for 3s drop new client1 > a b c", "client1"), [(0, 2000), (5000, 10_000)]);
+        assert_eq!(healthy("at 2s for 3s mtu 900 leader client1 | a b c", "client1"), [(0, 2000), (5000, 10_000)]);
     }
 
     #[test]

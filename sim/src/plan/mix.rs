@@ -159,7 +159,8 @@ impl Default for Mix {
             snapshot_chunk: limits::SNAPSHOT_CHUNK_BYTES as u64,
             read_batch_bytes: 1 << 20,
             scrub_ms: limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64,
-            socket_buffer: u64::MAX,
+            // The most that Linux gives a socket by default.
+            socket_buffer: 4 << 20,
             client_bandwidth: u64::MAX,
             peer_bandwidth: u64::MAX,
             checkpoint_sync_ms: 0,

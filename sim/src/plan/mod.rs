@@ -36,8 +36,8 @@ use std::time::Duration;
 use restante_proto::Quotas;
 
 pub use self::fault::{
-    ClockFault, Directory, DiskFault, Fault, Files, Groups, HostFault, Interval, LEADER, MembershipFault, NetworkFault,
-    Operation, Rate,
+    ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
+    NetworkFault, Operation, Rate, Selector,
 };
 pub use self::mix::Mix;
 pub use self::parse::ParsePlanError;
@@ -90,8 +90,9 @@ pub struct Plan {
     pub segment_bytes: u64,
     /// Size of each server's log entry cache and of its checkpoint cache.
     pub cache_bytes: u64,
-    /// Raft election timeout. Leaders send three heartbeats per timeout.
-    pub election_timeout: RangeInclusive<Millis>,
+    /// Raft election timeout. Leaders send three heartbeats per timeout. `None`, written `default`, leaves all
+    /// timeouts at the server's defaults.
+    pub election_timeout: Option<RangeInclusive<Millis>>,
     /// One-way network latency.
     pub latency: RangeInclusive<Millis>,
     /// How long blocking work waits for a thread.
@@ -133,7 +134,7 @@ impl Default for Plan {
             retain_entries: 512,
             segment_bytes: 16 << 20,
             cache_bytes: 1 << 20,
-            election_timeout: Millis(150)..=Millis(300),
+            election_timeout: Some(Millis(150)..=Millis(300)),
             latency: Millis(1)..=Millis(8),
             blocking_delay: Millis(0)..=Millis(1),
             sync_time: Millis(0)..=Millis(4),
@@ -277,7 +278,7 @@ impl fmt::Display for Plan {
         writeln!(f, "retain-entries {}", self.retain_entries)?;
         writeln!(f, "segment-bytes {}", self.segment_bytes)?;
         writeln!(f, "cache-bytes {}", self.cache_bytes)?;
-        writeln!(f, "election-timeout {}", range(&self.election_timeout))?;
+        writeln!(f, "election-timeout {}", self.election_timeout.as_ref().map_or("default".to_owned(), range))?;
         writeln!(f, "latency {}", range(&self.latency))?;
         writeln!(f, "blocking-delay {}", range(&self.blocking_delay))?;
         writeln!(f, "sync-time {}", range(&self.sync_time))?;

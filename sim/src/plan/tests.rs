@@ -57,6 +57,19 @@ fn network_fault() -> impl Strategy<Value = NetworkFault> {
         name().prop_map(NetworkFault::Isolate),
         groups().prop_map(NetworkFault::Hold),
         groups().prop_map(NetworkFault::Reset),
+        name().prop_map(NetworkFault::ClosePort),
+        (any::<usize>(), groups()).prop_map(|(bytes, groups)| NetworkFault::Mtu(bytes, groups)),
+        (
+            prop::sample::select(&[FilterAction::Drop, FilterAction::Reject][..]),
+            prop::sample::select(Selector::ALL),
+            groups()
+        )
+            .prop_map(|(action, selector, mut groups)| NetworkFault::Filter {
+                action,
+                selector,
+                from: groups.remove(0),
+                to: groups.remove(0)
+            }),
         delay.prop_flat_map(|(rate, delay, groups)| prop_oneof![
             Just(NetworkFault::Loss(rate, groups.clone())),
             Just(NetworkFault::Delay(delay, groups)),
@@ -122,7 +135,8 @@ fn plan() -> impl Strategy<Value = Plan> {
     let interval = (millis(), millis(), fault()).prop_map(|(at, lasts, fault)| Interval { at, duration: lasts, fault });
     let cluster = (any::<u64>(), names(1), any::<u32>(), any::<u32>(), span(any::<u64>()));
     let delays = (span(millis()), span(millis()), span(millis()), span(millis()));
-    let settings = (any::<u64>(), 4096u64..=1 << 30, any::<u64>(), any::<u64>(), span(positive()), names(0));
+    let settings =
+        (any::<u64>(), 4096u64..=1 << 30, any::<u64>(), any::<u64>(), prop::option::of(span(positive())), names(0));
     let phases = (positive(), positive(), positive(), positive(), positive(), positive());
     let core = (prop::collection::btree_set(name(), 0..4), super::mix::tests::mix());
     (cluster, settings, delays, phases, core, prop::collection::vec(interval, 0..8)).prop_map(
@@ -217,6 +231,9 @@ fn invalid_plan_error_names_the_line() {
         ("servers a leader", "is reserved"),
         ("at 1s for 1s one-way a b", "one-way"),
         ("at 1s for 1s one-way a > a", "twice"),
+        ("at 1s for 1s drop a > b", "one of `all`, `new`"),
+        ("at 1s for 1s reject new a | b", "new A B > C"),
+        ("at 1s for 1s mtu a | b", "invalid number"),
         ("at 1s for 1s loss 5 a | b", "invalid percentage"),
         ("at 1s for 1s loss 101% a | b", "at most 100%"),
         ("at 1s for 1s delay 5ms a | b", "a range"),

@@ -9,7 +9,7 @@ use rand::RngExt as _;
 use restante_runtime::{BoxFuture, Disk, Host};
 
 use super::{Runner, Verdict};
-use crate::env::context::{HostIndex, RUNNER};
+use crate::env::context::{self, HostIndex, RUNNER};
 use crate::env::disk::Drive;
 use crate::env::network::SimNetwork;
 use crate::env::runtime::Scoped;
@@ -62,8 +62,8 @@ pub(super) const OPERATOR: &str = "operator";
 /// How a host goes down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Termination {
-    /// The machine loses power. If `silent`, peers see no connection close.
-    PowerCut { silent: bool },
+    /// The machine loses power. Its peers notice nothing until it is back.
+    PowerCut,
     /// The process is killed. The OS closes its connections and keeps its writes.
     Killed,
 }
@@ -71,6 +71,11 @@ pub(super) enum Termination {
 impl Hosts {
     pub(super) fn find(&self, name: &str) -> Option<usize> {
         self.0.iter().position(|host| host.name == name)
+    }
+
+    /// The index by which the run's context knows the host.
+    pub(super) fn index_of(&self, name: &str) -> Option<HostIndex> {
+        self.find(name).map(|at| self.0[at].index)
     }
 
     pub(super) fn at(&mut self, at: usize) -> &mut SimHost {
@@ -268,6 +273,8 @@ impl Runner<'_> {
             let ended = ended.clone();
             Scoped::new(index, async move {
                 ended.replace(Some(software.await));
+                // turmoil stops polling the host now, but does not drop its other tasks.
+                context::expect(|run| run.sockets(|sockets| sockets.end_process(index)));
                 Ok(())
             })
         });
@@ -278,9 +285,14 @@ impl Runner<'_> {
     pub(super) fn take_down(&mut self, at: usize, end: Termination) {
         let host = self.hosts.at(at);
         host.down += 1;
+        // This comes before the crash, whose destructors would otherwise close the connections.
+        self.context.sockets(|sockets| match end {
+            Termination::PowerCut => sockets.power_off(host.index),
+            Termination::Killed => sockets.end_process(host.index),
+        });
         if host.down > 1 {
             // The host is already down, but a power cut still loses the unsynced data of a killed process.
-            if let (Termination::PowerCut { .. }, Some(drive)) = (end, &host.drive) {
+            if let (Termination::PowerCut, Some(drive)) = (end, &host.drive) {
                 drive.power_cut();
             }
             return;
@@ -296,14 +308,7 @@ impl Runner<'_> {
             Some(drive) => drive.power_cut(),
             None => self.journal.write(&Process { client: name.clone(), generation }, Observation::Died),
         }
-        if end == (Termination::PowerCut { silent: true }) {
-            // turmoil closes a crashed host's connections, which a machine without power cannot do. Drop those packets.
-            self.isolate(&name);
-            self.sim.crash(name);
-            self.update_links();
-        } else {
-            self.sim.crash(name);
-        }
+        self.sim.crash(name);
         self.context.revive(index);
     }
 
@@ -313,8 +318,8 @@ impl Runner<'_> {
         assert!(host.down > 0, "{} is not down", host.name);
         host.down -= 1;
         if host.down == 0 {
-            let name = host.name.clone();
-            self.sim.bounce(name);
+            self.context.sockets(|sockets| sockets.power_on(host.index));
+            self.sim.bounce(host.name.clone());
         }
     }
 

@@ -28,6 +28,7 @@ use self::recovery::Restarts;
 use crate::env::context::{Context, Panicked};
 use crate::env::disk::Drive;
 use crate::env::runtime::SimRuntime;
+use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{History, Journal};
 use crate::plan::{Millis, Plan};
@@ -82,10 +83,8 @@ pub struct Outcome {
 /// Runs `plan` with `scenario` on the hosts.
 pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome {
     let work = plan.blocking_delay.start().0..=plan.blocking_delay.end().0;
-    let socket = usize::try_from(plan.mix.socket_buffer).unwrap_or(usize::MAX);
-    let bandwidths = [plan.mix.peer_bandwidth, plan.mix.client_bandwidth];
     let installed =
-        Context::install(plan.seed, EPOCH_MS, work, socket, bandwidths, plan.mix.checkpoint_sync_ms, Trace::new(lines));
+        Context::install(plan.seed, EPOCH_MS, work, Sockets::new(plan), plan.mix.checkpoint_sync_ms, Trace::new(lines));
     let _runtime = restante_runtime::install(&SimRuntime);
     let context = &installed.0;
     let journal = Journal::default();
@@ -159,10 +158,6 @@ fn build<'a>(plan: &Plan) -> turmoil::Sim<'a> {
         .rng_seed(seeded_rng(plan.seed, "network").next_u64())
         .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
         .tick_duration(plan.tick.into())
-        .min_message_latency((*plan.latency.start()).into())
-        .max_message_latency((*plan.latency.end()).into())
-        // turmoil panics when a socket's buffer is full, and the default is only 64 segments.
-        .tcp_capacity(65_536)
         .simulation_duration(Duration::MAX)
         .build()
 }
@@ -253,6 +248,8 @@ impl Runner<'_> {
             if stage != Stage::Core && stage != Stage::CoreService {
                 runner.reconcile_membership(&view);
                 runner.check_removed_servers_exited(&view)?;
+            } else if runner.has_partly_reachable_leader() {
+                return Ok(());
             }
             runner.scenario.check_converged(&view)
         })
@@ -270,7 +267,10 @@ impl Runner<'_> {
             }
             let has_undamaged_disk =
                 host.is_some_and(|at| self.hosts.at(at).drive.as_ref().is_some_and(Drive::is_undamaged));
-            self.oracle.check_event(&observed, EventContext { is_idle: self.is_idle, has_undamaged_disk })?;
+            self.oracle.check_event(
+                &observed,
+                EventContext { now: self.sim.elapsed(), is_idle: self.is_idle, has_undamaged_disk },
+            )?;
         }
         self.context.take_violation().map_or(Ok(()), |violation| Err(Verdict::Safety(vec![violation])))
     }
@@ -325,6 +325,7 @@ impl Runner<'_> {
     }
 
     fn step(&mut self) -> Result<(), Verdict> {
+        self.context.sockets(|sockets| sockets.advance(self.sim.elapsed()));
         self.context.set_between_steps(None);
         let stepped = self.sim.step();
         self.context.set_between_steps(Some(self.sim.elapsed()));

@@ -1,14 +1,19 @@
 //! The interface through which the runner has a run checked.
 
+use std::time::Duration;
+
 use super::{Recovery, Restored};
 use crate::guarantee::Violation;
 use crate::history::{Entry, History};
 use crate::observed::Observed;
+use crate::plan::Fault;
 use crate::verdict::Verdict;
 
 /// What the runner knows about the circumstances of an event.
 #[derive(Debug, Clone, Copy)]
 pub struct EventContext {
+    /// The simulated time at the end of the step.
+    pub now: Duration,
     /// Whether the run is in the part of an idle period in which the cluster must be stable.
     pub is_idle: bool,
     /// Whether the host has a disk that no fault has ever damaged.
@@ -23,6 +28,9 @@ pub struct EventContext {
 pub trait Oracle {
     /// Sees the journal entries of the last step, to record what was already applied when a request started.
     fn note_requests(&mut self, entries: &[Entry]);
+
+    /// Records that `fault`, with `leader` resolved, began or ended at `now`.
+    fn note_fault(&mut self, fault: &Fault, is_active: bool, now: Duration);
 
     /// Checks an event that a host reported.
     ///

@@ -58,7 +58,7 @@ impl Toy {
 }
 
 /// The faults that the toy survives. It has no replication, so none of them may destroy synced data.
-const TOLERATED_FAULTS: [&str; 17] = [
+const TOLERATED_FAULTS: [&str; 21] = [
     "crash",
     "bounce",
     "stop",
@@ -72,6 +72,10 @@ const TOLERATED_FAULTS: [&str; 17] = [
     "loss",
     "delay",
     "reset",
+    "close-port",
+    "drop",
+    "reject",
+    "mtu",
     "slow-sync",
     "stuck-sync",
     "clock-jump",

@@ -226,8 +226,10 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         .collect();
     let bad = |error: restante_proto::BadName| error.to_string();
     let mut settings = Settings::new(Name::new(name).map_err(bad)?, address(name), cluster.map_err(bad)?);
-    settings.election_timeout = ((*plan.election_timeout.start()).into(), (*plan.election_timeout.end()).into());
-    settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));
+    if let Some(timeout) = &plan.election_timeout {
+        settings.election_timeout = ((*timeout.start()).into(), (*timeout.end()).into());
+        settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));
+    }
     settings.segment_bytes = plan.segment_bytes;
     settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
     settings.log_entries_kept = plan.retain_entries;

@@ -132,8 +132,23 @@ fn slow_links_are_slow_and_lossy_ones_lose() {
     assert!(arrived(&slow, (2.5, 3.5), any) > 10, "latency returns to normal");
 
     let lossy = run_toy(&format!("messages 100\nat 1s for 1s loss 50% a b c | {CLIENTS}"));
-    let timed_out = count(&lossy, 1.0, 2.5, |_, kind, _| kind == "net.connect");
-    assert!(timed_out > 5, "clients reconnect after a timeout");
+    assert!(count(&lossy, 1.0, 2.0, |_, kind, _| kind == "net.lost") > 5);
+    assert_eq!(count(&lossy, 2.01, 1e9, |_, kind, _| kind == "net.lost"), 0);
+}
+
+#[test]
+fn firewall_faults_hit_only_their_target() {
+    for (fault, is_refused) in [
+        ("close-port a".to_owned(), false),
+        (format!("drop all {CLIENTS} > a"), false),
+        (format!("mtu 1 {CLIENTS} | a"), false),
+        (format!("reject all {CLIENTS} > a"), true),
+    ] {
+        let outcome = run_toy(&format!("messages 100\nlatency 1ms..5ms\nat 1s for 1s {fault}"));
+        assert_eq!(arrived(&outcome, (1.01, 2.0), |_, to| to == "a"), 0, "{fault}");
+        assert!(arrived(&outcome, (1.01, 2.0), |_, to| to == "b") > 0, "{fault}");
+        assert_eq!(count(&outcome, 1.0, 2.0, |_, kind, _| kind == "net.refused") > 0, is_refused, "{fault}");
+    }
 }
 
 #[test]

@@ -10,7 +10,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
-use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use rand::RngExt;
 
 use self::clock::Clock;
 use crate::env::signal::Signal;
-use crate::env::socket::{Endpoint, SocketBuffers};
+use crate::env::socket::Sockets;
 use crate::guarantee::Violation;
 use crate::observed::{self, Observed, ServerState};
 use crate::rng::{SeededRng, seeded_rng};
@@ -109,16 +108,9 @@ pub(crate) struct Context {
     cost: Cell<DiskCost>,
     outside_blocking: Cell<u64>,
     panics: RefCell<Vec<Panicked>>,
-    /// Open connection endpoints, oldest first.
-    endpoints: RefCell<Vec<Weak<Endpoint>>>,
-    /// Socket buffer size per direction.
-    socket_bytes: usize,
-    /// Bytes per second on server-to-server and on client connections, in that order.
-    bandwidths: [u64; 2],
+    sockets: RefCell<Sockets>,
     /// Maximum extra duration of a checkpoint sync.
     checkpoint_sync_ms: u64,
-    /// The socket buffers of each connection, by label.
-    buffers: RefCell<BTreeMap<String, Weak<SocketBuffers>>>,
     /// What each host last reported about itself.
     observed: RefCell<BTreeMap<HostIndex, ServerState>>,
     /// The first violation that a workload detected itself.
@@ -174,8 +166,7 @@ impl Context {
         seed: u64,
         epoch_ms: u64,
         blocking_delay_ms: RangeInclusive<u64>,
-        socket_bytes: usize,
-        bandwidths: [u64; 2],
+        sockets: Sockets,
         checkpoint_sync_ms: u64,
         trace: Trace,
     ) -> ContextGuard {
@@ -192,11 +183,8 @@ impl Context {
             cost: Cell::default(),
             outside_blocking: Cell::default(),
             panics: RefCell::default(),
-            endpoints: RefCell::default(),
-            socket_bytes,
-            bandwidths,
+            sockets: RefCell::new(sockets),
             checkpoint_sync_ms,
-            buffers: RefCell::default(),
             observed: RefCell::default(),
             violation: RefCell::default(),
             last_reported_entry: Cell::new(0),
@@ -212,6 +200,7 @@ impl Context {
     }
 
     pub(crate) fn add_host(&self, name: &str) -> HostIndex {
+        self.sockets.borrow_mut().add_host(name);
         let mut hosts = self.hosts.borrow_mut();
         hosts.push(HostState {
             name: name.into(),
@@ -274,47 +263,22 @@ impl Context {
         self.hosts.borrow_mut()[self.current.get()].snapshot_flip_rng.as_mut().map(f)
     }
 
-    /// Tracks a connection endpoint so that a fault can reset it.
-    pub(crate) fn register_endpoint(&self, endpoint: &Arc<Endpoint>) {
-        let mut endpoints = self.endpoints.borrow_mut();
-        if endpoints.len() >= 64 && endpoints.len().is_power_of_two() {
-            endpoints.retain(|endpoint| endpoint.strong_count() > 0);
+    /// Calls `f` with the run's sockets, then traces what happened and wakes the tasks that can continue.
+    pub(crate) fn sockets<R>(&self, f: impl FnOnce(&mut Sockets) -> R) -> R {
+        let (result, effects) = {
+            let mut sockets = self.sockets.borrow_mut();
+            (f(&mut sockets), sockets.take_effects())
+        };
+        for (host, kind, label) in &effects.events {
+            self.trace_as(host, &Event::new(kind, label, &[]));
         }
-        endpoints.push(Arc::downgrade(endpoint));
-    }
-
-    /// Returns the socket buffers shared by both ends of `connection`, creating them if needed.
-    pub(crate) fn buffers(&self, connection: &str, is_client: bool) -> Arc<SocketBuffers> {
-        let mut buffers = self.buffers.borrow_mut();
-        if let Some(known) = buffers.get(connection).and_then(Weak::upgrade) {
-            return known;
-        }
-        if buffers.len() >= 64 && buffers.len().is_power_of_two() {
-            buffers.retain(|_, known| known.strong_count() > 0);
-        }
-        let new = SocketBuffers::new(self.socket_bytes, self.bandwidths[usize::from(is_client)]);
-        buffers.insert(connection.to_owned(), Arc::downgrade(&new));
-        new
+        effects.wake.into_iter().for_each(Waker::wake);
+        result
     }
 
     /// Counts the open connections that the current host accepted.
     pub(crate) fn accepted_connections(&self) -> usize {
-        let host = &self.hosts.borrow()[self.current.get()].name;
-        self.endpoints
-            .borrow()
-            .iter()
-            .filter_map(Weak::upgrade)
-            .filter(|endpoint| *endpoint.host == **host && endpoint.accepted)
-            .count()
-    }
-
-    /// Resets `host`'s end of every connection with `peer`.
-    pub(crate) fn reset_connections(&self, host: &str, peer: &str) {
-        let endpoints: Vec<_> = self.endpoints.borrow().iter().filter_map(Weak::upgrade).collect();
-        for endpoint in endpoints.into_iter().filter(|endpoint| *endpoint.host == *host && endpoint.peer == *peer) {
-            self.trace_as(&endpoint.host, &Event::new("net.cut", &endpoint.label, &[]));
-            endpoint.reset();
-        }
+        self.sockets.borrow().accepted_connections(self.current.get())
     }
 
     /// Adds an event to the trace, attributed to the current host.

@@ -18,7 +18,7 @@ pub use self::clock::ClockFault;
 pub use self::disk::{Directory, DiskFault, Files, Operation};
 pub use self::host::HostFault;
 pub use self::membership::MembershipFault;
-pub use self::network::{Groups, NetworkFault};
+pub use self::network::{FilterAction, Groups, NetworkFault, Selector};
 use super::Millis;
 
 /// A host name that resolves to the current leader when the fault begins.
@@ -101,8 +101,12 @@ impl Fault {
 
     /// Whether the fault drops packets silently, which leaves connections half-open.
     pub fn drops_packets(&self) -> bool {
-        use NetworkFault::{Bridge, Isolate, Loss, OneWay, Partition};
-        matches!(self, Self::Network(Partition(_) | Bridge(_) | OneWay(..) | Isolate(_) | Loss(..)))
+        match self {
+            Self::Network(NetworkFault::Hold(_) | NetworkFault::Delay(..) | NetworkFault::Reset(_)) => false,
+            Self::Network(NetworkFault::Filter { action, .. }) => *action == FilterAction::Drop,
+            Self::Network(_) => true,
+            _ => false,
+        }
     }
 
     /// Whether the fault may cost `server` its data, so that it must rejoin.

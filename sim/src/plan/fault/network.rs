@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::super::Millis;
-use super::super::parse::{check_unique, groups, millis, names, range};
+use super::super::parse::{check_unique, groups, millis, name, names, number, range};
 use super::{FaultFamily, Rate};
 
 /// Groups of hosts. A fault affects the links between different groups; unlisted hosts are unaffected.
@@ -22,16 +22,92 @@ pub enum NetworkFault {
     Isolate(String),
     /// Packets between groups are held, and delivered together when the fault ends.
     Hold(Groups),
-    /// Packets between groups are dropped at this rate. turmoil does not retransmit, so one loss stalls a connection
-    /// forever.
+    /// Packets between groups are lost at this rate. A loss delays its connection until the retransmission, and
+    /// occasionally resets it.
     Loss(Rate, Groups),
     /// Packets between groups have a latency in this range.
     Delay(RangeInclusive<Millis>, Groups),
     /// Connections between groups are reset at the start and at the end of the fault.
     Reset(Groups),
+    /// Packets to a server's port are dropped, whoever sends them. The connections that the server opens still work.
+    ClosePort(String),
+    /// A firewall rule for connections that the hosts in `from` open to those in `to`.
+    Filter {
+        /// What happens to the selected packets.
+        action: FilterAction,
+        /// Which connections are affected.
+        selector: Selector,
+        /// The hosts that open the connections.
+        from: Vec<String>,
+        /// The hosts that accept them.
+        to: Vec<String>,
+    },
+    /// An MTU black hole between groups. A write of more than this many bytes is dropped, which stalls its connection.
+    Mtu(usize, Groups),
+}
+
+/// What a firewall does with a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FilterAction {
+    /// Drops it silently, so that a connect or a connection hangs.
+    Drop,
+    /// Answers with a reset, so that a connect is refused or a connection fails.
+    Reject,
+}
+
+/// The connections that a [`NetworkFault::Filter`] affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selector {
+    /// All connections.
+    All,
+    /// New connections. Established ones still work.
+    New,
+    /// One random connection that is open when the fault begins.
+    One,
+    /// Connections with heartbeats, votes or log entries.
+    Raft,
+    /// Connections with log entries. Heartbeats and votes still pass.
+    Replication,
+    /// Snapshot transfers.
+    Snapshots,
+    /// Connections on which a follower forwards commands to the leader.
+    Forwarding,
+}
+
+impl Selector {
+    /// All selectors.
+    pub const ALL: &[Self] =
+        &[Self::All, Self::New, Self::One, Self::Raft, Self::Replication, Self::Snapshots, Self::Forwarding];
+
+    fn word(self) -> &'static str {
+        match self {
+            Self::All => "all",
+            Self::New => "new",
+            Self::One => "one",
+            Self::Raft => "raft",
+            Self::Replication => "replication",
+            Self::Snapshots => "snapshots",
+            Self::Forwarding => "forwarding",
+        }
+    }
 }
 
 impl NetworkFault {
+    /// The groups of hosts between which the fault acts. Empty if it separates one host from all others.
+    pub fn sides(&self) -> Groups {
+        match self {
+            Self::Partition(groups)
+            | Self::Bridge(groups)
+            | Self::Hold(groups)
+            | Self::Loss(_, groups)
+            | Self::Delay(_, groups)
+            | Self::Mtu(_, groups)
+            | Self::Reset(groups) => groups.clone(),
+            Self::OneWay(from, to) | Self::Filter { from, to, .. } => vec![from.clone(), to.clone()],
+            Self::Isolate(_) | Self::ClosePort(_) => Vec::new(),
+        }
+    }
+
     /// Removes `host` from all groups.
     pub(super) fn remove_host(&mut self, host: &str) {
         let lists: Vec<&mut Vec<String>> = match self {
@@ -40,9 +116,10 @@ impl NetworkFault {
             | Self::Hold(groups)
             | Self::Loss(_, groups)
             | Self::Delay(_, groups)
+            | Self::Mtu(_, groups)
             | Self::Reset(groups) => groups.iter_mut().collect(),
-            Self::OneWay(from, to) => vec![from, to],
-            Self::Isolate(_) => Vec::new(),
+            Self::OneWay(from, to) | Self::Filter { from, to, .. } => vec![from, to],
+            Self::Isolate(_) | Self::ClosePort(_) => Vec::new(),
         };
         lists.into_iter().for_each(|names| names.retain(|name| name != host));
     }
@@ -63,6 +140,10 @@ impl FaultFamily for NetworkFault {
             Self::Loss(..) => "loss",
             Self::Delay(..) => "delay",
             Self::Reset(_) => "reset",
+            Self::ClosePort(_) => "close-port",
+            Self::Filter { action: FilterAction::Drop, .. } => "drop",
+            Self::Filter { action: FilterAction::Reject, .. } => "reject",
+            Self::Mtu(..) => "mtu",
         }
     }
 
@@ -72,7 +153,11 @@ impl FaultFamily for NetworkFault {
                 format_groups(groups)
             }
             Self::OneWay(from, to) => format!("{} > {}", from.join(" "), to.join(" ")),
-            Self::Isolate(host) => host.clone(),
+            Self::Isolate(host) | Self::ClosePort(host) => host.clone(),
+            Self::Filter { selector, from, to, .. } => {
+                format!("{} {} > {}", selector.word(), from.join(" "), to.join(" "))
+            }
+            Self::Mtu(bytes, groups) => format!("{bytes} {}", format_groups(groups)),
             Self::Loss(rate, groups) => format!("{rate} {}", format_groups(groups)),
             Self::Delay(delay, groups) => format!("{}..{} {}", delay.start(), delay.end(), format_groups(groups)),
         }
@@ -84,8 +169,14 @@ impl FaultFamily for NetworkFault {
             "bridge" => groups(args).map(Self::Bridge),
             "hold" => groups(args).map(Self::Hold),
             "reset" => groups(args).map(Self::Reset),
-            "isolate" => super::super::parse::name(args).map(Self::Isolate),
-            "one-way" => one_way(args),
+            "isolate" => name(args).map(Self::Isolate),
+            "close-port" => name(args).map(Self::ClosePort),
+            "drop" => filter(FilterAction::Drop, args),
+            "reject" => filter(FilterAction::Reject, args),
+            "mtu" => {
+                parse_value_and_groups(args, "mtu 1400 A | B", number).map(|(bytes, groups)| Self::Mtu(bytes, groups))
+            }
+            "one-way" => direction(args, "one-way A B > C").map(|(from, to)| Self::OneWay(from, to)),
             "loss" => {
                 parse_value_and_groups(args, "loss 5% A | B", str::parse).map(|(rate, groups)| Self::Loss(rate, groups))
             }
@@ -102,18 +193,29 @@ impl FaultFamily for NetworkFault {
             | Self::Hold(groups)
             | Self::Loss(_, groups)
             | Self::Delay(_, groups)
+            | Self::Mtu(_, groups)
             | Self::Reset(groups) => groups.iter_mut().flatten().for_each(f),
-            Self::OneWay(from, to) => from.iter_mut().chain(to).for_each(f),
-            Self::Isolate(host) => f(host),
+            Self::OneWay(from, to) | Self::Filter { from, to, .. } => from.iter_mut().chain(to).for_each(f),
+            Self::Isolate(host) | Self::ClosePort(host) => f(host),
         }
     }
 }
 
-fn one_way(args: &str) -> Result<NetworkFault, String> {
-    let (from, to) = args.split_once('>').ok_or("expected `one-way A B > C`")?;
+fn direction(args: &str, usage: &str) -> Result<(Vec<String>, Vec<String>), String> {
+    let (from, to) = args.split_once('>').ok_or_else(|| format!("expected `{usage}`"))?;
     let (from, to) = (names(from)?, names(to)?);
     check_unique(from.iter().chain(&to))?;
-    Ok(NetworkFault::OneWay(from, to))
+    Ok((from, to))
+}
+
+fn filter(action: FilterAction, args: &str) -> Result<NetworkFault, String> {
+    let (word, rest) = args.split_once(' ').unwrap_or((args, ""));
+    let selector = *Selector::ALL.iter().find(|selector| selector.word() == word).ok_or_else(|| {
+        let words: Vec<&str> = Selector::ALL.iter().map(|selector| selector.word()).collect();
+        format!("unknown connections `{word}`: expected one of `{}`", words.join("`, `"))
+    })?;
+    let (from, to) = direction(rest, &format!("{word} A B > C"))?;
+    Ok(NetworkFault::Filter { action, selector, from, to })
 }
 
 fn parse_value_and_groups<T>(

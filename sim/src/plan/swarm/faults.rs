@@ -7,9 +7,10 @@ use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::super::{
-    ClockFault, Directory, DiskFault, Fault, Files, Groups, HostFault, Interval, LEADER, MembershipFault, Millis,
-    NetworkFault, Operation, Plan, Rate,
+    ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
+    Millis, NetworkFault, Operation, Plan, Rate, Selector,
 };
+use super::DEFAULT_TIMEOUTS_EXTENSION_MS;
 use crate::rng::SeededRng;
 
 /// Generates one fault and its maximum duration in milliseconds. Returns `None` if the plan cannot accommodate it.
@@ -53,6 +54,10 @@ const FAULT_GENERATORS: &[(&str, FaultGenerator)] = &[
         generated(NetworkFault::Delay(Millis(min)..=Millis(max), split(r, all_hosts(plan))?), 4000)
     }),
     ("reset", |r, plan| generated(NetworkFault::Reset(split(r, all_hosts(plan))?), 2000)),
+    ("close-port", |r, plan| generated(NetworkFault::ClosePort(server(r, plan)), 4000)),
+    ("drop", |r, plan| generated(filter(r, plan, FilterAction::Drop)?, 4000)),
+    ("reject", |r, plan| generated(filter(r, plan, FilterAction::Reject)?, 4000)),
+    ("mtu", |r, plan| generated(NetworkFault::Mtu(mtu(r, plan), split(r, all_hosts(plan))?), 4000)),
     ("slow-sync", |r, plan| generated(DiskFault::SlowSync(server(r, plan), Millis(r.random_range(10..300))), 3000)),
     ("add", |r, plan| {
         // Usually add a spare; sometimes an initial server, which may have been removed.
@@ -252,7 +257,7 @@ impl Plan {
     /// Sometimes adds an outage longer than the stall timeout. It exposes clients that keep retrying a dead server or
     /// waiting on a silent connection.
     pub(super) fn draw_outage(&mut self, rng: &mut SeededRng) {
-        if rng.random_bool(0.85) {
+        if rng.random_bool(0.82) {
             return;
         }
         self.duration = Millis(14_000);
@@ -267,16 +272,24 @@ impl Plan {
         let alone = |names: &str| vec![names.to_owned()];
         // Assigned servers are unknown until the run, so cut off either all clients or one.
         let clients = if rng.random_bool(0.5) { self.client_names() } else { alone(&client) };
-        let fault = match rng.random_range(0..6) {
+        let fault = match rng.random_range(0..10) {
             0 if !others.is_empty() => NetworkFault::Partition(vec![alone(&server), others]).into_fault(),
             1 => NetworkFault::Partition(vec![alone(&server), clients]).into_fault(),
             2 => NetworkFault::OneWay(alone(&server), clients).into_fault(),
             3 => NetworkFault::OneWay(clients, alone(&server)).into_fault(),
             4 => HostFault::Pause(server).into_fault(),
+            6.. if !others.is_empty() => {
+                let victim = if rng.random_bool(0.7) { LEADER.to_owned() } else { server };
+                partial_failure(rng, self, victim).into_fault()
+            }
             _ => NetworkFault::Isolate(server).into_fault(),
         };
         let at = rng.random_range(500..=2500);
-        self.faults.push(Interval { at: Millis(at), duration: Millis(rng.random_range(9_000..=11_000)), fault });
+        // The outage must also outlast the longer stall timeout of a plan with default timeouts.
+        let extension = if self.election_timeout.is_none() { DEFAULT_TIMEOUTS_EXTENSION_MS } else { 0 };
+        self.duration.0 += extension;
+        let lasts = Millis(rng.random_range(9_000..=11_000) + extension);
+        self.faults.push(Interval { at: Millis(at), duration: lasts, fault });
         if rng.random_bool(0.5) {
             let at = Millis(at + rng.random_range(100..=4000));
             let lasts = Millis(rng.random_range(1..=1000));
@@ -339,7 +352,7 @@ impl Plan {
             _ => NetworkFault::OneWay(others.clone(), vec![server.clone()]).into_fault(),
         };
         // A server keeps its clients for four maximum election timeouts before it notices that it lost the leader.
-        let longest = self.election_timeout.end().0;
+        let longest = self.longest_election_timeout_ms();
         let lasts = match rng.random_bool(0.5) {
             true => rng.random_range(longest * 3..=longest * 4),
             false => rng.random_range(1500..=4000),
@@ -375,6 +388,7 @@ impl Plan {
             let at = Millis(back + rng.random_range(0..=600));
             self.faults.push(Interval { at, duration: Millis(rng.random_range(1..=2000)), fault });
         }
+        self.faults.retain(|interval| interval.at < self.duration);
         self.faults.sort_by_key(|interval| interval.at);
     }
 
@@ -386,7 +400,7 @@ impl Plan {
         }
         (self.retain_entries, self.segment_bytes) = (self.retain_entries.min(4), self.segment_bytes.min(8 << 10));
         self.payload = *self.payload.start()..=(*self.payload.end()).max(4000);
-        let longest = self.election_timeout.end().0;
+        let longest = self.longest_election_timeout_ms();
         let mut at = rng.random_range(500..=2000);
         for _ in 0..rng.random_range(1..=3) {
             let lasts = longest * 2 + rng.random_range(0..=1000);
@@ -419,7 +433,8 @@ impl Plan {
         // more sends in flight.
         self.payload = *self.payload.start()..=(*self.payload.end()).max(4000);
         self.send_until(at + lasts);
-        (self.latency, self.election_timeout) = (Millis(10)..=Millis(40), Millis(400)..=Millis(800));
+        self.latency = Millis(10)..=Millis(40);
+        self.set_custom_election_timeout(400, 800);
     }
 
     /// Sometimes partitions a server from its peers for longer than its request timeout, while clients still reach it.
@@ -508,14 +523,15 @@ impl Plan {
         }
         for server in rest {
             let others: Vec<String> = self.servers.iter().filter(|name| **name != server).cloned().collect();
-            let fault = match rng.random_range(0..7) {
+            let fault = match rng.random_range(0..10) {
                 0 => HostFault::Crash(server).into_fault(),
                 1 => HostFault::Pause(server).into_fault(),
                 2 => NetworkFault::Isolate(server).into_fault(),
                 3 => NetworkFault::Partition(vec![vec![server], others]).into_fault(),
                 4 => NetworkFault::OneWay(others, vec![server]).into_fault(),
                 5 => NetworkFault::OneWay(vec![server], others).into_fault(),
-                _ => DiskFault::SlowSync(server, Millis(rng.random_range(10..2000))).into_fault(),
+                6 => DiskFault::SlowSync(server, Millis(rng.random_range(10..2000))).into_fault(),
+                _ => partial_failure(rng, self, server).into_fault(),
             };
             let at = Millis(self.duration.0.saturating_sub(rng.random_range(1..3000)));
             self.faults.push(Interval { at, duration: self.duration, fault });
@@ -536,6 +552,41 @@ fn victim(rng: &mut SeededRng, plan: &Plan) -> Option<String> {
     let left = plan.max_disk_losses().saturating_sub(plan.disk_losses());
     let victim = server(rng, plan);
     (left > 0 || named.contains(&victim)).then_some(victim)
+}
+
+/// Draws a firewall rule between two random groups of hosts.
+fn filter(rng: &mut SeededRng, plan: &Plan, action: FilterAction) -> Option<NetworkFault> {
+    let selector = *Selector::ALL.choose(rng)?;
+    let [mut from, to] = <[_; 2]>::try_from(split(rng, plan.servers.clone())?).ok()?;
+    if matches!(selector, Selector::All | Selector::New | Selector::One) {
+        from.extend(plan.client_names().into_iter().filter(|_| rng.random_bool(0.3)));
+    }
+    Some(NetworkFault::Filter { action, selector, from, to })
+}
+
+/// Draws a fault that stops part of the traffic of `victim`, so that it still looks alive to its peers.
+fn partial_failure(rng: &mut SeededRng, plan: &Plan, victim: String) -> NetworkFault {
+    let peers: Vec<String> = plan.servers.iter().filter(|name| **name != victim).cloned().collect();
+    let everyone = [peers.clone(), plan.client_names()].concat();
+    let action = if rng.random_bool(0.7) { FilterAction::Drop } else { FilterAction::Reject };
+    let alone = vec![victim.clone()];
+    let (selector, from, to) = match rng.random_range(0..10) {
+        0 | 1 => return NetworkFault::ClosePort(victim),
+        2 => return NetworkFault::Mtu(mtu(rng, plan), vec![alone, peers]),
+        3 => return NetworkFault::Mtu(mtu(rng, plan), vec![alone, everyone]),
+        4 => (Selector::Replication, alone, peers),
+        5 => (Selector::Forwarding, peers, alone),
+        6 => (Selector::New, everyone, alone),
+        7 => (Selector::All, peers, alone),
+        8 => (Selector::One, everyone, alone),
+        _ => (*Selector::ALL.choose(rng).unwrap_or(&Selector::All), alone, peers),
+    };
+    NetworkFault::Filter { action, selector, from, to }
+}
+
+/// Draws a packet size that handshakes and heartbeats stay below, and that some of the plan's messages exceed.
+fn mtu(rng: &mut SeededRng, plan: &Plan) -> usize {
+    rng.random_range(256..=(*plan.payload.end()).clamp(256, 1500)) as usize
 }
 
 fn files(rng: &mut SeededRng) -> Files {

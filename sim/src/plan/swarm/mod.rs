@@ -14,6 +14,13 @@ use restante_proto::limits::PAYLOAD_BYTES_MAX;
 use super::{Fault, Interval, Millis, Mix, Plan};
 use crate::rng::{SeededRng, seeded_rng};
 
+/// The share of plans that leave the servers' timeouts at their defaults.
+const DEFAULT_TIMEOUTS_SHARE: f64 = 1.0 / 3.0;
+/// The default maximum election timeout, by which the faults of such plans are timed.
+const DEFAULT_ELECTION_TIMEOUT_MS: u64 = 2000;
+/// How much longer clients may wait in such plans, because a silent leader is replaced later.
+const DEFAULT_TIMEOUTS_EXTENSION_MS: u64 = 5000;
+
 impl Plan {
     /// Generates the plan for `seed`.
     pub fn from_seed(seed: u64) -> Self {
@@ -59,6 +66,10 @@ impl Plan {
         plan.draw_checkpoint_sync(&mut seeded_rng(seed, "plan: flush"));
         plan.draw_wide_area(&mut seeded_rng(seed, "plan: distance"));
         plan.draw_lazy_acks(&mut seeded_rng(seed, "plan: lazy"));
+        if plan.election_timeout.is_none() {
+            plan.stall_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
+            plan.service_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
+        }
         if plan.mix.client_bandwidth.min(plan.mix.peer_bandwidth) < u64::MAX || plan.latency.end().0 >= 50 {
             // On slow links, a short idle timeout would close the producer during every send, so none would complete.
             plan.mix.producer_idle_ms = Mix::default().producer_idle_ms;
@@ -99,7 +110,19 @@ impl Plan {
         self.retain_entries = *[0, 4, 32, 512].choose(rng).unwrap_or(&0);
         self.cache_bytes = *[0, 8 << 10, 1 << 20].choose(rng).unwrap_or(&0);
         let min = rng.random_range(90..=400);
-        self.election_timeout = Millis(min)..=Millis(min + rng.random_range(50..=400));
+        let timeout = Millis(min)..=Millis(min + rng.random_range(50..=400));
+        self.election_timeout = (!rng.random_bool(DEFAULT_TIMEOUTS_SHARE)).then_some(timeout);
+    }
+
+    fn longest_election_timeout_ms(&self) -> u64 {
+        self.election_timeout.as_ref().map_or(DEFAULT_ELECTION_TIMEOUT_MS, |timeout| timeout.end().0)
+    }
+
+    /// Changes the election timeout, unless the plan uses the default, which must suit every network.
+    fn set_custom_election_timeout(&mut self, min_ms: u64, max_ms: u64) {
+        if let Some(timeout) = &mut self.election_timeout {
+            *timeout = Millis(min_ms)..=Millis(max_ms);
+        }
     }
 
     /// Draws the WAL segment size. Small segments are filled and purged during a run; the default size never fills.
@@ -282,15 +305,16 @@ impl Plan {
 
     /// Sometimes uses wide-area latency, at which connecting takes longer than a heartbeat interval.
     fn draw_wide_area(&mut self, rng: &mut SeededRng) {
-        if rng.random_bool(0.07) {
+        let has_defaults = self.election_timeout.is_none();
+        if rng.random_bool(if has_defaults { 0.15 } else { 0.03 }) {
             // Instability in an idle wide-area cluster takes a while to appear.
             if self.mix.idle_period_ms == 0 && rng.random_bool(0.6) {
                 (self.mix.idle_period_ms, self.tick) = (32_000, Millis(5));
             }
-            let min = rng.random_range(50..=80);
+            let min = rng.random_range(50..=if has_defaults { 100 } else { 80 });
             self.latency = Millis(min)..=Millis(min + 10);
             let min = min * 10 + rng.random_range(0..=200);
-            self.election_timeout = Millis(min)..=Millis(min * 2);
+            self.set_custom_election_timeout(min, min * 2);
             // A publish ack takes about 500 ms here, so small socket buffers and short timeouts would prevent progress.
             (self.messages, self.mix.odd_settings, self.mix.socket_buffer) =
                 (rng.random_range(3..=15), 0, Mix::default().socket_buffer);

@@ -13,9 +13,9 @@ use crate::rng::seeded_rng;
 /// A scheduled power cut is forced after this time if the disk has not seen enough operations.
 const POWER_CUT_DEADLINE: Duration = Duration::from_millis(50);
 
-/// Power cuts that wait to interrupt a disk operation: the host index, the deadline and the kind of termination.
+/// Power cuts that wait to interrupt a disk operation: the host index and the deadline.
 #[derive(Debug, Default)]
-pub(in crate::run) struct PendingPowerCuts(Vec<(usize, Duration, Termination)>);
+pub(in crate::run) struct PendingPowerCuts(Vec<(usize, Duration)>);
 
 impl Runner<'_> {
     pub(super) fn host_fault(&mut self, fault: &HostFault, planned: &Interval, edge: Edge) {
@@ -32,9 +32,8 @@ impl Runner<'_> {
             (HostFault::Stop(name), Edge::Begin) => self.on_host(name, Self::request_stop),
             (HostFault::Stop(name), Edge::End) => self.on_host(name, Self::end_stop_fault),
             (HostFault::PowerCut, Edge::Begin) => {
-                // All servers fail silently together, so packets in flight are lost and no connection is closed.
                 for at in self.hosts.servers() {
-                    self.take_down(at, Termination::PowerCut { silent: true });
+                    self.take_down(at, Termination::PowerCut);
                 }
             }
             (HostFault::PowerCut, Edge::End) => {
@@ -55,30 +54,29 @@ impl Runner<'_> {
 
     fn crash(&mut self, planned: &Interval, at: usize) {
         let mut rng = seeded_rng(self.plan.seed, &planned.to_string());
-        let end = Termination::PowerCut { silent: rng.random_bool(0.7) };
         let countdown = rng.random_bool(0.6).then(|| rng.random_range(0..12));
         let host = self.hosts.at(at);
         match (&host.drive, countdown) {
             (Some(drive), Some(operations)) if host.down == 0 => {
                 drive.schedule_power_cut(operations);
                 let until = self.sim.elapsed() + POWER_CUT_DEADLINE;
-                self.faults.power_cuts.0.push((at, until, end));
+                self.faults.power_cuts.0.push((at, until));
             }
-            _ => self.take_down(at, end),
+            _ => self.take_down(at, Termination::PowerCut),
         }
     }
 
     pub(super) fn force_overdue_power_cuts(&mut self, now: Duration) {
         let overdue: Vec<usize> =
-            self.faults.power_cuts.0.iter().filter(|(_, until, _)| *until <= now).map(|(at, ..)| *at).collect();
+            self.faults.power_cuts.0.iter().filter(|(_, until)| *until <= now).map(|(at, ..)| *at).collect();
         overdue.into_iter().for_each(|at| self.force_power_cut(at));
     }
 
     /// Executes a host's pending power cuts now.
     fn force_power_cut(&mut self, at: usize) {
         while let Some(n) = self.faults.power_cuts.0.iter().position(|(host, ..)| *host == at) {
-            let (_, _, end) = self.faults.power_cuts.0.remove(n);
-            self.take_down(at, end);
+            self.faults.power_cuts.0.remove(n);
+            self.take_down(at, Termination::PowerCut);
         }
     }
 

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(super) use self::host::PendingPowerCuts;
-use self::network::Links;
 use super::Runner;
 use crate::plan::{Fault, HostFault, Interval, LEADER, Millis, NetworkFault, Plan};
 use crate::scenario::ClusterView;
@@ -27,7 +26,6 @@ pub(super) struct Faults {
     /// The length of the safety phase.
     duration: Millis,
     counts: BTreeMap<&'static str, u32>,
-    links: Links,
     power_cuts: PendingPowerCuts,
     /// Hosts that were healed early (the core and the clients), while faults on the others continue.
     healed: Vec<String>,
@@ -58,7 +56,6 @@ impl Faults {
             intervals,
             duration: plan.duration,
             counts: BTreeMap::new(),
-            links: Links::default(),
             power_cuts: PendingPowerCuts::default(),
             healed: Vec::new(),
             ambush_triggered: false,
@@ -109,8 +106,8 @@ impl Runner<'_> {
         for n in 0..self.faults.is_active.len() {
             let Interval { fault, .. } = &self.faults.intervals[n];
             let hosts = fault.hosts();
-            // Packet loss always ends. Without retransmission, a leader behind a lossy link would progress only by
-            // chance.
+            // Packet loss always ends. A leader behind a lossy link keeps its majority, but may be too slow for the
+            // time limits.
             let healed = hosts.iter().all(|host| self.faults.healed.contains(host))
                 || matches!(fault, Fault::Network(NetworkFault::Loss(..)));
             if self.faults.is_active[n] && healed && !hosts.is_empty() {
@@ -181,9 +178,10 @@ impl Runner<'_> {
     /// Dispatches a fault's start or end. The text of `planned` labels the fault's RNG, so other lines of the plan do
     /// not affect its draws.
     fn on_edge(&mut self, fault: &Fault, planned: &Interval, edge: Edge) {
+        self.oracle.note_fault(fault, edge == Edge::Begin, self.sim.elapsed());
         match fault {
             Fault::Host(fault) => self.host_fault(fault, planned, edge),
-            Fault::Network(fault) => self.network_fault(fault, edge),
+            Fault::Network(fault) => self.network_fault(fault, planned, edge),
             Fault::Disk(fault) => self.disk_fault(fault, planned, edge),
             Fault::Clock(fault) => self.clock_fault(fault),
             Fault::Membership(fault) => self.membership_fault(fault, planned, edge),

@@ -1,171 +1,121 @@
 //! Injects network faults. They can overlap, so each change recomputes all links from the active faults.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
 use super::super::Runner;
 use super::Edge;
-use crate::plan::{Fault, Groups, Millis, NetworkFault, Rate};
-
-/// Two host names, sorted.
-type Pair = (String, String);
-
-/// The faults on the link between two hosts.
-#[derive(Debug, Clone, PartialEq, Default)]
-struct Link {
-    /// Whether packets are dropped from the first host to the second, and in reverse.
-    cut: [bool; 2],
-    held: bool,
-    /// Minimum and maximum latency, if they differ from the plan's.
-    delay: Option<(Millis, Millis)>,
-    loss: f64,
-}
-
-/// The link faults currently applied to turmoil. Missing pairs are healthy.
-#[derive(Debug, Default)]
-pub(super) struct Links(BTreeMap<Pair, Link>);
+use crate::env::context::HostIndex;
+use crate::env::socket::{Link, Links};
+use crate::plan::{Fault, FilterAction, Groups, Interval, NetworkFault, Selector};
+use crate::rng::seeded_rng;
 
 /// All ordered pairs of hosts in different groups.
-fn across(groups: &Groups) -> impl Iterator<Item = (&String, &String)> {
-    groups.iter().enumerate().flat_map(move |(n, group)| {
-        let others = groups.iter().enumerate().filter(move |(m, _)| *m != n).flat_map(|(_, other)| other);
-        others.flat_map(move |other| group.iter().map(move |one| (one, other)))
-    })
+fn across(groups: &Groups) -> Vec<(&String, &String)> {
+    let others = |n: usize| groups.iter().enumerate().filter(move |(m, _)| *m != n).map(|(_, other)| other);
+    groups.iter().enumerate().flat_map(|(n, group)| others(n).flat_map(|other| pairs(group, other))).collect()
+}
+
+fn pairs<'a>(from: &'a [String], to: &'a [String]) -> Vec<(&'a String, &'a String)> {
+    from.iter().flat_map(|from| to.iter().map(move |to| (from, to))).collect()
+}
+
+/// The links that `fault` affects, as the sending and the receiving host.
+fn links_of<'a>(fault: &'a NetworkFault, all: &'a [String]) -> Vec<(&'a String, &'a String)> {
+    match fault {
+        NetworkFault::Partition(groups)
+        | NetworkFault::Bridge(groups)
+        | NetworkFault::Hold(groups)
+        | NetworkFault::Loss(_, groups)
+        | NetworkFault::Delay(_, groups)
+        | NetworkFault::Mtu(_, groups)
+        | NetworkFault::Reset(groups) => across(groups),
+        NetworkFault::OneWay(from, to) | NetworkFault::Filter { from, to, .. } => pairs(from, to),
+        NetworkFault::Isolate(host) => all.iter().flat_map(|other| [(host, other), (other, host)]).collect(),
+        NetworkFault::ClosePort(host) => all.iter().map(|other| (other, host)).collect(),
+    }
+}
+
+fn apply(fault: &NetworkFault, link: &mut Link) {
+    match fault {
+        NetworkFault::Partition(_) | NetworkFault::Bridge(_) | NetworkFault::OneWay(..) | NetworkFault::Isolate(_) => {
+            link.is_cut = true;
+        }
+        NetworkFault::Hold(_) => link.is_held = true,
+        NetworkFault::Loss(rate, _) => link.loss = link.loss.max(rate.probability()),
+        NetworkFault::Delay(delay, _) => link.delay = link.delay.max(Some((*delay.start(), *delay.end()))),
+        NetworkFault::Mtu(bytes, _) => link.mtu = Some(link.mtu.map_or(*bytes, |mtu| mtu.min(*bytes))),
+        NetworkFault::ClosePort(_) => link.filters.push((FilterAction::Drop, Selector::All)),
+        NetworkFault::Filter { action, selector, .. } => link.filters.push((*action, *selector)),
+        NetworkFault::Reset(_) => {}
+    }
 }
 
 impl Runner<'_> {
-    pub(super) fn network_fault(&mut self, fault: &NetworkFault, edge: Edge) {
+    pub(super) fn network_fault(&mut self, fault: &NetworkFault, planned: &Interval, edge: Edge) {
         match fault {
             NetworkFault::Reset(groups) => {
-                let _ = edge;
-                for (one, other) in across(groups) {
-                    self.context.reset_connections(one, other);
+                for (from, to) in across(groups) {
+                    if let (Some(from), Some(to)) = (self.hosts.index_of(from), self.hosts.index_of(to)) {
+                        self.context.sockets(|sockets| sockets.reset_connections(from, to));
+                    }
                 }
+            }
+            NetworkFault::Filter { action, selector: Selector::One, from, to } if edge == Edge::Begin => {
+                let (from, to) = (self.indexes_of(from), self.indexes_of(to));
+                let until = planned.end().min(self.plan.duration).into();
+                let mut rng = seeded_rng(self.plan.seed, &planned.to_string());
+                self.context.sockets(|sockets| sockets.filter_one(*action, (&from, &to), until, &mut rng));
             }
             _ => self.update_links(),
         }
     }
 
-    /// Recomputes all links from the active faults and applies the differences.
-    pub(in crate::run) fn update_links(&mut self) {
-        let mut wanted: BTreeMap<Pair, Link> = BTreeMap::new();
-        let names = self.hosts.names();
-        let healed = &self.faults.healed;
-        let mut change = |from: &String, to: &String, f: &dyn Fn(&mut Link, usize)| {
-            let both_healed = healed.contains(from) && healed.contains(to);
-            if from != to && !both_healed && names.contains(from) && names.contains(to) {
-                let pair = (from.min(to).clone(), from.max(to).clone());
-                f(wanted.entry(pair).or_default(), usize::from(from > to));
-            }
-        };
+    /// Recomputes all links from the active faults.
+    pub(super) fn update_links(&mut self) {
+        let mut links = Links::new();
+        let (names, healed) = (self.hosts.names(), &self.faults.healed);
         for fault in self.faults.active() {
             let Fault::Network(fault) = fault else { continue };
-            match fault {
-                NetworkFault::Partition(groups) | NetworkFault::Bridge(groups) => {
-                    across(groups).for_each(|(from, to)| change(from, to, &|link, way| link.cut[way] = true));
+            for (from, to) in links_of(fault, &names) {
+                if from != to
+                    && !(healed.contains(from) && healed.contains(to))
+                    && let (Some(from), Some(to)) = (self.hosts.index_of(from), self.hosts.index_of(to))
+                {
+                    apply(fault, links.entry((from, to)).or_default());
                 }
-                NetworkFault::OneWay(from, to) => {
-                    let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (from, to)));
-                    pairs.for_each(|(from, to)| change(from, to, &|link, way| link.cut[way] = true));
-                }
-                NetworkFault::Isolate(host) => {
-                    names.iter().for_each(|other| change(host, other, &|link, _| link.cut = [true; 2]));
-                }
-                NetworkFault::Hold(groups) => {
-                    across(groups).for_each(|(from, to)| change(from, to, &|link, _| link.held = true));
-                }
-                NetworkFault::Loss(rate, groups) => {
-                    let lossier = |link: &mut Link, _| link.loss = link.loss.max(Rate::probability(*rate));
-                    across(groups).for_each(|(from, to)| change(from, to, &lossier));
-                }
-                NetworkFault::Delay(delay, groups) => {
-                    let slower = |link: &mut Link, _| {
-                        let delay = (*delay.start(), *delay.end());
-                        link.delay = link.delay.max(Some(delay));
-                    };
-                    across(groups).for_each(|(from, to)| change(from, to, &slower));
-                }
-                NetworkFault::Reset(_) => {}
             }
         }
-        self.widen_partial_cuts(&mut wanted);
-        self.set_links(wanted);
+        self.widen_partial_cuts(&mut links);
+        self.context.sockets(|sockets| sockets.set_links(links));
+    }
+
+    /// Whether the leader has a fault that stops some of its traffic and lets the rest pass. It may then rightly keep
+    /// leading, with a majority that omits a healthy server. That server cannot catch up.
+    pub(in crate::run) fn has_partly_reachable_leader(&self) -> bool {
+        let Some(leader) = self.current_leader().filter(|leader| !self.faults.healed.contains(leader)) else {
+            return false;
+        };
+        self.faults.active().any(|fault| {
+            matches!(fault, Fault::Network(NetworkFault::Filter { .. } | NetworkFault::Mtu(..)))
+                && fault.hosts().contains(&leader)
+        })
     }
 
     /// Cuts a non-core server off from the whole core if it is cut off from any part of it.
     ///
     /// Otherwise it could lead the part that it reaches, while the rest of the core could neither follow it nor win an
     /// election. The core must be able to converge on its own.
-    fn widen_partial_cuts(&self, wanted: &mut BTreeMap<Pair, Link>) {
-        let servers = self.plan.server_hosts();
+    fn widen_partial_cuts(&self, links: &mut Links) {
         let (core, outside): (Vec<String>, Vec<String>) =
-            servers.into_iter().partition(|name| self.faults.healed.contains(name));
-        for host in &outside {
-            let pairs = core.iter().map(|other| (host.min(other).clone(), host.max(other).clone()));
-            let is_cut = |pair: &Pair| wanted.get(pair).is_some_and(|link| link.held || link.cut != [false; 2]);
-            let pairs: Vec<Pair> = pairs.collect();
-            if pairs.iter().any(is_cut) {
-                pairs.into_iter().for_each(|pair| wanted.entry(pair).or_default().cut = [true; 2]);
+            self.plan.server_hosts().into_iter().partition(|name| self.faults.healed.contains(name));
+        let core = self.indexes_of(&core);
+        for host in self.indexes_of(&outside) {
+            let pairs: Vec<_> = core.iter().flat_map(|other| [(host, *other), (*other, host)]).collect();
+            if pairs.iter().filter_map(|pair| links.get(pair)).any(|link| link.is_held || link.is_cut) {
+                pairs.into_iter().for_each(|pair| links.entry(pair).or_default().is_cut = true);
             }
         }
     }
 
-    /// Cuts all links of one host, dropping the packets in flight.
-    pub(in crate::run) fn isolate(&mut self, name: &str) {
-        let mut wanted = self.faults.links.0.clone();
-        for other in self.hosts.names().into_iter().filter(|other| other != name) {
-            let pair = (other.as_str().min(name).to_owned(), other.as_str().max(name).to_owned());
-            wanted.entry(pair).or_default().cut = [true; 2];
-        }
-        self.set_links(wanted);
-    }
-
-    fn set_links(&mut self, wanted: BTreeMap<Pair, Link>) {
-        let before = std::mem::take(&mut self.faults.links.0);
-        let pairs: BTreeSet<Pair> = before.keys().chain(wanted.keys()).cloned().collect();
-        for pair in pairs {
-            let old = before.get(&pair).cloned().unwrap_or_default();
-            let new = wanted.get(&pair).cloned().unwrap_or_default();
-            if old != new {
-                self.set_link(&pair, &old, &new);
-            }
-        }
-        self.faults.links.0 = wanted;
-    }
-
-    fn set_link(&mut self, (one, other): &Pair, old: &Link, new: &Link) {
-        let (one, other) = (one.as_str(), other.as_str());
-        if (old.cut, old.held) != (new.cut, new.held) {
-            if new.cut == [true; 2] {
-                self.sim.partition(one, other);
-            } else {
-                // turmoil cannot combine a hold with a one-way cut, so release held packets first.
-                if old.held && (!new.held || new.cut != [false; 2]) {
-                    self.sim.release(one, other);
-                }
-                self.sim.repair(one, other);
-                match new.cut {
-                    [true, _] => self.sim.partition_oneway(one, other),
-                    [_, true] => self.sim.partition_oneway(other, one),
-                    _ if new.held => self.sim.hold(one, other),
-                    _ => {}
-                }
-            }
-        }
-        if old.delay != new.delay {
-            let default = (*self.plan.latency.start(), *self.plan.latency.end());
-            let (min, max) = new.delay.unwrap_or(default);
-            self.sim.set_link_latency(one, other, Duration::from(min));
-            self.sim.set_link_max_message_latency(one, other, Duration::from(max));
-        }
-        // turmoil models loss as a link that fails and is repaired by the next packet. That repair would undo a one-way
-        // cut, so loss applies only to otherwise healthy links.
-        let loss = |link: &Link| if link.cut == [false; 2] && !link.held { link.loss } else { 0.0 };
-        if loss(old).to_bits() != loss(new).to_bits() {
-            self.sim.set_link_fail_rate(one, other, loss(new));
-            if loss(new) == 0.0 && new.cut == [false; 2] && !new.held {
-                self.sim.repair(one, other);
-            }
-        }
+    fn indexes_of(&self, names: &[String]) -> Vec<HostIndex> {
+        names.iter().filter_map(|name| self.hosts.index_of(name)).collect()
     }
 }

@@ -1,0 +1,62 @@
+//! Infers what a connection is used for from the bytes that its opener writes, so that faults can select by purpose.
+
+use bytes::BytesMut;
+use restante_proto::peer::{self, Hello, Purpose};
+use restante_proto::{PEER_MAGIC, frame};
+
+use crate::plan::Selector;
+
+/// Heartbeats and votes are smaller than this, so a Raft connection with a larger write carries log entries.
+const HEARTBEAT_BYTES_MAX: usize = 128;
+/// A peer's handshake is smaller than this.
+const HELLO_BYTES_MAX: usize = 1 << 10;
+
+/// What is known about a connection's purpose.
+#[derive(Debug)]
+pub(super) enum Usage {
+    /// The bytes of a handshake that is still incomplete.
+    Handshake(Vec<u8>),
+    /// A connection between servers.
+    Peer(Purpose),
+    /// A Raft connection that has carried log entries.
+    Replication,
+    /// A client's connection.
+    Other,
+}
+
+impl Usage {
+    /// Takes account of the opener's next write.
+    pub(super) fn observe(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Handshake(start) => {
+                start.extend_from_slice(&bytes[..bytes.len().min(HELLO_BYTES_MAX)]);
+                let Some((magic, rest)) = start.split_at_checked(PEER_MAGIC.len()) else { return };
+                if magic != PEER_MAGIC {
+                    *self = Self::Other;
+                    return;
+                }
+                *self = match frame::split(&mut BytesMut::from(rest), HELLO_BYTES_MAX) {
+                    Ok(None) => return,
+                    Ok(Some(hello)) if hello.kind == peer::HELLO => {
+                        frame::take::<Hello>(&hello.payload).map_or(Self::Other, |(hello, _)| Self::Peer(hello.purpose))
+                    }
+                    _ => Self::Other,
+                };
+            }
+            Self::Peer(Purpose::Raft) if bytes.len() > HEARTBEAT_BYTES_MAX => *self = Self::Replication,
+            _ => {}
+        }
+    }
+
+    /// Whether `selector` applies to an established connection with this usage.
+    pub(super) fn matches(&self, selector: Selector) -> bool {
+        match selector {
+            Selector::All => true,
+            Selector::New | Selector::One => false,
+            Selector::Raft => matches!(self, Self::Peer(Purpose::Raft) | Self::Replication),
+            Selector::Replication => matches!(self, Self::Replication),
+            Selector::Snapshots => matches!(self, Self::Peer(Purpose::Snapshot)),
+            Selector::Forwarding => matches!(self, Self::Peer(Purpose::Forward)),
+        }
+    }
+}
