@@ -499,32 +499,30 @@ fn slow_http_client_does_not_block_others() {
 }
 
 #[test]
-fn slow_large_bodies_do_not_block_small_ones() {
+fn slow_large_bodies_do_not_block_other_bodies() {
     let cluster = single_server(&[]);
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
-    // Fill the buffer budget with bodies that lack their last byte.
+    // Fill the buffer budget with bodies that stall once they have their permit.
     let text = " ".repeat(limits::HTTP_BODY_BYTES_MAX);
     let slow = || {
         let mut http = Http::connect(&address);
         http.write(format!("POST /share HTTP/1.1\r\nContent-Length: {}\r\n\r\n", text.len()).as_bytes());
-        http.write(&text.as_bytes()[1..]);
+        http.write(&text.as_bytes()[..2 * limits::HTTP_SMALL_BYTES]);
         http
     };
     let mut many: Vec<Http> = (0..limits::HTTP_BODIES_BYTES_MAX / text.len()).map(|_| slow()).collect();
     let large = "x".repeat(limits::PAYLOAD_BYTES_MAX);
-    let rejected = wait_for("a rejection", || {
-        let response = share(&address, "alice", "bob", &large);
-        // On a slow machine some of them may have timed out by now.
-        many.push(slow());
-        (response.status == 503).then_some(response)
-    });
-    assert_eq!(rejected.header("retry-after"), Some("1"));
-    assert_eq!(rejected.json()["outcome"], "nothing was done");
-    assert!(limit_hits(&address, "http_bodies_bytes") > 0);
     share(&address, "alice", "bob", "small").expect_status(200);
-    drop(many);
-    retry_unavailable("room", || Some(share(&address, "alice", "bob", &large))).expect_status(200);
+    // The first large body may arrive before the pool is full.
+    wait_for("an eviction", || {
+        share(&address, "alice", "bob", &large).expect_status(200);
+        (limit_hits(&address, "fair_share") > 0).then_some(())
+    });
+    assert_eq!(limit_hits(&address, "http_bodies_bytes"), 0);
+    // Every upload that is still incomplete fails, but only an evicted one is blamed for being slow.
+    many.iter().for_each(Http::half_close);
+    assert!(many.iter_mut().filter_map(|http| http.read(true)).any(|response| response.status == 408));
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod full_disk;
 mod http_api;
 mod http_inbox;
 mod http_legacy;
+mod isolation;
 mod membership;
 mod misbehaving_clients;
 mod observability;

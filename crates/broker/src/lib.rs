@@ -30,6 +30,7 @@
 //! | [`backup`] | exporting, checking and restoring backups |
 //! | `replica` | the Raft instance, its storage and the cluster clock |
 //! | `recovery` | loads the WAL and checkpoint at startup |
+//! | `pool` | fair shares of the memory and slots that connections have in common |
 //! | [`raft`], [`metrics`], `config` | the openraft adapters, counters and settings |
 //!
 //! [`raft`], [`backup`] and [`RecoveredState`] are public for offline tools and the simulator, which work on the files
@@ -47,6 +48,7 @@ mod maintenance;
 mod message;
 pub mod metrics;
 mod monitoring;
+mod pool;
 pub mod raft;
 mod random;
 mod recovery;
@@ -68,11 +70,12 @@ pub use api::session::Session;
 pub use api::supervisor::Supervisor;
 pub use backup::export::BackupReader;
 pub use cluster::admin::AdminRequest;
-pub use config::batch_limits::BatchLimits;
+pub use config::batch_limits::{BatchLimits, PoolSizes};
 pub use config::settings::{Settings, SettingsError};
 pub use error::{ServerError, StartError};
 pub use message::OutgoingMessage;
 pub use monitoring::usage::Usage;
+pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{Permit, SessionEvent};
 pub use registry::presence::PresenceChanges;

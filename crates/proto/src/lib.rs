@@ -17,6 +17,7 @@ pub mod batch;
 pub mod client;
 pub mod command;
 pub mod frame;
+pub mod idempotency;
 pub mod limits;
 pub mod peer;
 pub mod records;

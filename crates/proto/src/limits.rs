@@ -98,7 +98,7 @@ pub const HTTP_BODIES_BYTES_MAX: usize = 64 << 20;
 pub const HTTP_RESPONSES_BYTES_MAX: usize = 64 << 20;
 /// Bytes of each HTTP body that are exempt from the memory budget, so that small requests pass while large ones stall.
 /// The connection limit bounds the total.
-pub const HTTP_SMALL_BYTES: usize = 4 << 10;
+pub const HTTP_SMALL_BYTES: usize = 16 << 10;
 /// Approximate limit on the number of values in a JSON body. Parsed values take much more memory than their text.
 pub const JSON_VALUES_MAX: usize = 1 << 18;
 /// Approximate limit on the number of JSON values in a WebSocket message. Fits one send with the maximum of headers.
@@ -106,7 +106,7 @@ pub const WEBSOCKET_VALUES_MAX: usize = 1 << 14;
 /// Maximum size of the `id` of a WebSocket request, in bytes of JSON.
 pub const WEBSOCKET_ID_BYTES_MAX: usize = 1 << 10;
 /// How long an HTTP body waits for a share of the memory budget.
-pub const HTTP_PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
+pub const HTTP_PERMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of messages in one HTTP inbox response.
 pub const HTTP_INBOX_MESSAGES_MAX: usize = 1000;
 /// Maximum payload bytes in one HTTP inbox response. A larger message is returned alone.
@@ -125,7 +125,7 @@ pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 pub const HTTP_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of an HTTP response that are written at a time.
 pub const HTTP_CHUNK_BYTES: usize = 32 << 10;
-/// Maximum number of producers that a server pools for HTTP senders without their own.
+/// A server that pools this many producers for HTTP senders closes an idle one for each that it opens.
 pub const HTTP_PRODUCERS_MAX: usize = 1024;
 /// Maximum number of server-sent event and WebSocket connections per server.
 pub const HTTP_PUSH_CONNECTIONS_MAX: usize = 2048;
@@ -133,8 +133,6 @@ pub const HTTP_PUSH_CONNECTIONS_MAX: usize = 2048;
 pub const HTTP_BATCH_MAX: usize = 1000;
 /// Maximum length of an `Idempotency-Key`, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// Maximum number of idempotency keys whose producers a server caches, across all senders.
-pub const IDEMPOTENCY_KEYS_MAX: usize = 65_536;
 /// Minimum time for which an idempotency key deduplicates, regardless of load.
 pub const IDEMPOTENCY_WINDOW_MIN: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of in-flight sends on a pooled HTTP producer.
@@ -154,6 +152,9 @@ pub const FRAME_SMALL_BYTES: usize = 16 << 10;
 /// Approximate memory budget for data waiting to be written to client sockets, in bytes, shared equally among clients.
 /// Frames larger than a client's share use a second budget of the same size.
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
+/// A client that takes longer than this to send or read what it holds shared memory for can be evicted, if other
+/// clients are waiting for that memory.
+pub const SLOW_TRANSFER: Duration = Duration::from_secs(1);
 /// Default size of the payload cache, in bytes. Evicted payloads are read back from the checkpoint.
 pub const PAYLOAD_CACHE_BYTES_DEFAULT: u64 = 1 << 30;
 /// Default amount of new log, in bytes, after which a checkpoint is written and the WAL truncated.
@@ -197,6 +198,10 @@ const _: () = {
     assert!(PAYLOAD_BYTES_MAX * 4 / 3 + 4096 < HTTP_BODY_BYTES_MAX, "the largest body fits a request as base64");
     assert!(HTTP_BODY_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several request bodies must fit the request budget");
     assert!(PAYLOAD_BYTES_MAX * 8 <= HTTP_RESPONSES_BYTES_MAX, "several responses must fit the response budget");
+    assert!(
+        SLOW_TRANSFER.as_millis() * 2 < HTTP_PERMIT_TIMEOUT.as_millis(),
+        "a request must wait long enough for slow transfers to be evicted"
+    );
     assert!(HTTP_HEAD_BYTES_MAX >= 8192, "hyper requires buffers of at least 8 KiB");
     assert!((ENTRY_BYTES_MAX as u64) * 4 <= SEGMENT_BYTES_DEFAULT, "a segment holds several entries");
     assert!(SEGMENT_BYTES_DEFAULT * 2 <= CHECKPOINT_INTERVAL_BYTES_DEFAULT, "WAL truncation must free whole segments");

@@ -181,6 +181,8 @@ probes! {
     ClientBackpressured,
     /// Sends were throttled.
     SendsThrottled,
+    /// A slow client was evicted because others waited for its memory.
+    SlowTransferEvicted,
     /// An inbox was opened over a WebSocket.
     InboxWebSocketOpened,
     /// An inbox was opened as server-sent events.

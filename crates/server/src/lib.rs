@@ -3,6 +3,7 @@
 //! The `listener` module detects each connection's protocol from its first bytes. `native` adapts the client protocol
 //! to the broker's API, `restante_http` does the same for HTTP, and peer connections go to the broker itself.
 
+mod eviction;
 mod listener;
 mod native;
 mod task;

@@ -1,7 +1,6 @@
 //! Accepts connections and detects their protocol from the first bytes.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
@@ -12,8 +11,8 @@ use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Connection, Event, Listener, WatchReceiver};
-use tokio::sync::Semaphore;
 
+use crate::eviction::evictable;
 use crate::native::handshake::serve_client;
 
 /// How long a connection may take to send its first four bytes.
@@ -23,7 +22,6 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Accepts connections until the task is aborted. They are all closed when `closed` changes.
 pub(crate) async fn accept(broker: Broker, mut port: Box<dyn Listener>, closed: WatchReceiver<bool>) {
-    let frame_budget = Arc::new(Semaphore::new(limits::FRAMES_BYTES_MAX));
     loop {
         let connection = match port.accept().await {
             Ok(connection) => connection,
@@ -33,14 +31,15 @@ pub(crate) async fn accept(broker: Broker, mut port: Box<dyn Listener>, closed: 
                 continue;
             }
         };
-        let Some(mut permit) = broker.admit_connection() else { continue };
-        let (broker, frame_budget, mut closed) = (broker.clone(), frame_budget.clone(), closed.clone());
+        let Some(mut permit) = broker.admit_connection(&connection.peer) else { continue };
+        let (broker, mut closed) = (permit.broker().clone(), closed.clone());
+        let connection = evictable(connection, broker.holder());
         runtime::spawn(async move {
             let peer = connection.peer.clone();
             tokio::select! {
                 biased;
                 _ = closed.changed() => {}
-                ended = serve(&broker, &frame_budget, connection, &mut permit) => if let Err(error) = ended {
+                ended = serve(&broker, connection, &mut permit) => if let Err(error) = ended {
                     tracing::debug!(%peer, %error, "connection closed with an error");
                 }
             }
@@ -58,12 +57,7 @@ pub(crate) async fn accept(broker: Broker, mut port: Box<dyn Listener>, closed: 
     }
 }
 
-async fn serve(
-    broker: &Broker,
-    frame_budget: &Semaphore,
-    connection: Connection,
-    permit: &mut ConnectionPermit,
-) -> io::Result<()> {
+async fn serve(broker: &Broker, connection: Connection, permit: &mut ConnectionPermit) -> io::Result<()> {
     let over_limit = permit.is_over_limit();
     let mut reader = FrameReader::new(connection.reader, limits::CLIENT_FRAME_BYTES_MAX);
     let mut writer = FrameWriter(connection.writer);
@@ -78,9 +72,12 @@ async fn serve(
             let error_code = ErrorCode::TooManyConnections { limit: broker.max_connections() as u64 };
             writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await
         }
-        proto::CLIENT_MAGIC => serve_client(broker, frame_budget, reader, writer).await,
+        proto::CLIENT_MAGIC => serve_client(broker, reader, writer).await,
         // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
-        proto::PEER_MAGIC => broker.serve_peer(reader, writer).await,
+        proto::PEER_MAGIC => {
+            permit.mark_peer();
+            broker.serve_peer(reader, writer).await
+        }
         first if is_http(&first) => {
             // The bytes already read are the start of the HTTP request.
             let (reader, rest) = reader.into_parts();

@@ -10,6 +10,7 @@ use super::registry::Client;
 use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
+use restante_proto::idempotency::{KEY_REQUEST_IDS, keys_max};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time};
 
@@ -20,7 +21,7 @@ impl StateMachine {
         let response = match command {
             Command::Register { request_id, name, server } => self.register(context, request_id, name, server, emit),
             Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit),
-            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name),
+            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name, emit),
             Command::CloseProducer { producer, .. } => Ok(self.close_producer_by_id(producer, emit)),
             Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
                 self.attach_session(request_id, name, server, expected, resumes, prefetch, emit)
@@ -147,6 +148,7 @@ impl StateMachine {
         context: CommandContext<'_>,
         request_id: RequestId,
         name: &str,
+        emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
         let owner = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get_mut(owner);
@@ -154,6 +156,10 @@ impl StateMachine {
         if let Some(producer) = client.producers.get(&request_id) {
             return Ok(Response::ProducerOpened { producer: self.producers.get(*producer).id, registration });
         }
+        if KEY_REQUEST_IDS.contains(&request_id) {
+            self.make_room_for_key(owner, emit)?;
+        }
+        let client = self.registry.get_mut(owner);
         let quota = self.quotas.producers_per_client;
         if client.producers.len() as u64 >= u64::from(quota) {
             return Err(ErrorCode::TooManyProducers { quota });
@@ -162,6 +168,22 @@ impl StateMachine {
         client.producers.insert(request_id, key);
         super::checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
         Ok(Response::ProducerOpened { producer: context.id, registration })
+    }
+
+    /// If a client holds its maximum of idempotency keys, closes the producer of the least recently used one, unless
+    /// that is still within its minimum window.
+    fn make_room_for_key(&mut self, owner: u32, emit: EffectSink<'_>) -> Result<(), ErrorCode> {
+        let quota = keys_max(self.quotas.producers_per_client);
+        let keys = self.registry.get(owner).producers.range(KEY_REQUEST_IDS).map(|(_, key)| *key);
+        if keys.clone().count() < quota as usize {
+            return Ok(());
+        }
+        let window_ms = limits::IDEMPOTENCY_WINDOW_MIN.as_millis() as u64;
+        let oldest = keys.min_by_key(|key| self.producers.get(*key).last_used.0);
+        let expired =
+            oldest.filter(|key| self.producers.get(*key).last_used.0.saturating_add(window_ms) <= self.time.0);
+        self.close_producer(expired.ok_or(ErrorCode::TooManyProducers { quota })?, emit);
+        Ok(())
     }
 
     /// Closes a producer. Succeeds if it is already closed.

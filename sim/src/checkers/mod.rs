@@ -20,6 +20,7 @@ mod fanout;
 #[cfg(test)]
 mod fixtures;
 mod honest;
+pub(crate) mod isolated;
 mod linearizable;
 mod membership;
 mod names;

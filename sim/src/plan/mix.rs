@@ -69,6 +69,9 @@ pub struct Mix {
     pub read_your_writes: u64,
     /// If 1, a workload reassigns a server's clients as soon as the server stops responding.
     pub failover: u64,
+    /// If 1, the servers' memory pools are small, and after the faults the first client fills those of one server with
+    /// stalled connections. Needs a `socket_buffer` of at most 32 KiB and no `fanout`.
+    pub slow_clients: u64,
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     pub odd_settings: u64,
     /// Percentage of sends with a TTL that outlasts the run. These must not delay earlier timers.
@@ -144,6 +147,7 @@ impl Default for Mix {
             backup: 0,
             read_your_writes: 0,
             failover: 0,
+            slow_clients: 0,
             odd_settings: 0,
             long_ttl: 0,
             large_payloads: 0,
@@ -172,7 +176,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 47];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 48];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -200,6 +204,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("backup", |mix| &mut mix.backup, 0..=100),
     ("read-your-writes", |mix| &mut mix.read_your_writes, 0..=1000),
     ("failover", |mix| &mut mix.failover, 0..=1),
+    ("slow-clients", |mix| &mut mix.slow_clients, 0..=1),
     ("odd-settings", |mix| &mut mix.odd_settings, 0..=100),
     ("long-ttl", |mix| &mut mix.long_ttl, 0..=100),
     ("large-payloads", |mix| &mut mix.large_payloads, 0..=1000),

@@ -159,6 +159,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::PooledProducerReopened).rare(),
     explicit(Explicit::ClientBackpressured).rare(),
     explicit(Explicit::SendsThrottled).rare(),
+    explicit(Explicit::SlowTransferEvicted).rare(),
     explicit(Explicit::DiskFullRejectedHttpSend).rare(),
     explicit(Explicit::InboxWebSocketOpened).rare(),
     explicit(Explicit::InboxEventStreamOpened).rare(),

@@ -195,7 +195,7 @@ async fn write_get(connection: &mut Connection, host: &str, target: &str) -> io:
 }
 
 /// Reads one response. Also returns whether the server will close the connection.
-async fn read_response(connection: &mut Connection, buffer: &mut Vec<u8>) -> io::Result<(Response, bool)> {
+pub(super) async fn read_response(connection: &mut Connection, buffer: &mut Vec<u8>) -> io::Result<(Response, bool)> {
     let (status, head) = read_head(connection, buffer).await?;
     let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
     let length: usize = header("content-length")

@@ -28,6 +28,7 @@ mod recovery;
 mod request_reply;
 mod reregister;
 mod restore;
+mod slow_clients;
 mod sse;
 mod violation;
 mod websocket;
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::Rng as _;
-use restante_broker::{BatchLimits, ServerError, Settings};
+use restante_broker::{BatchLimits, PoolSizes, ServerError, Settings};
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
@@ -242,6 +243,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.connections = usize::try_from(plan.mix.max_connections).unwrap_or(usize::MAX);
     settings.snapshot_chunk_bytes = usize::try_from(plan.mix.snapshot_chunk).unwrap_or(usize::MAX);
     settings.batch_limits = BatchLimits::capped_at(usize::try_from(plan.mix.read_batch_bytes).unwrap_or(usize::MAX));
+    if plan.mix.slow_clients > 0 {
+        settings.batch_limits.pools = PoolSizes::capped_at(slow_clients::POOL_BYTES);
+    }
     settings.scrub_period = Duration::from_millis(plan.mix.scrub_ms);
     settings.backup_idle_timeout = BACKUP_IDLE_TIMEOUT;
     if plan.mix.mismatched_quotas > 0 && plan.servers.iter().any(|other| other.as_str() < name) {

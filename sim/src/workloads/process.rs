@@ -10,7 +10,7 @@ use restante_runtime::BoxFuture;
 use super::client::{IdleTracker, Profile, connect, fork_context};
 use super::{
     backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, presence, producer, queries,
-    raw_protocol, read_your_writes, request_reply, reregister,
+    raw_protocol, read_your_writes, request_reply, reregister, slow_clients,
 };
 use crate::scenario::ClientContext;
 
@@ -26,7 +26,9 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     let client = connect(&mut ctx).await?;
     profile.register(&client).await?;
     let checks_read_your_writes = profile.checks_health && mix.read_your_writes > 0;
+    let has_slow_clients = profile.checks_health && mix.slow_clients > 0;
     let others = [
+        has_slow_clients,
         profile.sends_raw,
         profile.uses_http,
         profile.fans_out,
@@ -87,6 +89,9 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     }
     if profile.checks_health && mix.failover > 0 {
         tasks.push(boxed(failover::run(fork_context(&mut ctx))));
+    }
+    if has_slow_clients {
+        tasks.push(boxed(slow_clients::run(fork_context(&mut ctx), idle.clone())));
     }
     if profile.takes_backups {
         tasks.push(boxed(backups::run(fork_context(&mut ctx), client.clone())));

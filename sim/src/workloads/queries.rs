@@ -129,7 +129,10 @@ fn presence_of(row: &ClientInfo) -> (String, String, bool) {
 /// Whether the journals record this name's registrations. The fuzz, inbox viewer and read-your-writes workloads keep no
 /// journal.
 fn is_journaled(name: &str) -> bool {
-    !fuzz::NAMES.contains(&name) && !inbox_viewer::is_viewed_inbox(name) && !read_your_writes::is_private_inbox(name)
+    !fuzz::NAMES.contains(&name)
+        && !inbox_viewer::is_viewed_inbox(name)
+        && !read_your_writes::is_private_inbox(name)
+        && !super::slow_clients::is_own_client(name)
 }
 
 /// Lists the clients and records the result.

@@ -33,7 +33,7 @@ impl Session {
     pub async fn start_backup(&self) -> Result<BackupReader, RequestError> {
         check(Operation::Backup).map_err(RequestError::Rejected)?;
         let limit = self.node.replica.settings.backups;
-        let Some(slot) = self.node.backups.try_acquire(limit) else {
+        let Some(slot) = self.node.backups.try_acquire_slot(self.broker.holder()) else {
             self.metrics().hit(Limit::Backups);
             return Err(RequestError::Rejected(ErrorCode::TooManyBackups { limit: limit as u64 }));
         };

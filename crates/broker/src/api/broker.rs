@@ -3,14 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
 use restante_proto::client::{Status, StatusDetail};
 use restante_proto::{Name, ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, WatchReceiver};
-use tokio::sync::Semaphore;
 
-use crate::api::idempotency::IdempotencyKeys;
 use crate::config::settings::Settings;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
@@ -18,10 +15,17 @@ use crate::metrics::sampler::{Sample, Sender};
 use crate::monitoring::prometheus::render_page;
 use crate::monitoring::status::{member_status, startup_status};
 use crate::monitoring::usage::Usage;
+use crate::pool::{FairPool, Holder};
+
+/// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
+/// immediately.
+const EXTRA_CONNECTIONS: usize = 2 * limits::SERVERS_MAX;
 
 /// A cheaply cloneable handle to a running server.
+///
+/// Each connection has [its own](crate::ConnectionPermit::broker), so that the shared pools know whom they serve.
 #[derive(Clone)]
-pub struct Broker(pub(super) Arc<Shared>);
+pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder);
 
 /// What all of a server's connections share.
 pub(crate) struct Shared {
@@ -32,34 +36,47 @@ pub(crate) struct Shared {
     pub requests: AtomicU64,
     /// Becomes true when shutdown begins. HTTP connections then finish their current request.
     pub stopping: WatchReceiver<bool>,
-    pub connections: AtomicUsize,
-    /// How many of `connections` use HTTP.
+    /// One slot per connection within the limit.
+    pub connection_slots: FairPool,
+    /// One slot per connection beyond the limit.
+    pub extra_slots: FairPool,
+    /// How many connections use HTTP.
     pub http_connections: AtomicUsize,
-    /// Memory budget for HTTP request bodies, one permit per byte.
-    pub request_body_budget: Arc<Semaphore>,
-    /// Memory budget for messages in HTTP responses, one permit per byte.
-    pub response_body_budget: Arc<Semaphore>,
-    /// One permit per SSE or WebSocket connection.
-    pub push_slots: Arc<Semaphore>,
-    /// Idempotency keys recently used through this server.
-    pub keys: Mutex<IdempotencyKeys>,
+    /// One slot per SSE or WebSocket connection.
+    pub push_slots: FairPool,
+    /// Memory for HTTP request bodies, in bytes.
+    pub request_pool: FairPool,
+    /// Memory for messages in HTTP responses, in bytes.
+    pub response_pool: FairPool,
+    /// Memory for large incoming native frames, in bytes.
+    pub frame_pool: FairPool,
+}
+
+impl Shared {
+    /// The number of open inbound connections.
+    pub fn connections(&self) -> usize {
+        self.connection_slots.used() + self.extra_slots.used()
+    }
 }
 
 impl Broker {
     pub(crate) fn new(process: Process, stopping: WatchReceiver<bool>) -> Self {
-        Self(Arc::new(Shared {
+        let (connections, pools) = (process.settings.connections, process.settings.batch_limits.pools);
+        let shared = Shared {
             process,
             started: runtime::now(),
             started_unix_ms: runtime::unix_millis(),
             requests: AtomicU64::new(0),
             stopping,
-            connections: AtomicUsize::new(0),
+            connection_slots: FairPool::new(connections),
+            extra_slots: FairPool::new(EXTRA_CONNECTIONS),
             http_connections: AtomicUsize::new(0),
-            request_body_budget: Arc::new(Semaphore::new(limits::HTTP_BODIES_BYTES_MAX)),
-            response_body_budget: Arc::new(Semaphore::new(limits::HTTP_RESPONSES_BYTES_MAX)),
-            push_slots: Arc::new(Semaphore::new(limits::HTTP_PUSH_CONNECTIONS_MAX)),
-            keys: Mutex::default(),
-        }))
+            push_slots: FairPool::new(limits::HTTP_PUSH_CONNECTIONS_MAX),
+            request_pool: FairPool::new(pools.request_bytes),
+            response_pool: FairPool::new(pools.response_bytes),
+            frame_pool: FairPool::new(pools.frame_bytes),
+        };
+        Self(Arc::new(shared), Holder::default())
     }
 
     /// The settings that the server was started with.
@@ -88,12 +105,10 @@ impl Broker {
         let server = &*self.0;
         let mut usage = Usage {
             uptime: runtime::now().saturating_duration_since(server.started),
-            connections: server.connections.load(Ordering::Relaxed),
+            connections: server.connections(),
             http_connections: server.http_connections.load(Ordering::Relaxed),
-            push_connections: limits::HTTP_PUSH_CONNECTIONS_MAX - server.push_slots.available_permits(),
-            http_body_bytes: limits::HTTP_BODIES_BYTES_MAX - server.request_body_budget.available_permits()
-                + limits::HTTP_RESPONSES_BYTES_MAX
-                - server.response_body_budget.available_permits(),
+            push_connections: server.push_slots.used(),
+            http_body_bytes: server.request_pool.used() + server.response_pool.used(),
             ..Usage::default()
         };
         if let Some(node) = server.process.node() {

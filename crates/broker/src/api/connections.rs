@@ -1,35 +1,41 @@
 //! Limits on the connections of all protocols.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Listener};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::broker::Broker;
 use crate::lifecycle::peers::serve_peer;
 use crate::lifecycle::process::Process;
 use crate::metrics::limits::Limit;
+use crate::pool::{Holder, PoolPermit};
 use crate::raft::link::{FrameReader, FrameWriter};
 
-/// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
-/// immediately.
-const EXTRA_CONNECTIONS: usize = 2 * limits::SERVERS_MAX;
-
 /// Permission to keep one SSE or WebSocket connection open.
-pub type PushPermit = OwnedSemaphorePermit;
+pub type PushPermit = PoolPermit;
 
 /// Counts one inbound connection until it is dropped.
 pub struct ConnectionPermit {
     broker: Broker,
+    slot: PoolPermit,
     over_limit: bool,
     is_http: bool,
 }
 
 impl ConnectionPermit {
+    /// The handle through which this connection must use the broker.
+    pub fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    /// Marks the connection as coming from another server, which is never evicted.
+    pub fn mark_peer(&self) {
+        self.slot.pin();
+    }
+
     /// Whether the connection limit had been reached. Such a connection is served only if it is a peer or a monitor.
     pub fn is_over_limit(&self) -> bool {
         self.over_limit
@@ -46,7 +52,9 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.broker.0.http_connections.fetch_sub(usize::from(self.is_http), Ordering::Relaxed);
-        self.broker.0.connections.fetch_sub(1, Ordering::Relaxed);
+        if self.broker.holder().is_evicted() {
+            self.broker.metrics().hit(Limit::FairShare);
+        }
     }
 }
 
@@ -70,17 +78,18 @@ impl Broker {
         Ok(port)
     }
 
-    /// Counts a new connection. Returns `None` if it must be dropped without even an error reply, to keep file
-    /// descriptors free for the WAL.
-    pub fn admit_connection(&self) -> Option<ConnectionPermit> {
-        let max = self.max_connections().saturating_add(EXTRA_CONNECTIONS);
-        let increment = |open| (open < max).then_some(open + 1);
-        let Ok(open) = self.0.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment) else {
+    /// Counts a new connection from `peer` (`host:port`). Returns `None` if it must be dropped without even an error
+    /// reply, to keep file descriptors free for the WAL.
+    pub fn admit_connection(&self, peer: &str) -> Option<ConnectionPermit> {
+        let holder = Holder::new(peer);
+        let slot = self.0.connection_slots.try_acquire_slot(&holder);
+        let over_limit = slot.is_none();
+        let Some(slot) = slot.or_else(|| self.0.extra_slots.try_acquire_slot(&holder)) else {
             self.metrics().hit(Limit::Connections);
             return None;
         };
-        runtime::observe(|| Event::ConnectionAccepted { counted: open + 1 });
-        Some(ConnectionPermit { broker: self.clone(), over_limit: open >= self.max_connections(), is_http: false })
+        runtime::observe(|| Event::ConnectionAccepted { counted: self.0.connections() });
+        Some(ConnectionPermit { broker: Self(self.0.clone(), holder), slot, over_limit, is_http: false })
     }
 
     /// Serves a connection from another server, whose protocol magic has been read.
@@ -91,9 +100,26 @@ impl Broker {
         serve_peer(&self.0.process, reader, writer).await
     }
 
-    /// The memory budget for request bodies, one permit per byte.
-    pub fn request_body_budget(&self) -> &Arc<Semaphore> {
-        &self.0.request_body_budget
+    /// This handle's connection, which must close once it is evicted.
+    pub fn holder(&self) -> &Holder {
+        &self.1
+    }
+
+    /// Reserves memory for `bytes` of an HTTP request body or WebSocket message. Returns `None` if none became free
+    /// within [`limits::HTTP_PERMIT_TIMEOUT`].
+    pub async fn reserve_request_body(&self, bytes: usize) -> Option<PoolPermit> {
+        let acquired = self.0.request_pool.acquire(self.holder(), bytes);
+        let permit = runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired).await;
+        permit.inspect_err(|_| self.metrics().hit(Limit::HttpBodies)).ok()
+    }
+
+    /// Reserves memory for an incoming native frame of `bytes`.
+    pub async fn reserve_frame(&self, bytes: usize) -> PoolPermit {
+        if let Some(permit) = self.0.frame_pool.try_acquire(self.holder(), bytes) {
+            return permit;
+        }
+        self.metrics().hit(Limit::Pending);
+        self.0.frame_pool.acquire(self.holder(), bytes).await
     }
 
     /// The connection limit.
@@ -103,12 +129,12 @@ impl Broker {
 
     /// Whether a connection beyond the limit may still be served for monitoring.
     pub fn accepts_monitoring(&self) -> bool {
-        self.0.connections.load(Ordering::Relaxed) <= self.max_connections() + limits::METRICS_CONNECTIONS_RESERVED
+        self.0.extra_slots.used() <= limits::METRICS_CONNECTIONS_RESERVED
     }
 
-    /// Reserves a slot for an SSE or WebSocket connection, if one is free.
+    /// Reserves a slot for an SSE or WebSocket connection, if one is free or another address holds more than its share.
     pub fn try_open_push_connection(&self) -> Option<PushPermit> {
-        let permit = self.0.push_slots.clone().try_acquire_owned().ok();
+        let permit = self.0.push_slots.try_acquire_slot(self.holder());
         if permit.is_none() {
             self.metrics().hit(Limit::PushConnections);
         }

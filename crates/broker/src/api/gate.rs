@@ -172,6 +172,10 @@ impl Session {
         if commands.first().is_some_and(|(command, _)| send_id(command).is_some()) {
             self.throttle(run.iter().map(Bytes::len).sum()).await;
         }
+        if !self.node.registry.is_within_window(id) {
+            self.metrics().hit(Limit::Pending);
+            self.node.registry.wait_for_window(id).await;
+        }
         let mut rest = &commands[..];
         while !rest.is_empty() {
             if !self.node.registry.has_capacity() {
@@ -192,6 +196,7 @@ impl Session {
         if registry.session(id).is_none_or(|outbox| outbox.ending) {
             return Err(SubmitError::Closed);
         }
+        let pending_before = registry.batcher.bytes();
         let (mut taken, mut batched, mut routed) = (0, false, None);
         for entry @ (command, encoded) in commands {
             taken += 1;
@@ -217,6 +222,8 @@ impl Session {
             }
         }
         if batched {
+            let added = registry.batcher.bytes() - pending_before;
+            registry.note_pending(id, added);
             metrics.batch_started(registry.batcher.next_sequence(), runtime::now());
         }
         let can_forward = registry.batcher.can_forward();

@@ -97,14 +97,14 @@ impl Session {
             let changed = wake.notified();
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
-            let (page, pending) = self.read_page(registration, options)?;
+            let (page, mut pending) = self.read_page(registration, options)?;
             let remaining = deadline.saturating_duration_since(runtime::now());
             let timed_out = remaining.is_zero() || self.node.registry.lock().unavailable.is_some();
             if pending.is_empty() && !timed_out {
                 let _ = runtime::timeout(remaining, changed).await;
                 continue;
             }
-            let permit = self.reserve_response(&pending).await?;
+            let permit = self.reserve_response(&mut pending).await?;
             trace::delivered(registration, &pending);
             let failure = RequestError::Unavailable(ErrorCode::Stopping);
             let messages = load_contents(&self.node.replica.store, pending).await.ok_or(failure)?;
@@ -119,23 +119,32 @@ impl Session {
         }
     }
 
-    /// Reserves memory for messages before their payloads are loaded.
-    pub(crate) async fn reserve_response(&self, pending: &[PendingMessage]) -> Result<Permit, RequestError> {
-        let response_bytes =
-            |message: &PendingMessage| message.delivery.content_bytes as usize + limits::DELIVERY_BYTES_MAX;
-        let bytes = pending.iter().map(response_bytes).sum::<usize>().saturating_sub(limits::HTTP_SMALL_BYTES);
+    /// Shortens a page to this connection's share of the response pool, keeping at least one message, and reserves
+    /// memory for it before its payloads are loaded.
+    async fn reserve_response(&self, pending: &mut Vec<PendingMessage>) -> Result<Permit, RequestError> {
         // A pipeline reserves memory for its replies before it runs the query.
-        if bytes == 0 || self.is_pipelined {
+        if self.is_pipelined {
             return Ok(None);
         }
-        let acquired = self.broker.0.response_body_budget.clone().acquire_many_owned(bytes as u32);
-        match runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired).await {
-            Ok(Ok(permit)) => Ok(Some(permit)),
-            Ok(Err(_)) | Err(_) => {
-                self.metrics().hit(Limit::HttpBodies);
-                Err(RequestError::Busy)
+        let pool = &self.broker.0.response_pool;
+        let max = limits::HTTP_SMALL_BYTES + pool.share();
+        let (mut count, mut bytes) = (0, 0);
+        for message in pending.iter() {
+            let total = bytes + message.delivery.content_bytes as usize + limits::DELIVERY_BYTES_MAX;
+            if count > 0 && total > max {
+                break;
             }
+            (count, bytes) = (count + 1, total);
         }
+        pending.truncate(count);
+        if bytes <= limits::HTTP_SMALL_BYTES {
+            return Ok(None);
+        }
+        let acquired = pool.acquire(self.broker.holder(), bytes - limits::HTTP_SMALL_BYTES);
+        runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired).await.map(Some).map_err(|_| {
+            self.metrics().hit(Limit::HttpBodies);
+            RequestError::Busy
+        })
     }
 
     fn read_page(
@@ -290,8 +299,11 @@ impl Session {
         let bytes = self.node.replica.settings.batch_limits.response_bytes;
         loop {
             let retained = self.state().retained(name, from, max, bytes);
-            let (registration, retained, more) = retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
-            let permit = self.reserve_response(&retained).await?;
+            let (registration, mut retained, more) =
+                retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
+            let count = retained.len();
+            let permit = self.reserve_response(&mut retained).await?;
+            let more = more || retained.len() < count;
             let is_empty = retained.is_empty();
             let failure = RequestError::Unavailable(ErrorCode::Stopping);
             let found = load_contents(&self.node.replica.store, retained).await.ok_or(failure)?;

@@ -10,7 +10,6 @@ pub(crate) mod clients;
 pub(crate) mod connections;
 pub(crate) mod error;
 pub(crate) mod gate;
-pub(crate) mod idempotency;
 pub(crate) mod inbox;
 pub(crate) mod pipeline;
 pub(crate) mod presence;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use restante_proto::client::Reply;
 use restante_proto::{ClusterId, ErrorCode, limits};
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::Notify;
 
 use crate::api::broker::Broker;
 use crate::api::session::Session;
 use crate::metrics::limits::Limit;
+use crate::pool::{Holder, PoolPermit};
 use crate::registry::outbox::{Drained, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
 
@@ -40,7 +41,7 @@ pub struct EventBatch<'a> {
     pub events: Vec<SessionEvent>,
     /// Whether the connection must be closed once no events are left.
     pub closing: bool,
-    _permits: Vec<OwnedSemaphorePermit>,
+    _permits: Vec<PoolPermit>,
     /// Notified on drop, if this pipeline's reads were paused. It wakes every paused pipeline.
     resume_reads: Option<&'a Notify>,
 }
@@ -66,6 +67,9 @@ impl Broker {
             return Err(ErrorCode::WrongCluster { actual, expected });
         }
         let (id, wake) = node.registry.open_session(actual)?;
+        if let Some(outbox) = node.registry.lock().session(id) {
+            outbox.holder = self.holder().clone();
+        }
         Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake })
     }
 
@@ -90,7 +94,8 @@ impl Pipeline {
 
     /// Returns a handle that adds replies to this pipeline's events.
     pub fn replier(&self) -> Replier {
-        Replier { registry: self.session.node.registry.clone(), id: self.id }
+        let holder = self.session.broker.holder().clone();
+        Replier { registry: self.session.node.registry.clone(), id: self.id, holder }
     }
 
     /// Waits until the client has read enough of its events for more input to be accepted.
@@ -165,6 +170,7 @@ impl Drop for Pipeline {
 pub struct Replier {
     registry: Arc<SessionRegistry>,
     id: SessionId,
+    holder: Holder,
 }
 
 impl Replier {
@@ -192,7 +198,10 @@ impl Replier {
 
     /// Reserves memory for a large reply. Without it, many clients could request one and never read it.
     pub async fn reserve(&self) -> Permit {
-        let budget = self.registry.lock().outbox_budget.clone();
-        budget.acquire_many_owned(limits::CONTENT_BYTES_MAX as u32).await.ok()
+        let pool = self.registry.lock().outbox_pool.clone();
+        let permit = pool.acquire(&self.holder, limits::CONTENT_BYTES_MAX).await;
+        // Until the reply is queued, the permit waits for the cluster.
+        permit.pin();
+        Some(permit)
     }
 }

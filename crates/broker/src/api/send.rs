@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
+use restante_proto::idempotency::{key_request_id, keys_max};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time, limits,
@@ -15,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::access::Resource;
 use crate::api::error::RequestError;
-use crate::api::idempotency::Admission;
 use crate::api::inbox::Watch;
 use crate::api::session::Session;
 use crate::message::OutgoingMessage;
@@ -291,40 +291,15 @@ impl Session {
     /// Opens the producer for an idempotency key. Its request id is a hash of sender and key, so all servers open the
     /// same producer. Each sends the message as sequence 1, and only the first copy is stored.
     async fn producer_for_key(&self, sender: &Name, key: &str) -> Result<ProducerId, RequestError> {
-        let request_id = xxh3_128(format!("key {sender} {key}").as_bytes());
-        self.admit_key(sender, request_id)?;
-        let opened = self.open_producer(sender, request_id).await;
-        let mut keys = self.broker.0.keys.lock();
-        match &opened {
-            Ok((producer, ..)) => keys.opened(sender, request_id, *producer),
-            // The producer may be open already, or may still open.
-            Err(RequestError::Unknown) => {}
-            Err(_) => keys.failed(sender, request_id),
+        let request_id = key_request_id(xxh3_128(format!("key {sender} {key}").as_bytes()));
+        let keys_max = keys_max(self.state().quotas().producers_per_client);
+        match self.open_producer(sender, request_id).await {
+            Err(RequestError::Rejected(ErrorCode::TooManyProducers { quota })) if quota == keys_max => {
+                self.metrics().hit(Limit::Keys);
+                Err(RequestError::TooManyKeys)
+            }
+            opened => opened.map(|(producer, ..)| producer),
         }
-        opened.map(|(producer, ..)| producer)
-    }
-
-    fn admit_key(&self, sender: &Name, request_id: RequestId) -> Result<(), RequestError> {
-        let (quota, idle, servers) = {
-            let state = self.state();
-            let quotas = state.quotas();
-            (quotas.producers_per_client as usize, quotas.producer_idle_ms, state.servers().count().max(1))
-        };
-        let max = quota / 2 / servers;
-        let idle = std::time::Duration::from_millis(idle);
-        let admission = self.broker.0.keys.lock().admit(sender, request_id, max, idle, runtime::now());
-        let Admission::Admitted { close, unconfirmed } = admission else {
-            self.metrics().hit(Limit::Keys);
-            return Err(RequestError::TooManyKeys);
-        };
-        unconfirmed
-            .into_iter()
-            .for_each(|request_id| self.node.registry.close_once_opened(sender, request_id, new_request_id()));
-        for producer in close {
-            // Commands from one server are applied in order, so this closes before the new producer opens.
-            self.node.registry.propose_and_forget(&Command::CloseProducer { request_id: new_request_id(), producer });
-        }
-        Ok(())
     }
 
     /// Discards a producer's delivery receipts up to `collected` and returns the later ones, waiting up to `wait` for

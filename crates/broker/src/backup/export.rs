@@ -6,7 +6,6 @@
 //! therefore limited, and one that is too slow is aborted.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_storage::{Checkpoint, SnapshotReader, StorageError};
 
+use crate::pool::PoolPermit;
 use crate::replica::Replica;
 
 /// How long a read waits for the checkpoint before returning an empty part.
@@ -25,30 +25,6 @@ const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The backup is aborted if no suitable checkpoint exists after this long.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Counts the backups in progress on this server.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct BackupSlots(Arc<AtomicUsize>);
-
-/// One slot in [`BackupSlots`], released on drop.
-pub(crate) struct BackupSlot(Arc<AtomicUsize>);
-
-impl BackupSlots {
-    pub fn try_acquire(&self, limit: usize) -> Option<BackupSlot> {
-        let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| (n < limit).then_some(n + 1));
-        taken.ok().map(|_| BackupSlot(self.0.clone()))
-    }
-
-    pub fn in_progress(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for BackupSlot {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// A backup in progress, read part by part. Dropping it ends the backup.
 pub struct BackupReader {
     replica: Arc<Replica>,
@@ -57,12 +33,12 @@ pub struct BackupReader {
     /// When to give up waiting for the checkpoint.
     checkpoint_deadline: Instant,
     export: Option<Export>,
-    _slot: BackupSlot,
+    _slot: PoolPermit,
 }
 
 impl BackupReader {
     /// Starts a backup of everything applied so far.
-    pub(crate) fn new(replica: Arc<Replica>, slot: BackupSlot) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>, slot: PoolPermit) -> Self {
         let min_index = replica.store.applied().0.map_or(0, |id| id.index);
         tracing::info!(min_index, "backup started");
         Self { replica, min_index, checkpoint_deadline: runtime::now() + CHECKPOINT_TIMEOUT, export: None, _slot: slot }

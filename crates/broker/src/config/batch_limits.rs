@@ -22,10 +22,40 @@ pub struct BatchLimits {
     pub response_rows: usize,
     /// Bytes read per scrub step.
     pub scrub_bytes: u64,
-    /// Maximum producers kept open for senders that do not manage their own.
+    /// Producers kept open for senders that do not manage their own. More are opened only while all are busy.
     pub pooled_producers: usize,
     /// From this many sessions on, presence changes are reported in batches.
     pub presence_batching_sessions: usize,
+    /// Sizes of the pools that connections share.
+    pub pools: PoolSizes,
+}
+
+/// Sizes of the memory pools that a server's connections share, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolSizes {
+    /// For HTTP request bodies and incoming WebSocket messages.
+    pub request_bytes: usize,
+    /// For the messages in HTTP responses, event streams and WebSockets.
+    pub response_bytes: usize,
+    /// For large incoming native frames.
+    pub frame_bytes: usize,
+    /// For large native replies and deliveries.
+    pub outbox_bytes: usize,
+    /// Pipelining sessions may have this much pending in total, plus what the cluster applied recently.
+    pub send_window_bytes: usize,
+}
+
+impl PoolSizes {
+    /// The default sizes, each capped at `bytes`.
+    pub fn capped_at(bytes: usize) -> Self {
+        Self {
+            request_bytes: limits::HTTP_BODIES_BYTES_MAX.min(bytes),
+            response_bytes: limits::HTTP_RESPONSES_BYTES_MAX.min(bytes),
+            frame_bytes: limits::FRAMES_BYTES_MAX.min(bytes),
+            outbox_bytes: limits::OUTBOXES_BYTES_MAX.min(bytes),
+            send_window_bytes: limits::BATCH_BYTES_MAX.min(bytes),
+        }
+    }
 }
 
 impl Default for BatchLimits {
@@ -39,12 +69,13 @@ impl Default for BatchLimits {
             scrub_bytes: 256 << 10,
             pooled_producers: limits::HTTP_PRODUCERS_MAX,
             presence_batching_sessions: 1000,
+            pools: PoolSizes::capped_at(usize::MAX),
         }
     }
 }
 
 impl BatchLimits {
-    /// The defaults with all sizes capped at `bytes`, and counts reduced in proportion.
+    /// The defaults with all sizes except those of the pools capped at `bytes`, and counts reduced in proportion.
     pub fn capped_at(bytes: usize) -> Self {
         let (defaults, count) = (Self::default(), (bytes / 256).max(1));
         Self {
@@ -57,6 +88,7 @@ impl BatchLimits {
             // There are fewer senders than messages.
             pooled_producers: defaults.pooled_producers.min((count / 16).max(1)),
             presence_batching_sessions: defaults.presence_batching_sessions.min(count),
+            pools: defaults.pools,
         }
     }
 

@@ -32,23 +32,34 @@ pub(crate) async fn run_fetches(
     let fetches = futures::stream::poll_fn(move |context| queue.poll_recv(context));
     let read_slots = Arc::new(Semaphore::new(MAX_CONCURRENT_READS));
     // No limit here, so that fetches waiting for capacity do not block disk reads.
-    let run = |fetch| complete(replica.clone(), registry.clone(), fetch, read_slots.clone());
+    let run = |fetch: Fetch| {
+        let (session, registry) = (fetch.session, registry.clone());
+        let completed = complete(replica.clone(), registry.clone(), fetch, read_slots.clone());
+        async move {
+            completed.await;
+            let mut registry = registry.lock();
+            if let Some(outbox) = registry.session(session) {
+                outbox.fetches -= 1;
+                registry.mark_dirty(session);
+                registry.wake();
+            }
+        }
+    };
     fetches.for_each_concurrent(None::<usize>, run).await;
 }
 
-/// Completes one fetch and resumes delivery.
+/// Completes one fetch and marks its consumer as ready.
 async fn complete(replica: Arc<Replica>, registry: Arc<SessionRegistry>, fetch: Fetch, read_slots: Arc<Semaphore>) {
     let Fetch { registration, session, epoch, need } = fetch;
     let (messages, reserved) = match need {
         Need::Contents(messages, reserved) => (messages, reserved),
-        Need::Capacity(bytes) => {
-            let outboxes = registry.lock().outbox_budget.clone();
-            let permit = outboxes.acquire_many_owned(bytes).await.ok();
+        Need::Capacity(holder, bytes) => {
+            let outboxes = registry.lock().outbox_pool.clone();
+            let permit = Some(outboxes.acquire(&holder, bytes).await);
             let mut registry = registry.lock();
             let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return };
             (consumer.fetching, consumer.reserved) = (false, permit);
-            registry.mark_ready(registration);
-            return registry.wake();
+            return registry.mark_ready(registration);
         }
     };
     let _slot = read_slots.acquire().await;
@@ -92,6 +103,4 @@ async fn complete(replica: Arc<Replica>, registry: Arc<SessionRegistry>, fetch: 
         Err(_) => consumer.next = first,
     }
     registry.mark_ready(registration);
-    registry.mark_dirty(session);
-    registry.wake();
 }

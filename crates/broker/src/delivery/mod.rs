@@ -5,7 +5,7 @@
 //!
 //! A consumer has at most `prefetch` unacked messages, counting only applied acks, so that the next consumer's
 //! redelivery marks cover everything this one may have seen. Evicted payloads are read from the checkpoint in the
-//! background. A message larger than a frame first reserves its size from the shared outbox budget.
+//! background. A message larger than a frame first reserves its size from the shared outbox pool.
 
 pub(crate) mod contents;
 pub(crate) mod dispatcher;

@@ -6,10 +6,15 @@ use restante_proto::{Epoch, Offset, RegistrationId};
 use restante_state::{Content, PendingMessage, StateMachine};
 
 use crate::metrics::DeliveryStats;
+use crate::pool::Holder;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Permit;
 use crate::registry::{RegistryState, SessionId};
 use crate::trace;
+
+/// Maximum fetches in progress per session. A session with many consumers would otherwise fill the queues for the disk
+/// and the outbox pool, and its outbox with their results.
+const FETCHES_PER_SESSION: usize = 4;
 
 /// Something that must be obtained before a consumer can receive more.
 pub(crate) struct Fetch {
@@ -23,7 +28,7 @@ pub(crate) enum Need {
     /// Payloads on disk. An oversized message already holds its permit.
     Contents(Vec<PendingMessage>, Permit),
     /// Outbox capacity for a message of this many bytes.
-    Capacity(u32),
+    Capacity(Holder, usize),
 }
 
 /// The side effects of a pull, to be handled once the locks are released.
@@ -36,7 +41,7 @@ pub(crate) struct Pulled {
 enum Step {
     /// A frame was queued, and more may follow.
     Queued,
-    /// The session's outbox is full.
+    /// The session's outbox is full, or it has too many fetches in progress.
     OutboxFull,
     /// The consumer must wait for this fetch.
     Fetch(Fetch),
@@ -49,7 +54,12 @@ pub(crate) fn pull(state: &StateMachine, registry: &mut RegistryState, id: Sessi
         while let Some(step) = next_frame(state, registry, registration, &mut pulled.stats) {
             match step {
                 Step::Queued => {}
-                Step::Fetch(fetch) => pulled.fetches.push(fetch),
+                Step::Fetch(fetch) => {
+                    if let Some(outbox) = registry.session(id) {
+                        outbox.fetches += 1;
+                    }
+                    pulled.fetches.push(fetch);
+                }
                 Step::OutboxFull => {
                     pulled.stats.record_stall();
                     registry.requeue(registration);
@@ -81,26 +91,23 @@ fn next_frame(
         return None;
     }
     // Skip this check when holding a permit, or the consumer would have to wait for a new one.
-    if permit.is_none() && outbox.bytes() > sizes.outbox_bytes {
+    if permit.is_none() && (outbox.bytes() > sizes.outbox_bytes || outbox.fetches >= FETCHES_PER_SESSION) {
         return Some(Step::OutboxFull);
     }
 
     let mut messages = state.backlog(registration, next, credit.min(sizes.frame_messages), sizes.frame_bytes);
     let last = messages.last()?.delivery.offset;
     // Only a frame with a single message can exceed the frame size.
-    let bytes = messages.first()?.delivery.content_bytes;
-    let is_oversized = bytes as usize > sizes.frame_bytes;
-    let reserved = if is_oversized {
-        permit.or_else(|| registry.outbox_budget.clone().try_acquire_many_owned(bytes).ok())
-    } else {
-        None
-    };
+    let bytes = messages.first()?.delivery.content_bytes as usize;
+    let holder = (bytes > sizes.frame_bytes).then(|| outbox.holder.clone());
+    let reserved =
+        holder.as_ref().and_then(|holder| permit.or_else(|| registry.outbox_pool.try_acquire(holder, bytes)));
     let consumer = registry.consumers.get_mut(&registration)?;
     let fetch = |need| Some(Step::Fetch(Fetch { registration, session, epoch, need }));
-    if is_oversized && reserved.is_none() {
+    if let (Some(holder), None) = (holder, &reserved) {
         consumer.fetching = true;
         stats.record_stall();
-        return fetch(Need::Capacity(bytes));
+        return fetch(Need::Capacity(holder, bytes));
     }
 
     consumer.next = Offset(last.0 + 1);
@@ -172,21 +179,22 @@ mod tests {
         let mut state_machine = StateMachine::new();
         state_machine.apply_entry(1, &entry, &mut |effect| registry.effect(&effect)).unwrap();
 
-        let outboxes = registry.lock().outbox_budget.clone();
-        let all = outboxes.clone().try_acquire_many_owned(limits::OUTBOXES_BYTES_MAX as u32).unwrap();
+        let outboxes = registry.lock().outbox_pool.clone();
+        let half = || outboxes.try_acquire(&Holder::default(), limits::OUTBOXES_BYTES_MAX / 2);
+        let (granted, _rest) = (half(), half());
         let pulled = pull(&state_machine, &mut registry.lock(), session);
-        assert!(matches!(pulled.fetches[..], [Fetch { need: Need::Capacity(101), .. }]));
+        assert!(matches!(pulled.fetches[..], [Fetch { need: Need::Capacity(_, 101), .. }]));
         {
             let mut registry = registry.lock();
             let consumer = registry.consumers.get_mut(&inbox).unwrap();
-            (consumer.fetching, consumer.reserved) = (false, Some(all));
+            (consumer.fetching, consumer.reserved) = (false, granted);
             registry.mark_ready(inbox);
             assert!(pull(&state_machine, &mut registry, session).fetches.is_empty());
         }
         let sent = registry.lock().drain(session);
         assert_eq!(sent.events.last().unwrap().contents, [vec![0; 101]]);
-        assert_eq!(outboxes.available_permits(), 0);
+        assert_eq!(outboxes.used(), limits::OUTBOXES_BYTES_MAX);
         drop(sent);
-        assert_eq!(outboxes.available_permits(), limits::OUTBOXES_BYTES_MAX);
+        assert_eq!(outboxes.used(), limits::OUTBOXES_BYTES_MAX / 2);
     }
 }

@@ -15,7 +15,6 @@ use restante_runtime::{Disk, Event, Host, Probe};
 use restante_storage::{DataDirectory, Identity};
 use tokio::sync::mpsc;
 
-use crate::backup::export::BackupSlots;
 use crate::cluster::announcer::publish_server_list;
 use crate::cluster::join::watch_for_retirement;
 use crate::cluster::membership::reconcile;
@@ -31,6 +30,7 @@ use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
 use crate::maintenance::ticker::run_maintenance;
 use crate::metrics::Metrics;
 use crate::monitoring::status::StatusProbe;
+use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
     LocalServer, LogStore, NetworkFactory, Raft, Reachability, StateMachineHandle, StateStore, TypeConfig,
@@ -57,7 +57,7 @@ pub(crate) struct Node {
     pub registry: Arc<SessionRegistry>,
     pub proposer: Arc<Proposer>,
     pub dispatcher: Dispatcher,
-    pub backups: BackupSlots,
+    pub backups: FairPool,
     pub status_probe: StatusProbe,
     fetch_queue: Mutex<Option<mpsc::UnboundedReceiver<Fetch>>>,
 }
@@ -146,12 +146,13 @@ impl Node {
             return Err(failed);
         }
         let (dispatcher, fetch_queue) = Dispatcher::new(replica.clone(), registry.clone());
+        let backups = FairPool::new(replica.settings.backups);
         Ok(Arc::new(Self {
             replica,
             registry,
             proposer: Arc::new(Proposer::new()),
             dispatcher,
-            backups: BackupSlots::default(),
+            backups,
             status_probe: StatusProbe::default(),
             fetch_queue: Mutex::new(Some(fetch_queue)),
         }))

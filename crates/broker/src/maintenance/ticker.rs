@@ -9,13 +9,13 @@ use restante_proto::{Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
-use crate::backup::export::BackupSlots;
 use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
 use crate::maintenance::checkpoints::{LogTruncation, PurgeWatch, excess_payload_bytes};
 use crate::maintenance::contact::ContactMonitor;
 use crate::maintenance::events::EventRecorder;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
 use crate::maintenance::step_down::{Drain, FullDisk, StalledDisk};
+use crate::pool::FairPool;
 use crate::raft::LogId;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
@@ -27,7 +27,7 @@ const TICK_INTERVAL_MIN_MS: u64 = 50;
 const CLOCK_PERSIST_INTERVAL_MS: u64 = 60_000;
 
 /// Runs the maintenance loop until the task is aborted.
-pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: BackupSlots) {
+pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: FairPool) {
     let interval = (replica.settings.heartbeat / 2).max(Duration::from_millis(5));
     let mut events = EventRecorder::default();
     let mut stalled_disk = StalledDisk::default();
@@ -119,13 +119,13 @@ impl TimerDriver {
     }
 }
 /// Reports resource usage to the simulator's leak checks.
-fn report_sizes(replica: &Replica, registry: &SessionRegistry, backups: &BackupSlots) {
+fn report_sizes(replica: &Replica, registry: &SessionRegistry, backups: &FairPool) {
     // One more frame is admitted as long as any capacity is left.
     let max = replica.settings.max_pending_bytes + limits::CLIENT_FRAME_BYTES_MAX;
     runtime::observe(|| Event::PendingBytes { bytes: registry.lock().batcher.bytes(), limit: max });
     runtime::observe(|| {
         let mut resources = registry.resources(&replica.store.state_machine.lock());
-        resources.backups = backups.in_progress();
+        resources.backups = backups.used();
         resources.others.push(("obsolete_segments", replica.wal.obsolete_segments() as u64));
         resources.others.push(("excess_payload_bytes", excess_payload_bytes(replica)));
         Event::Resources(resources)

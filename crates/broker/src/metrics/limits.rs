@@ -29,7 +29,7 @@ pub enum Limit {
     HttpBodies,
     /// Size of one HTTP body or of the message in it.
     HttpBody,
-    /// Pooled producers for HTTP senders, or their in-flight sends. A hit delays a send.
+    /// In-flight sends of the pooled producer of an HTTP sender. A hit delays a send.
     HttpProducers,
     /// Idempotency keys per sender. A hit rejects a keyed send.
     Keys,
@@ -47,11 +47,13 @@ pub enum Limit {
     Delayed,
     /// Payload bytes in memory. A hit delays a send until checkpoints catch up.
     PayloadCache,
+    /// A connection's share of a pool that other clients need. A hit closes the connection.
+    FairShare,
 }
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Connections,
         Self::Pending,
         Self::Outbox,
@@ -73,6 +75,7 @@ impl Limit {
         Self::Subscriptions,
         Self::Delayed,
         Self::PayloadCache,
+        Self::FairShare,
     ];
 
     /// Returns the value of the `limit` label.
@@ -99,6 +102,7 @@ impl Limit {
             Self::Subscriptions => "subscriptions",
             Self::Delayed => "delayed",
             Self::PayloadCache => "payload_cache",
+            Self::FairShare => "fair_share",
         }
     }
 }

@@ -85,8 +85,7 @@ mod tests {
         let (session, _) = registry.open_session(ClusterId(1)).unwrap();
         (0..2000).for_each(|_| drop(registry.open_session(ClusterId(1))));
         let answer = || {
-            let permit =
-                registry.lock().outbox_budget.clone().try_acquire_many_owned(limits::CONTENT_BYTES_MAX as u32).ok();
+            let permit = registry.lock().outbox_pool.try_acquire(&Default::default(), limits::CONTENT_BYTES_MAX);
             registry.lock().push(session, Reply::Pong(0), vec![vec![0; limits::PAYLOAD_BYTES_MAX].into()], permit);
             registry.is_keeping_up(session)
         };

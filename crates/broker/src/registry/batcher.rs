@@ -40,6 +40,7 @@ pub(crate) struct Batcher {
     /// Sealed but not yet applied, with contiguous sequences.
     sealed: VecDeque<Batch>,
     sealed_bytes: usize,
+    applied_bytes: u64,
     /// Batch sequence and request id of each unapplied [`is_replay_unsafe`] command, in order.
     cancellable: VecDeque<(u64, RequestId)>,
     /// Sequence of the next batch to forward. At most `sequence + 1`.
@@ -61,6 +62,7 @@ impl Batcher {
             linger_since: None,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
+            applied_bytes: 0,
             cancellable: VecDeque::new(),
             cursor: 1,
             foreign_batch_seen: false,
@@ -222,6 +224,7 @@ impl Batcher {
             && batch.header.sequence <= sequence
         {
             self.sealed_bytes -= batch.frames.len();
+            self.applied_bytes += batch.frames.len() as u64;
             self.sealed.pop_front();
         }
         while self.cancellable.front().is_some_and(|(at, _)| *at <= sequence) {
@@ -255,6 +258,11 @@ impl Batcher {
             batch.frames = frames.freeze();
         }
         cancelled
+    }
+
+    /// Total size of the batches applied so far, in bytes.
+    pub fn applied_bytes(&self) -> u64 {
+        self.applied_bytes
     }
 
     /// Total size of the unapplied commands, in bytes.

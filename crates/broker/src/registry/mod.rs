@@ -18,6 +18,7 @@ pub(crate) mod outbox;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;
 pub(crate) mod routes;
+pub(crate) mod send_window;
 pub(crate) mod sessionless;
 pub(crate) mod throttle;
 
@@ -28,18 +29,18 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
 use restante_proto::command::Command;
-use restante_proto::{
-    ClusterId, ErrorCode, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress, limits,
-};
+use restante_proto::{ClusterId, ErrorCode, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress};
 use restante_state::Response;
 use rustc_hash::FxHashMap;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 
 use crate::config::batch_limits::BatchLimits;
+use crate::pool::FairPool;
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Outbox;
 use crate::registry::presence::PresenceJournal;
+use crate::registry::send_window::SendWindow;
 use crate::registry::sessionless::SessionlessWaiters;
 use crate::registry::throttle::Throttle;
 
@@ -89,8 +90,9 @@ pub(crate) struct RegistryState {
     pub journal: PresenceJournal,
     /// Size limits for deliveries.
     pub batch_limits: BatchLimits,
-    /// Memory budget for large replies and messages in all outboxes, one permit per byte.
-    pub outbox_budget: Arc<Semaphore>,
+    /// Memory for large replies and messages in all outboxes, in bytes.
+    pub outbox_pool: FairPool,
+    send_window: SendWindow,
     /// Sequence of this server's batch that is being applied.
     applying: u64,
     /// Sessions with new output, to be woken by `wake`.
@@ -141,7 +143,8 @@ impl SessionRegistry {
             journal: PresenceJournal::default(),
 
             batch_limits,
-            outbox_budget: Arc::new(Semaphore::new(limits::OUTBOXES_BYTES_MAX)),
+            outbox_pool: FairPool::new(batch_limits.pools.outbox_bytes),
+            send_window: SendWindow::default(),
             applying: 0,
             dirty: Vec::new(),
             unavailable: None,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use restante_proto::client::Reply;
 use restante_proto::{ProducerId, RegistrationId, SendOutcome, Sequence, limits};
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::Notify;
 
+use crate::pool::{Holder, PoolPermit};
+use crate::registry::send_window::SessionPending;
 use crate::registry::{RegistryState, SessionId};
 
 /// Reads from a session pause when its outbox holds this many bytes. The limit is lower when there are many sessions.
@@ -19,7 +21,7 @@ const ACKS_PER_EVENT: usize = 1024;
 const ROW_HEAP_BYTES: usize = 32;
 
 /// A memory reservation for a response or delivery. `None` if it is small enough not to need one.
-pub type Permit = Option<OwnedSemaphorePermit>;
+pub type Permit = Option<PoolPermit>;
 
 /// Something that a client must be told. The protocol adapter encodes it.
 #[derive(Debug)]
@@ -60,6 +62,12 @@ pub(crate) struct Outbox {
     /// Estimated memory of `events`.
     bytes: usize,
     pub wake: Arc<Notify>,
+    /// The session's connection.
+    pub holder: Holder,
+    /// The session's commands that are not yet applied.
+    pub pending: SessionPending,
+    /// Number of fetches in progress for the session's consumers.
+    pub fetches: usize,
     /// Producers whose publish acks are routed here. One connection may send for many clients.
     pub producers: BTreeSet<ProducerId>,
     /// Inboxes consumed through this session.
@@ -69,7 +77,7 @@ pub(crate) struct Outbox {
     /// Whether reads are paused until the events are written.
     pub reads_paused: bool,
     /// Permits for the large events.
-    pub permits: Vec<OwnedSemaphorePermit>,
+    pub permits: Vec<PoolPermit>,
     /// Whether the session ends once the events are written.
     pub ending: bool,
 }
@@ -82,7 +90,7 @@ pub(crate) struct Drained {
     /// Reads were paused until these events are written.
     pub reads_paused: bool,
     /// Hold these until the events are written.
-    pub permits: Vec<OwnedSemaphorePermit>,
+    pub permits: Vec<PoolPermit>,
 }
 
 impl Outbox {
@@ -120,7 +128,7 @@ impl Outbox {
 
     /// Queued bytes that are covered by permits, capped at the size of one message.
     pub fn reserved_bytes(&self) -> usize {
-        let bytes: usize = self.permits.iter().map(OwnedSemaphorePermit::num_permits).sum();
+        let bytes: usize = self.permits.iter().map(PoolPermit::units).sum();
         bytes.min(limits::CONTENT_BYTES_MAX)
     }
 }
@@ -139,7 +147,11 @@ impl RegistryState {
     pub fn push(&mut self, id: SessionId, reply: Reply, contents: Vec<Bytes>, permit: Permit) {
         let Some(outbox) = self.sessions.get_mut(&id) else { return };
         let bytes = outbox.push(reply, contents);
-        outbox.permits.extend(permit.and_then(|mut permit| permit.split(bytes.min(permit.num_permits()))));
+        if let Some(permit) = permit {
+            permit.shrink_to(bytes);
+            permit.unpin();
+            outbox.permits.push(permit);
+        }
         self.mark_dirty(id);
     }
 

@@ -1,14 +1,15 @@
 //! The pool of producers that this server opens for senders that do not manage their own.
 //!
 //! A sequence number is assigned and its send is batched under one lock, so sends are in order. Each send confirms the
-//! earlier ones that were answered. When the pool is full, an idle producer is evicted.
+//! earlier ones that were answered. When the pool is full, an idle producer is evicted. If all are busy the pool grows
+//! instead, so that no sender waits for another. The limit on pending bytes bounds the number of busy producers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::{ErrorCode, Name, ProducerId, RequestId, Sequence};
 use tokio::sync::oneshot;
 
-/// One producer per sender, up to `capacity`.
+/// One producer per sender.
 #[derive(Debug)]
 pub(crate) struct ProducerPool {
     senders: BTreeMap<Name, PooledProducer>,
@@ -51,7 +52,7 @@ pub(crate) enum Reservation {
     Open { request_id: RequestId, evicted: Option<ProducerId>, opened: oneshot::Receiver<Result<(), ErrorCode>> },
     /// Another caller is already opening the producer.
     Opening(oneshot::Receiver<Result<(), ErrorCode>>),
-    /// The producer has too many sends in flight, or the pool has no idle producer to evict.
+    /// The producer has too many sends in flight.
     Full,
 }
 
@@ -83,11 +84,9 @@ impl ProducerPool {
                 }
             };
         }
-        let mut evicted = None;
-        if self.senders.len() >= self.capacity {
-            let Some(oldest) = self.least_recently_used() else { return Reservation::Full };
+        let evicted = if self.senders.len() >= self.capacity { self.least_recently_used() } else { None };
+        if let Some(oldest) = evicted {
             self.remove(oldest);
-            evicted = Some(oldest);
         }
         let (tx, opened) = oneshot::channel();
         self.senders.insert(sender.clone(), PooledProducer { request_id, used: uses, state: State::Opening(vec![tx]) });
@@ -235,8 +234,8 @@ mod tests {
         let Reservation::Open { evicted, .. } = pool.reserve(&name("c"), 2, 3) else { panic!("b should be evicted") };
         assert_eq!(evicted, Some(Id(2)));
         assert!(
-            matches!(pool.reserve(&name("d"), 2, 4), Reservation::Full),
-            "one producer is busy and the other is opening"
+            matches!(pool.reserve(&name("e"), 2, 5), Reservation::Open { evicted: None, .. }),
+            "one producer is busy and the other is opening, so the pool grows"
         );
         pool.answered(Id(1), Sequence(1));
         let Reservation::Open { evicted, .. } = pool.reserve(&name("d"), 2, 4) else { panic!("a should be evicted") };

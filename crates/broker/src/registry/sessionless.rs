@@ -162,7 +162,7 @@ pub(crate) enum PooledSend {
     Sent(SendId, oneshot::Receiver<SendResult>),
     /// The producer must open first.
     Opening(oneshot::Receiver<Result<(), ErrorCode>>),
-    /// The producer or the pool is full until other sends complete.
+    /// The producer is full until its other sends complete.
     Full,
 }
 

@@ -7,7 +7,7 @@
 //! Sends never wait for the checkpoint itself: a damaged checkpoint is never written, and a full disk can delay one
 //! indefinitely.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use restante_runtime as runtime;
@@ -20,13 +20,18 @@ use crate::config::settings::Settings;
 const BYTES_PER_SECOND: u64 = 8 << 20;
 /// Upper bound on one send's delay. With very many waiters the rate is exceeded instead.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Sends pass without queueing until they add up to this many bytes. The one that reaches it waits for all of them, so a
+/// sender of small messages rarely queues behind bulk senders.
+const QUANTUM_BYTES: u64 = 32 << 10;
 
 /// A rate limiter for sends, active only under memory pressure.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     is_active: AtomicBool,
-    /// Bytes admitted since the last pause. The mutex also queues waiters in FIFO order.
-    admitted_bytes: Mutex<u64>,
+    /// Bytes admitted since the last pause.
+    admitted_bytes: AtomicU64,
+    /// Queues the sends that pause, in FIFO order.
+    queue: Mutex<()>,
 }
 
 impl Throttle {
@@ -49,15 +54,14 @@ impl Throttle {
 
     /// Waits until `bytes` may be admitted.
     pub async fn wait(&self, bytes: usize) {
+        if self.admitted_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + (bytes as u64) < QUANTUM_BYTES {
+            return;
+        }
+        let pause = Duration::from_millis(self.admitted_bytes.swap(0, Ordering::Relaxed) * 1000 / BYTES_PER_SECOND);
         let turn = async {
-            let mut admitted = self.admitted_bytes.lock().await;
-            *admitted += bytes as u64;
-            let pause = Duration::from_millis(*admitted * 1000 / BYTES_PER_SECOND);
-            if !pause.is_zero() {
-                *admitted = 0;
-                if self.is_active() {
-                    runtime::sleep(pause).await;
-                }
+            let _first = self.queue.lock().await;
+            if self.is_active() {
+                runtime::sleep(pause).await;
             }
         };
         let _ = runtime::timeout(WAIT_MAX, turn).await;
@@ -83,5 +87,14 @@ mod tests {
         assert!((0.5..0.6).contains(&passed()), "{}", passed());
         futures::future::join_all((0..100).map(|_| throttle.wait(PART))).await;
         assert!((2.5..2.7).contains(&passed()), "{}", passed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_send_does_not_queue_behind_bulk_senders() {
+        let throttle = Throttle::default();
+        throttle.is_active.store(true, Ordering::Relaxed);
+        let mut bulk = Box::pin(throttle.wait(1 << 20));
+        assert!(futures::poll!(&mut bulk).is_pending());
+        assert!(futures::poll!(Box::pin(throttle.wait(100))).is_ready());
     }
 }

@@ -159,7 +159,7 @@ impl From<BodyError> for LegacyResponse {
         let (status, message) = match error {
             BodyError::NoCapacity => return Self::unavailable(error).closing(),
             BodyError::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Payload too large"),
-            BodyError::Slow => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
+            BodyError::Slow | BodyError::Evicted => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
             BodyError::Broken(_) => (StatusCode::BAD_REQUEST, INVALID_DATA),
         };
         Self::new(status, message).detail(error).closing()

@@ -39,8 +39,11 @@ impl ResponseBody {
         Self { rest: Bytes::new(), stream: Some(stream.boxed()), _permit: None }
     }
 
-    /// Holds `permit` until the body has been written.
+    /// Holds `permit` until the body has been written, which is up to the client.
     pub fn with_permit(self, permit: BufferPermit) -> Self {
+        if let Some(permit) = &permit {
+            permit.unpin();
+        }
         Self { _permit: permit, ..self }
     }
 }

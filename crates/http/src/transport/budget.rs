@@ -1,4 +1,7 @@
 //! Reads request bodies and WebSocket messages within their size, memory and time limits.
+//!
+//! A body that outgrows [`limits::HTTP_SMALL_BYTES`] reserves memory once, for its declared length or else for the largest
+//! allowed. Reserving piece by piece would let many half-received bodies fill the pool and wait for each other.
 
 use std::io;
 use std::pin::Pin;
@@ -8,12 +11,10 @@ use axum::body::{Body, HttpBody as _};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use restante_broker::Broker;
-use restante_broker::metrics::limits::Limit;
+use restante_broker::{Broker, PoolPermit};
 use restante_proto::limits;
 use restante_runtime as runtime;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
 
 /// How much of an oversized body is read and discarded, so that its sender gets far enough to read the error.
 const DRAIN_BYTES_MAX: usize = 2 * limits::HTTP_BODY_BYTES_MAX;
@@ -27,6 +28,12 @@ pub(crate) enum BodyError {
     /// The body did not arrive in time.
     #[error("the request body did not arrive within {:?}", limits::HTTP_BODY_TIMEOUT)]
     Slow,
+    /// The connection was evicted while the body was arriving.
+    #[error(
+        "the request body did not arrive within {:?} while other clients were waiting for the server; retry",
+        limits::SLOW_TRANSFER
+    )]
+    Evicted,
     /// Other requests hold the whole buffer budget.
     #[error(
         "request bodies in flight have reached the limit of {} bytes; retry shortly",
@@ -39,16 +46,24 @@ pub(crate) enum BodyError {
 }
 
 /// A share of the server's buffer budget. A request holds it until it is answered, a response until it is written.
-pub(crate) type BufferPermit = Option<OwnedSemaphorePermit>;
+pub(crate) type BufferPermit = Option<PoolPermit>;
 
 /// Reads a whole request body, charging it to the buffer budget.
 pub(crate) async fn read_body(broker: &Broker, body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
     let reading = read_bytes(broker, body);
     let Ok(read) = runtime::timeout(limits::HTTP_BODY_TIMEOUT, reading).await else { return Err(BodyError::Slow) };
-    if matches!(read, Err(BodyError::NoCapacity)) {
-        broker.metrics().hit(Limit::HttpBodies);
+    match read {
+        Err(BodyError::Broken(_)) if broker.holder().is_evicted() => Err(BodyError::Evicted),
+        read => read,
     }
-    read
+}
+
+/// Returns the unused part of the permit for a body of `bytes` that has arrived. The rest now waits for the cluster.
+fn mark_received(permit: &BufferPermit, bytes: usize) {
+    if let Some(permit) = permit {
+        permit.shrink_to(bytes.saturating_sub(limits::HTTP_SMALL_BYTES));
+        permit.pin();
+    }
 }
 
 async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
@@ -56,6 +71,7 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
     if body.size_hint().lower() > (max + DRAIN_BYTES_MAX) as u64 {
         return Err(BodyError::TooLarge);
     }
+    let expected = body.size_hint().exact().map_or(max, |length| length as usize);
     let mut bytes = Vec::new();
     let mut permit: BufferPermit = None;
     let (mut total, mut rejected) = (0, false);
@@ -63,33 +79,21 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
         let frame = frame.map_err(|error| BodyError::Broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
         total += data.len();
-        rejected |= total > max;
         if total > max + DRAIN_BYTES_MAX {
             break;
         }
+        rejected |= total.max(expected) > max;
+        if !rejected && permit.is_none() && total > limits::HTTP_SMALL_BYTES {
+            permit = broker.reserve_request_body(expected.saturating_sub(limits::HTTP_SMALL_BYTES)).await;
+            rejected = permit.is_none();
+        }
         if rejected {
             (bytes, permit) = (Vec::new(), None);
-            continue;
+        } else {
+            bytes.extend_from_slice(&data);
         }
-        // Charge only the bytes that have arrived, so that a slow sender cannot reserve budget it does not use.
-        let taken = total.saturating_sub(limits::HTTP_SMALL_BYTES).min(data.len());
-        let permits = runtime::timeout(
-            limits::HTTP_PERMIT_TIMEOUT,
-            broker.request_body_budget().clone().acquire_many_owned(taken as u32),
-        )
-        .await;
-        let Ok(permits) = permits else {
-            rejected = true;
-            (bytes, permit) = (Vec::new(), None);
-            continue;
-        };
-        let permits = permits.map_err(|error| BodyError::Broken(error.to_string()))?;
-        match &mut permit {
-            Some(permit) => permit.merge(permits),
-            None => permit = Some(permits),
-        }
-        bytes.extend_from_slice(&data);
     }
+    mark_received(&permit, total);
     match rejected {
         false => Ok((bytes, permit)),
         true if total > max => Err(BodyError::TooLarge),
@@ -106,7 +110,7 @@ pub(crate) struct MeteredStream<S> {
     /// Bytes received and not yet answered.
     bytes: usize,
     permit: BufferPermit,
-    /// A pending request for more budget. Reads are paused until it completes.
+    /// A pending request for budget. Reads are paused until it completes.
     pending_permit: Option<BoxFuture<'static, BufferPermit>>,
     /// When a message that holds budget must be complete.
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -117,6 +121,13 @@ impl<S> MeteredStream<S> {
         Self { broker, stream, bytes: 0, permit: None, pending_permit: None, deadline: None }
     }
 
+    /// Marks the incoming message as complete.
+    pub fn mark_received(&mut self) {
+        // The message is in memory whether or not it got a permit, and nothing would poll for one meanwhile.
+        self.pending_permit = None;
+        mark_received(&self.permit, self.bytes);
+    }
+
     /// Marks `bytes` received bytes as handled.
     pub fn release(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -125,34 +136,24 @@ impl<S> MeteredStream<S> {
         }
     }
 
-    /// Requests budget for `bytes` newly received bytes.
+    /// Counts `bytes` newly received bytes, and requests budget once the message is no longer small.
     fn charge(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let held = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = self.bytes.saturating_sub(limits::HTTP_SMALL_BYTES + held);
-        if more > 0 {
-            let acquired = self.broker.request_body_budget().clone().acquire_many_owned(more as u32);
-            let within = runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired);
-            self.pending_permit = Some(async move { within.await.ok()?.ok() }.boxed());
+        if self.permit.is_none() && self.bytes > limits::HTTP_SMALL_BYTES {
+            let (broker, max) = (self.broker.clone(), limits::HTTP_BODY_BYTES_MAX - limits::HTTP_SMALL_BYTES);
+            self.pending_permit = Some(async move { broker.reserve_request_body(max).await }.boxed());
         }
     }
 
     /// Waits for the requested budget.
     fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(pending) = &mut self.pending_permit else { return Poll::Ready(Ok(())) };
-        let found = ready!(pending.as_mut().poll(cx));
+        self.permit = ready!(pending.as_mut().poll(cx));
         self.pending_permit = None;
-        let Some(permits) = found else {
-            self.broker.metrics().hit(Limit::HttpBodies);
+        if self.permit.is_none() {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, BodyError::NoCapacity)));
-        };
-        match &mut self.permit {
-            Some(permit) => permit.merge(permits),
-            None => {
-                self.permit = Some(permits);
-                self.deadline = Some(Box::pin(runtime::sleep(limits::HTTP_BODY_TIMEOUT)));
-            }
         }
+        self.deadline = Some(Box::pin(runtime::sleep(limits::HTTP_BODY_TIMEOUT)));
         Poll::Ready(Ok(()))
     }
 }

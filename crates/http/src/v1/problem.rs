@@ -231,7 +231,7 @@ impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Self {
         match &error {
             BodyError::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", error),
-            BodyError::Slow => Self::new(StatusCode::REQUEST_TIMEOUT, "slow_body", error),
+            BodyError::Slow | BodyError::Evicted => Self::new(StatusCode::REQUEST_TIMEOUT, "slow_body", error),
             BodyError::NoCapacity => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error),
             BodyError::Broken(_) => Self::invalid(error),
         }

@@ -9,7 +9,6 @@ use restante_proto as proto;
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
-use tokio::sync::Semaphore;
 
 use crate::native::reader::read_frames;
 use crate::native::timeouts::{IDLE_TIMEOUT, WRITE_TIMEOUT};
@@ -17,13 +16,8 @@ use crate::native::writer::write_events;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves one client until it disconnects or is redirected. `frame_budget` has one permit per byte of large frames.
-pub(crate) async fn serve_client(
-    broker: &Broker,
-    frame_budget: &Semaphore,
-    mut reader: FrameReader,
-    mut writer: FrameWriter,
-) -> io::Result<()> {
+/// Serves one client until it disconnects or is redirected.
+pub(crate) async fn serve_client(broker: &Broker, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
     let cluster = match hello(&mut reader).await? {
         None => return Ok(()),
         Some(Hello::Invalid(error_code)) => return reject(&mut writer, error_code).await,
@@ -40,7 +34,7 @@ pub(crate) async fn serve_client(
     tokio::select! {
         biased;
         ended = write_events(&pipeline, writer) => ended,
-        ended = read_frames(broker, &pipeline, frame_budget, reader) => ended,
+        ended = read_frames(broker, &pipeline, reader) => ended,
     }
 }
 

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, decode_payload};
-use restante_broker::{Broker, Pipeline, Replier, SubmitError};
+use restante_broker::{Broker, Pipeline, PoolPermit, Replier, SubmitError};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::frame::Frame;
 use restante_proto::{ErrorCode, command, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::native::requests::RequestHandler;
 use crate::native::timeouts::{IDLE_TIMEOUT, MIN_PROGRESS_BYTES};
@@ -57,13 +56,8 @@ fn malformed(reason: impl ToString) -> Stop {
 
 /// Reads until the client disconnects. If the server ends the session instead, this never returns: the writer closes
 /// the connection after it has sent the reason.
-pub(crate) async fn read_frames(
-    broker: &Broker,
-    pipeline: &Pipeline,
-    frame_budget: &Semaphore,
-    mut frames: FrameReader,
-) -> io::Result<()> {
-    let reader = Reader { broker, pipeline, frame_budget, replier: pipeline.replier() };
+pub(crate) async fn read_frames(broker: &Broker, pipeline: &Pipeline, mut frames: FrameReader) -> io::Result<()> {
+    let reader = Reader { broker, pipeline, replier: pipeline.replier() };
     let mut requests = RequestHandler::new(broker, pipeline);
     let stop = loop {
         if let Err(stop) = reader.read_available(&mut frames, &mut requests).await {
@@ -88,7 +82,6 @@ pub(crate) async fn read_frames(
 struct Reader<'a> {
     broker: &'a Broker,
     pipeline: &'a Pipeline,
-    frame_budget: &'a Semaphore,
     replier: Replier,
 }
 
@@ -96,6 +89,11 @@ impl Reader<'_> {
     /// Waits for a frame, then handles it and all frames that arrived with it.
     async fn read_available(&self, frames: &mut FrameReader, requests: &mut RequestHandler<'_>) -> Result<(), Stop> {
         let (first, mut permit) = self.next_frame(frames).await?.ok_or(Stop::Disconnected)?;
+        if let Some(permit) = &permit {
+            // Once the client has read its replies, the frame waits only for the cluster.
+            self.with_keepalive(self.pipeline.ready()).await?;
+            permit.pin();
+        }
         let mut next = Ok(Some(first));
         loop {
             // Submit consecutive commands as one run, so that they share a batch.
@@ -132,7 +130,7 @@ impl Reader<'_> {
 
     /// Reads the next frame. For a large frame it first acquires a memory permit, because many clients could each send
     /// half of one.
-    async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<SemaphorePermit<'_>>)>> {
+    async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<PoolPermit>)>> {
         let mut permit = None;
         // The progress that a large frame must reach, and the deadline for it.
         let mut due = (0, runtime::now());
@@ -144,7 +142,7 @@ impl Reader<'_> {
             let (mut max, mut timeout) = (READ_CHUNK_BYTES, IDLE_TIMEOUT);
             if length > limits::FRAME_SMALL_BYTES {
                 if permit.is_none() {
-                    permit = self.reserve_frame(length).await;
+                    permit = Some(self.with_keepalive(self.broker.reserve_frame(length)).await);
                 }
                 // Do not read past this frame: the next one has no permit.
                 max = length - reader.buffered_len();
@@ -162,14 +160,6 @@ impl Reader<'_> {
                 Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client timed out")),
             }
         }
-    }
-
-    async fn reserve_frame(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        if let Ok(permit) = self.frame_budget.try_acquire_many(bytes as u32) {
-            return Some(permit);
-        }
-        self.broker.metrics().hit(Limit::Pending);
-        self.with_keepalive(self.frame_budget.acquire_many(bytes as u32)).await.ok()
     }
 
     /// Runs `work` while reads are paused, sending keepalives. Otherwise the client would fail over and overload the

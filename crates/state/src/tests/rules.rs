@@ -65,6 +65,26 @@ fn no_more_producers_than_the_quota() {
 }
 
 #[test]
+fn idempotency_keys_take_half_of_the_producers_and_the_oldest_gives_way() {
+    use restante_proto::idempotency::key_request_id;
+    let mut fixture = Fixture::default();
+    fixture.run(&[(Command::SetQuotas(Quotas { producers_per_client: 4, ..Quotas::default() }), b"")]);
+    fixture.register("a");
+    let oldest = fixture.open(key_request_id(2), "a");
+    fixture.time += 1000;
+    let newer = fixture.open(key_request_id(1), "a");
+    let full = Response::Rejected(ErrorCode::TooManyProducers { quota: 2 });
+    assert_eq!(fixture.request(Command::OpenProducer { request_id: key_request_id(3), name: "a" }), full);
+    assert_eq!(fixture.open(key_request_id(2), "a"), oldest, "a known key needs no quota");
+    fixture.open(1, "a");
+    fixture.open(2, "a");
+    fixture.time += restante_proto::limits::IDEMPOTENCY_WINDOW_MIN.as_millis() as u64 - 1000;
+    fixture.open(key_request_id(3), "a");
+    assert!(fixture.state.producer(oldest).is_none() && fixture.state.producer(newer).is_some());
+    assert_eq!(fixture.request(Command::OpenProducer { request_id: key_request_id(4), name: "a" }), full);
+}
+
+#[test]
 fn subscriptions_per_client_are_limited() {
     /// An update for `b` that follows `others` earlier updates.
     fn update(b: RegistrationId, others: u64, change: ClientUpdate<'_>) -> Command<'_> {

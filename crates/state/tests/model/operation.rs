@@ -2,6 +2,7 @@
 //! References to existing objects are resolved against the model when the operation runs.
 
 use restante_proto::command::Command;
+use restante_proto::idempotency::key_request_id;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time};
 
@@ -285,7 +286,11 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let registration = registration.map(|choice| pick(&seen_ids.registrations, choice));
             Command::Deregister { request_id: 3, name: NAMES[name], registration }
         }
-        Operation::Open { request_id, name } => Command::OpenProducer { request_id, name: NAMES[name] },
+        Operation::Open { request_id, name } => {
+            // Odd ids stand for idempotency keys.
+            let request_id = if request_id % 2 == 1 { key_request_id(request_id) } else { request_id };
+            Command::OpenProducer { request_id, name: NAMES[name] }
+        }
         Operation::Close { producer } => {
             Command::CloseProducer { request_id: 4, producer: pick(&seen_ids.producers, producer) }
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use restante_proto::command::Command;
+use restante_proto::idempotency::KEY_REQUEST_IDS;
 use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, Origin, RegistrationId, RequestId};
@@ -127,7 +128,17 @@ impl Model {
                 if let Some(known) = open.iter().find(|s| s.request_id == request_id) {
                     return Ok(Response::ProducerOpened { producer: known.id, registration: owner });
                 }
-                if open.len() as u64 >= u64::from(self.quotas.producers_per_client) {
+                let mut count = open.len();
+                let keys: Vec<_> = open.iter().filter(|s| KEY_REQUEST_IDS.contains(&s.request_id)).collect();
+                let quota = (self.quotas.producers_per_client / 2).max(1);
+                if KEY_REQUEST_IDS.contains(&request_id) && keys.len() >= quota as usize {
+                    let window_ms = restante_proto::limits::IDEMPOTENCY_WINDOW_MIN.as_millis() as u64;
+                    let expired = keys.iter().filter(|s| s.used + window_ms <= time);
+                    let oldest = expired.min_by_key(|s| (s.used, s.request_id)).map(|s| s.id);
+                    self.close(oldest.ok_or(ErrorCode::TooManyProducers { quota })?, effects);
+                    count -= 1;
+                }
+                if count as u64 >= u64::from(self.quotas.producers_per_client) {
                     return Err(ErrorCode::TooManyProducers { quota: self.quotas.producers_per_client });
                 }
                 self.producers.push(Producer {

@@ -70,6 +70,7 @@ impl Plan {
             plan.stall_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
             plan.service_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
         }
+        plan.draw_slow_clients(&mut seeded_rng(seed, "plan: slow clients"));
         if plan.mix.client_bandwidth.min(plan.mix.peer_bandwidth) < u64::MAX || plan.latency.end().0 >= 50 {
             // On slow links, a short idle timeout would close the producer during every send, so none would complete.
             plan.mix.producer_idle_ms = Mix::default().producer_idle_ms;
@@ -293,6 +294,18 @@ impl Plan {
             if rng.random_bool(0.8) {
                 self.mix.read_batch_bytes = *[1, 512, 2 << 10].choose(rng).unwrap_or(&1);
             }
+        }
+    }
+
+    /// Sometimes enables the slow-clients workload, in plans where no other client would count as slow.
+    fn draw_slow_clients(&mut self, rng: &mut SeededRng) {
+        let is_quick = self.mix.client_bandwidth.min(self.mix.peer_bandwidth) == u64::MAX && self.latency.end().0 < 50;
+        let is_small = *self.payload.end() <= 4000 && self.mix.large_payloads == 0 && !self.fills_disks();
+        // Broadcasts would reach the workload's clients, which the fan-out checker does not track.
+        if is_quick && is_small && self.mix.fanout == 0 && rng.random_bool(0.25) {
+            let defaults = Mix::default();
+            (self.mix.slow_clients, self.mix.socket_buffer) = (1, 32 << 10);
+            (self.mix.inbox_bytes, self.mix.max_connections) = (defaults.inbox_bytes, defaults.max_connections);
         }
     }
 

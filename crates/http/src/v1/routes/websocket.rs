@@ -271,6 +271,7 @@ impl Socket {
                             // tungstenite has queued the close reply; flush it.
                             Some(Frame::Close(_)) => return socket.flush().await,
                             Some(Frame::Text(text)) => {
+                                socket.get_mut().mark_received();
                                 let response = handle_frame(&broker, &name, self.consumer, text.as_str()).await;
                                 drop(text);
                                 socket.get_mut().release(usize::MAX);
