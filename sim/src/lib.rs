@@ -28,6 +28,7 @@ pub mod env;
 pub mod guarantee;
 pub mod history;
 pub mod observed;
+pub mod options;
 pub mod plan;
 pub mod recording;
 pub mod report;

@@ -18,3 +18,4 @@ mod transport;
 mod v1;
 
 pub use self::connection::serve;
+pub use self::v1::openapi_document;

@@ -11,7 +11,7 @@ use restante_sim::timeline::Timeline;
 
 use super::{CommandError, SelectedScenario, read_plan};
 
-/// Print a timeline of what each server and client saw during a run.
+/// Print what went wrong in a run, then a timeline of what each server and client saw.
 ///
 /// Routine sends, publish acks and deliveries are summarized as counts. Events involved in a violation are printed
 /// individually and marked with `!`. Exits with 0 even if the run fails.
@@ -28,6 +28,9 @@ pub(super) struct Explain {
     /// Show only faults and this host's events, without summarizing.
     #[arg(long)]
     host: Option<String>,
+    /// Also show coverage probes, passed recovery checks, scrubs and the start and end of each client call.
+    #[arg(long)]
+    details: bool,
     /// Show every event and every network message.
     #[arg(long)]
     all: bool,
@@ -38,7 +41,7 @@ impl Explain {
         let plan = read_plan(&self.plan)?;
         let (outcome, record) = record(&plan, &*selected.scenario);
         let timeline = Timeline::new(&plan, &outcome, &record);
-        let options = Options { from: self.from, to: self.to, host: self.host, all: self.all };
+        let options = Options { from: self.from, to: self.to, host: self.host, details: self.details, all: self.all };
         let mut out = BufWriter::new(io::stdout().lock());
         text::write(&mut out, &plan, &outcome, &record, &timeline, &options)?;
         out.flush()?;

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use restante_sim::options;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Verdict, run};
 use restante_sim::search::failure::Failure;
@@ -36,6 +37,9 @@ pub(super) struct Search {
     /// Continue after a failure, and group failures by kind.
     #[arg(long)]
     collect: bool,
+    /// List the options of operations that no seed drew.
+    #[arg(long)]
+    missing_options: bool,
     /// Directory in which failing plans are saved.
     #[arg(long, default_value = "target/simulation")]
     save: PathBuf,
@@ -108,6 +112,10 @@ impl Search {
         let speed = stats.runs as f64 / wall;
         writeln!(out, "seeds {} in {wall:.1} s on {jobs} threads: {speed:.2} per second", stats.runs)?;
         write!(out, "{stats}")?;
+        writeln!(out, "drew {} of {} options", stats.coverage.options.len(), options::all().len())?;
+        if self.missing_options {
+            options::missing(&stats.coverage).iter().try_for_each(|option| writeln!(out, "  never: {option}"))?;
+        }
         match first_exit_code {
             None => writeln!(out, "all passed")?,
             Some(_) => writeln!(out, "{} failed", SeedCount(stats.failed.values().map(Vec::len).sum()))?,

@@ -63,6 +63,8 @@ pub struct Mix {
     pub fuzz: u64,
     /// Percentage of clients that use the console's routes on an inbox without a consumer.
     pub console: u64,
+    /// If 1, the clients run only the API tour, which draws every option of every operation.
+    pub api_tour: u64,
     /// Percentage of clients that take backups.
     pub backup: u64,
     /// Number of rounds in which the first client writes and reads a private inbox through alternating servers.
@@ -144,6 +146,7 @@ impl Default for Mix {
             request_reply: 0,
             fuzz: 0,
             console: 0,
+            api_tour: 0,
             backup: 0,
             read_your_writes: 0,
             failover: 0,
@@ -176,7 +179,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 48];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 49];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -201,6 +204,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("request-reply", |mix| &mut mix.request_reply, 0..=100),
     ("fuzz", |mix| &mut mix.fuzz, 0..=100),
     ("console", |mix| &mut mix.console, 0..=100),
+    ("api-tour", |mix| &mut mix.api_tour, 0..=1),
     ("backup", |mix| &mut mix.backup, 0..=100),
     ("read-your-writes", |mix| &mut mix.read_your_writes, 0..=1000),
     ("failover", |mix| &mut mix.failover, 0..=1),

@@ -14,7 +14,7 @@ use crate::plan::Plan;
 use crate::recording::{Message, Recording};
 use crate::run::{Outcome, Verdict};
 use crate::scenario::Traffic;
-use crate::timeline::{Kind, SpanKind, Timeline};
+use crate::timeline::{Kind, SpanKind, Summary, Timeline};
 
 /// Maximum number of network messages in a report.
 const MESSAGES_MAX: usize = 300_000;
@@ -27,7 +27,6 @@ const LINES_PER_CHUNK: usize = 1000;
 #[derive(Debug, Serialize)]
 pub(super) struct Data {
     verdict: &'static str,
-    sentence: String,
     seed: u64,
     hash: String,
     events: u64,
@@ -79,8 +78,12 @@ struct Moments {
 #[derive(Debug, Serialize)]
 struct FocusData {
     guarantee: String,
-    text: String,
+    sentence: String,
+    facts: Vec<(&'static str, String)>,
+    from: u64,
     at: u64,
+    lanes: Vec<usize>,
+    events: Vec<usize>,
     moments: Vec<usize>,
     sends: Vec<usize>,
 }
@@ -132,7 +135,7 @@ fn micros(at: Duration) -> u64 {
     u64::try_from(at.as_micros()).unwrap_or(u64::MAX)
 }
 
-const KINDS: [Kind; 24] = [
+const KINDS: [Kind; 25] = [
     Kind::Phase,
     Kind::FaultBegins,
     Kind::FaultEnds,
@@ -157,6 +160,7 @@ const KINDS: [Kind; 24] = [
     Kind::Delivered,
     Kind::Acked,
     Kind::Confirmed,
+    Kind::Detail,
 ];
 
 impl Data {
@@ -200,18 +204,24 @@ impl Data {
             moments.send.push(moment.send.as_ref().map_or(-1, |send| sends.intern(send) as i64));
             moments.ordinal.push(ordinal.encode(moment.ordinal));
         }
-        let focuses = timeline.focuses.iter().map(|focus| FocusData {
-            guarantee: focus.guarantee.clone(),
-            text: focus.text.clone(),
-            at: micros(focus.at),
-            moments: focus.moments.clone(),
-            sends: focus.sends.iter().map(|send| sends.intern(send)).collect(),
+        let focuses = timeline.focuses.iter().map(|focus| {
+            let Summary { sentence, facts, events, lanes, from } = timeline.summarize(focus);
+            FocusData {
+                guarantee: focus.guarantee.clone(),
+                sentence,
+                facts,
+                from: micros(from),
+                at: micros(focus.at),
+                lanes,
+                events,
+                moments: focus.moments.clone(),
+                sends: focus.sends.iter().map(|send| sends.intern(send)).collect(),
+            }
         });
         let focuses = focuses.collect();
         let trace = lines(record, focus_at, &mut left_out);
         Self {
             verdict: verdict_name(&outcome.verdict),
-            sentence: outcome.verdict.to_string(),
             seed: plan.seed,
             hash: format!("{:016x}", outcome.hash),
             events: outcome.events,

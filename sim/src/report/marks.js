@@ -13,7 +13,7 @@ function drawMoments() {
   for (let n = from; n < to; n++) {
     const lane = moments.lane[n],
       kind = moments.kind[n];
-    if (lane < 0) continue;
+    if (!isOnLane(n)) continue;
     const isTraffic = TRAFFIC.has(kind);
     if ((many && !isTraffic && !KEY_EVENTS.has(kind)) || (bare && isTraffic)) continue;
     const px = x(moments.at[n]);

@@ -67,7 +67,9 @@ for (let n = 0; n < messages.count; n++) for (const send of messages.sends[n]) m
 moments.bySend = run.sends.map(() => []);
 for (let n = 0; n < moments.count; n++) if (moments.send[n] >= 0) moments.bySend[moments.send[n]].push(n);
 moments.byLane = run.lanes.map(() => []);
-for (let n = 0; n < moments.count; n++) if (moments.lane[n] >= 0) moments.byLane[moments.lane[n]].push(n);
+// Details, such as coverage probes, appear only in the trace lines.
+const isOnLane = (n) => moments.lane[n] >= 0 && moments.kind[n] !== KIND.detail;
+for (let n = 0; n < moments.count; n++) if (isOnLane(n)) moments.byLane[moments.lane[n]].push(n);
 
 /** The first index in the sorted `column` whose value is at least `value`. */
 function lowerBound(column, value, from = 0, to = column.length) {

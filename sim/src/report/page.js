@@ -6,7 +6,10 @@ function onChange(what) {
   if (what === "focus") {
     byId("which").textContent = `${view.focus + 1} of ${run.focuses.length}`;
     const focus = run.focuses[view.focus];
-    byId("sentence").textContent = `${focus.guarantee}: ${focus.text}`;
+    byId("sentence").textContent = focus.sentence;
+    for (const [lane, button] of [...byId("lanes").children].entries()) {
+      button.classList.toggle("involved", focus.lanes.includes(lane));
+    }
     fillRun();
     showTab("run");
   }
@@ -334,7 +337,7 @@ function start() {
   byId("verdict").textContent = failed ? run.verdict : "passed";
   byId("facts").textContent =
     `${seconds(run.end, 1)} s simulated · ${run.events.toLocaleString("en")} events · trace ${run.hash}`;
-  byId("sentence").textContent = failed ? run.sentence : "All guarantees held.";
+  byId("sentence").textContent = run.focuses[0]?.sentence ?? "All guarantees held.";
   byId("steps").hidden = run.focuses.length < 2;
   fillToolbar();
   readColors();
@@ -369,6 +372,8 @@ async function selfcheck() {
       sentence: byId("sentence").textContent,
       isInPlot: px >= 0 && px <= view.width && py >= view.axis && py <= view.height,
       isInWindow: box.top >= 0 && box.left + px <= innerWidth && box.top + py <= innerHeight,
+      isSentenceWhole: byId("sentence").scrollHeight <= byId("sentence").clientHeight,
+      involved: [...document.querySelectorAll(".lane.involved")].map((lane) => lane.title),
       isMarked: pixel[3] > 150 && pixel[0] > pixel[1] + 60 && pixel[0] > pixel[2] + 60,
     };
   }

@@ -61,8 +61,8 @@ function fillRun() {
   target.replaceChildren();
   const focus = run.focuses[view.focus];
   if (focus) {
-    target.append(make("div", { class: "card" }, make("h2", {}, focus.guarantee), make("p", {}, focus.text)));
-    target.append(make("h3", {}, "Events involved"), listOf(focus.moments, 60));
+    target.append(make("div", { class: "card" }, make("h2", {}, `At ${seconds(focus.at)} s`), facts(focus.facts)));
+    target.append(make("h3", {}, "Last relevant events"), listOf(focus.events, 60));
     if (focus.sends.length) {
       target.append(make("div", { class: "row" }, ...focus.sends.slice(0, 4).map(followButton)));
     }

@@ -1,4 +1,4 @@
-//! Renders a run as a text timeline of what each server and client saw.
+//! Renders a run as text: a summary of its failure, then a timeline of what each server and client saw.
 //!
 //! Frequent events (sends, publish acks, deliveries) are summarized as counts, unless they are involved in a violation
 //! or [`Options`] asks for them.
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::plan::Plan;
 use crate::recording::{Message, Recording};
-use crate::run::{Outcome, Verdict};
+use crate::run::Outcome;
 use crate::timeline::{Kind, Moment, Timeline};
 
 /// Selects the events to print.
@@ -21,12 +21,14 @@ pub struct Options {
     pub to: Option<Duration>,
     /// Print only faults and this host's events, without summarizing.
     pub host: Option<String>,
+    /// Also print coverage probes and other [details](Kind::Detail).
+    pub details: bool,
     /// Print every event and every network message.
     pub all: bool,
 }
 
-/// Maximum number of violations listed with their events.
-const VIOLATIONS_SHOWN: usize = 5;
+/// Maximum number of violations listed after the first.
+const VIOLATIONS_SHOWN: usize = 3;
 /// Maximum width of a summary line.
 pub const COLUMNS: usize = 118;
 /// Runs of up to this many events are printed instead of summarized.
@@ -52,6 +54,7 @@ pub fn write(
         })?),
         None => None,
     };
+    write_failure(out, timeline)?;
     write_header(out, plan, outcome)?;
     let mut printer = Printer { out, story: timeline, options, host, summary: Summary::default() };
     writeln!(printer.out, "     time    event  host      description")?;
@@ -64,7 +67,7 @@ pub fn write(
     }
     messages.try_for_each(|message| printer.message(message))?;
     printer.flush_summary()?;
-    write_violations(out, outcome, timeline)
+    writeln!(out, "{:>9.3}           -         the run ends", outcome.simulated.as_secs_f64())
 }
 
 fn write_header(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Result<()> {
@@ -82,34 +85,29 @@ fn write_header(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Resu
         outcome.events,
         outcome.simulated.as_secs_f64(),
         outcome.hash
-    )?;
-    writeln!(out, "{}", describe_verdict(&outcome.verdict))?;
-    if !matches!(outcome.verdict, Verdict::Passed) {
-        writeln!(out, "Lines marked with ! are involved in the failure.")?;
+    )
+}
+
+/// Writes the summary of the first violation, and a line for each of the next few.
+fn write_failure(out: &mut dyn Write, timeline: &Timeline) -> io::Result<()> {
+    let Some((first, others)) = timeline.focuses.split_first() else { return writeln!(out, "All guarantees held.\n") };
+    let summary = timeline.summarize(first);
+    writeln!(out, "FAILED at {:.3} s. {}\n", first.at.as_secs_f64(), summary.sentence)?;
+    let width = summary.facts.iter().map(|(label, _)| label.len() + 1).max().unwrap_or_default();
+    for (label, text) in &summary.facts {
+        writeln!(out, "  {:<width$} {text}", format!("{label}:"))?;
+    }
+    writeln!(out, "\nLast relevant events (! marks those involved):")?;
+    for n in &summary.events {
+        write_line(out, if first.moments.contains(n) { '!' } else { ' ' }, timeline, &timeline.moments[*n])?;
+    }
+    if !others.is_empty() {
+        writeln!(out, "\nFurther violations: {}", others.len())?;
+    }
+    for focus in others.iter().take(VIOLATIONS_SHOWN) {
+        writeln!(out, "  {}: {}", focus.guarantee, focus.text)?;
     }
     writeln!(out)
-}
-
-fn describe_verdict(verdict: &Verdict) -> String {
-    match verdict {
-        Verdict::Passed => "All guarantees held.".to_owned(),
-        failed => format!("FAILED. {failed}"),
-    }
-}
-
-/// Writes the end of the run, then each violation with its events.
-fn write_violations(out: &mut dyn Write, outcome: &Outcome, timeline: &Timeline) -> io::Result<()> {
-    writeln!(out, "{:>9.3}           -         the run ends", outcome.simulated.as_secs_f64())?;
-    for focus in timeline.focuses.iter().take(VIOLATIONS_SHOWN) {
-        writeln!(out, "\n{}: {}", focus.guarantee, focus.text)?;
-        for moment in focus.moments.iter().map(|n| &timeline.moments[*n]) {
-            write_line(out, '!', timeline, moment)?;
-        }
-    }
-    if let Some(more) = timeline.focuses.len().checked_sub(VIOLATIONS_SHOWN).filter(|more| *more > 0) {
-        writeln!(out, "\nand {more} more violations")?;
-    }
-    Ok(())
 }
 
 fn write_line(out: &mut dyn Write, mark: char, timeline: &Timeline, moment: &Moment) -> io::Result<()> {
@@ -152,7 +150,10 @@ impl Printer<'_> {
             return Ok(());
         }
         let is_marked = self.story.focuses.iter().any(|focus| focus.moments.binary_search(&n).is_ok());
-        let is_frequent = moment.kind.is_traffic() || moment.kind == Kind::Connected;
+        if moment.kind == Kind::Detail && !(self.options.details || self.options.all) {
+            return Ok(());
+        }
+        let is_frequent = moment.kind.is_traffic() || matches!(moment.kind, Kind::Connected | Kind::Rejected);
         let is_summarized = is_frequent && !is_marked && !self.options.all && self.host.is_none();
         match moment.lane.filter(|_| is_summarized) {
             Some(lane) => {
@@ -228,6 +229,7 @@ fn describe_count(kind: Kind, count: usize) -> String {
         Kind::Delivered => format!("received {count}"),
         Kind::Acked => format!("acked {count} time{s}"),
         Kind::Confirmed => format!("{count} confirmed"),
+        Kind::Rejected => format!("{count} rejected or unknown"),
         Kind::Connected if count > 1 => format!("reconnected {count} times"),
         Kind::Connected => String::new(),
         other => format!("{count} × {}", other.name()),
@@ -263,7 +265,11 @@ mod tests {
         plan.faults.clear();
         let (outcome, record) = record(&plan, &Toy { flaw: Some(Flaw::NoOrder) });
         let text = explain(&plan, &outcome, &record, &Options::default());
-        assert!(text.contains("FAILED. safety"), "{text}");
+        let opening: Vec<&str> = text.lines().take_while(|line| !line.starts_with("Seed 2")).collect();
+        assert!(opening[0].starts_with("FAILED at ") && opening.len() <= 30, "{text}");
+        for part in ["The guarantee \"ordered\" was violated: ", "Messages", "Hosts", "none so far", "receives"] {
+            assert!(opening.iter().any(|line| line.contains(part)), "no {part:?} in\n{text}");
+        }
         let marked = text.lines().filter(|line| line.starts_with('!'));
         assert!(marked.filter(|line| line.contains("receives")).count() >= 2, "{text}");
     }

@@ -77,8 +77,9 @@ function refilter() {
 }
 
 function setViewport(from, length) {
-  view.span = Math.min(Math.max(length, MIN_SPAN_US), run.end * 1.02);
-  view.from = Math.min(Math.max(from, -run.end * 0.01 - view.span * 0.02), run.end * 1.02 - view.span * 0.98);
+  view.span = Math.min(Math.max(length, MIN_SPAN_US), run.end * 1.1);
+  // Leave room after the end, where most violations are.
+  view.from = Math.min(Math.max(from, -run.end * 0.01 - view.span * 0.02), run.end - view.span * 0.85);
   redraw();
 }
 
@@ -99,11 +100,14 @@ function reveal(at, lane, length = view.span) {
   const margin = length * 0.15;
   const inSight = length === view.span && at > view.from + margin && at < view.from + view.span - margin;
   if (!inSight) setViewport(at - length / 2, length);
-  if (lane >= 0) {
-    const y = laneY(lane);
-    if (y < view.axis + view.lane / 2) scrollBy(y - view.axis - view.lane);
-    if (y > view.height - view.lane / 2) scrollBy(y - view.height + view.lane);
-  }
+  revealLane(lane);
+}
+
+function revealLane(lane) {
+  if (!(lane >= 0)) return;
+  const y = laneY(lane);
+  if (y < view.axis + view.lane / 2) scrollBy(y - view.axis - view.lane / 2);
+  if (y > view.height - view.lane / 2) scrollBy(y - view.height + view.lane / 2);
 }
 
 /** The event at which the current violation was detected. */
@@ -112,18 +116,18 @@ function focusMoment() {
   return all.findLast((n) => moments.at[n] <= at) ?? all.at(-1);
 }
 
-/** Zooms to a violation and up to 1.5 seconds around its last events. */
+/** Zooms to the period of a violation, and scrolls to the hosts involved. */
 function showFocus(which) {
   if (run.focuses.length === 0) return;
   view.focus = (which + run.focuses.length) % run.focuses.length;
   const focus = run.focuses[view.focus];
-  const first = focus.moments.length ? moments.at[focus.moments[0]] : focus.at;
-  const whole = Math.max(focus.at - first, 40000) * 1.5;
-  const length = Math.min(whole, 1500000, run.end);
-  setViewport(focus.at - length * 0.72, length);
-  const last = focusMoment();
-  if (last !== undefined) reveal(moments.at[last], moments.lane[last]);
+  const length = Math.min(Math.max(focus.at - focus.from, 40000) * 1.4, run.end * 1.1);
+  setViewport(focus.at - length * 0.85, length);
+  // The sentence changes the height of the plot, so it must be in place before scrolling.
   onChange("focus");
+  resize();
+  // If not all lanes fit, the one on which the violation was detected takes precedence.
+  for (const lane of [focus.lanes[0], focus.lanes.at(-1), moments.lane[focusMoment()]]) revealLane(lane);
 }
 
 function resize() {
@@ -132,7 +136,7 @@ function resize() {
   view.width = Math.max(box.width, 50);
   view.height = Math.max(box.height, 50);
   const room = view.height - view.axis - view.gap - 14;
-  view.lane = Math.min(Math.max(room / run.lanes.length, 36), 78);
+  view.lane = Math.min(Math.max(room / run.lanes.length, 28), 78);
   view.scroll = Math.min(view.scroll, Math.max(0, lanesHeight() - view.height));
   for (const canvas of [plot, document.getElementById("overview")]) {
     const { width, height } = canvas.getBoundingClientRect();

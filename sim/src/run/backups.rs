@@ -11,7 +11,7 @@ use crate::trace::Event;
 impl Runner<'_> {
     /// Checks the backups completed in the last step. Must run before the journal cursor advances.
     pub(super) fn check_backups(&mut self) -> Result<(), Verdict> {
-        if self.plan.mix.backup == 0 {
+        if self.plan.mix.backup + self.plan.mix.api_tour == 0 {
             return Ok(());
         }
         let saved = self.journal.read_from(self.journal_cursor, |entries| -> Vec<(u64, Backup)> {

@@ -36,6 +36,11 @@ struct Sent {
     excused: bool,
 }
 
+/// Says that the one example in a message stands for `count` cases.
+fn others(count: usize) -> String {
+    if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() }
+}
+
 impl Progress {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
@@ -88,21 +93,17 @@ impl Progress {
             self.cursor += entries.len();
         });
         if let Some(client) = self.still_sending(stage).next() {
-            return Err(format!(
-                "{} clients have more to send, {client} among them",
-                self.still_sending(stage).count()
-            ));
+            return Err(format!("{client} has not finished sending{}", others(self.still_sending(stage).count())));
         }
         if let Some((process, send)) = self.open.first() {
-            return Err(format!("{} sends have no outcome, {send} of {process} among them", self.open.len()));
+            return Err(format!("the send {send} of {process} has no outcome{}", others(self.open.len())));
         }
         match self.accepted.first() {
-            Some(send) => Err(format!("{} accepted sends have not arrived, {send} among them", self.accepted.len())),
+            Some(send) => Err(format!("the accepted send {send} has not arrived{}", others(self.accepted.len()))),
             None => match self.incomplete_fanouts().next() {
-                Some(send) => Err(format!(
-                    "{} fan-out sends have not arrived, {send} among them",
-                    self.incomplete_fanouts().count()
-                )),
+                Some(send) => {
+                    Err(format!("the fan-out send {send} has not arrived{}", others(self.incomplete_fanouts().count())))
+                }
                 None => Ok(()),
             },
         }

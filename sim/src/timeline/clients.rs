@@ -86,8 +86,8 @@ fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
             (Kind::Attached, format!("stops consuming {inbox} (session {session})"), None)
         }
         Observation::Exchange(exchange) => describe_exchange(exchange),
-        Observation::CallStarted { what, .. } => (Kind::Client, format!("starts a call: {what}"), None),
-        Observation::CallFinished { .. } => (Kind::Client, "the call returns".to_owned(), None),
+        Observation::CallStarted { what, .. } => (Kind::Detail, format!("starts a call: {what}"), None),
+        Observation::CallFinished { .. } => (Kind::Detail, "the call returns".to_owned(), None),
         Observation::Listing { .. } => (Kind::Client, "requests the client list".to_owned(), None),
         Observation::Presence { name, how, .. } => {
             (Kind::Client, format!("gets a presence event for {name}: {how:?}"), None)

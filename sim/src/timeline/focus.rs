@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Kind, Lane, Moment, find};
+use crate::guarantee::Guarantee;
 use crate::history::{Observation, SendKey};
 use crate::recording::Recording;
 use crate::run::{Outcome, Verdict};
@@ -18,13 +19,23 @@ pub struct Focus {
     pub guarantee: String,
     /// The violation's message.
     pub text: String,
-    /// The time given in the message, or else that of its last moment.
+    /// When it happened: the time given in the message, else that of its last moment, else the end of the run.
     pub at: Duration,
     /// Indexes into [`super::Timeline::moments`], ascending.
     pub moments: Vec<usize>,
     /// The sends involved.
     pub sends: Vec<SendKey>,
 }
+
+impl Focus {
+    /// Whether something failed to happen in time, so that the failure is a period instead of an event.
+    pub fn is_stall(&self) -> bool {
+        self.guarantee == "liveness" || self.guarantee == Guarantee::Available.to_string()
+    }
+}
+
+/// Number of last moments of each mentioned host that stand in for a violation without moments of its own.
+const LAST_MOMENTS: usize = 3;
 
 /// The sends, offsets and hosts that a violation's message mentions.
 #[derive(Debug, Default)]
@@ -73,18 +84,24 @@ fn focus(
         found.extend(claims(moments, record, &text));
     }
     if found.is_empty() {
-        // Fall back to the first panic, or to the last moment of each mentioned host.
-        let panics = |n: &usize| moments[*n].kind == Kind::Panic;
-        found.extend((0..moments.len()).filter(panics).take(1));
-        if found.is_empty() {
-            let last = |host: &usize| moments.iter().rposition(|moment| moment.lane == Some(*host));
-            found.extend(mentions.hosts.iter().filter_map(last));
+        found.extend(moments.iter().position(|moment| moment.kind == Kind::Panic));
+    }
+    // Without events of its own, a failure is placed where it ended the run. So is a timeout, whose sends are older.
+    let ended_run = found.is_empty() || guarantee == "liveness";
+    let stated = mentioned_time(&text).filter(|time| *time <= outcome.simulated);
+    if found.is_empty() {
+        let until = stated.unwrap_or(outcome.simulated);
+        for host in &mentions.hosts {
+            let is_shown = |moment: &Moment| moment.lane == Some(*host) && moment.kind != Kind::Detail;
+            let own = (0..moments.len()).rev().filter(|n| moments[*n].at <= until && is_shown(&moments[*n]));
+            found.extend(own.take(LAST_MOMENTS));
         }
     }
     found.sort_unstable();
     found.dedup();
-    let at = mentioned_time(&text)
-        .filter(|time| found.iter().any(|n| moments[*n].at == *time))
+    let at = stated
+        .filter(|time| ended_run || found.iter().any(|n| moments[*n].at == *time))
+        .or(ended_run.then_some(outcome.simulated))
         .or_else(|| found.iter().rfind(|n| moments[**n].kind != Kind::Attached).map(|last| moments[*last].at))
         .or_else(|| found.last().map(|last| moments[*last].at))
         .unwrap_or(outcome.simulated);
@@ -180,5 +197,9 @@ fn claims(moments: &[Moment], record: &Recording, text: &str) -> Vec<usize> {
         let claims = |event: &crate::recording::RecordedEvent| *event.host == *host && event.text.contains(claim);
         record.events.iter().rposition(claims).map(|at| at as u64 + 1)
     });
-    ordinals.filter_map(|ordinal| moments.iter().rposition(|moment| moment.ordinal <= ordinal)).collect()
+    ordinals
+        .filter_map(|ordinal| {
+            moments.iter().rposition(|moment| moment.ordinal <= ordinal && moment.kind != Kind::Detail)
+        })
+        .collect()
 }

@@ -5,6 +5,7 @@
 mod clients;
 mod focus;
 mod servers;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use crate::run::Outcome;
 
 pub use self::focus::Focus;
 pub use self::servers::{Leadership, Span, SpanKind};
+pub use self::summary::Summary;
 
 /// The displayable content of one run.
 #[derive(Debug, Clone)]
@@ -129,6 +131,8 @@ pub enum Kind {
     Acked,
     /// An ack became durable.
     Confirmed,
+    /// A coverage probe, a passed check of the simulator, or other bookkeeping. Shown only on request.
+    Detail,
     /// Any other client observation.
     Client,
 }
@@ -161,8 +165,15 @@ impl Kind {
             Self::Delivered => "delivery",
             Self::Acked => "ack",
             Self::Confirmed => "confirmation",
+            Self::Detail => "detail",
             Self::Client => "client",
         }
+    }
+
+    /// Whether moments of this kind change what the cluster can do, and so may explain a later failure.
+    pub fn changes_cluster(self) -> bool {
+        use Kind::{Damage, Down, FaultBegins, FaultEnds, Leader, Members, Phase, Snapshot, Start};
+        matches!(self, Phase | FaultBegins | FaultEnds | Start | Down | Leader | Members | Snapshot | Damage)
     }
 
     /// Whether moments of this kind are frequent enough to be summarized as counts.

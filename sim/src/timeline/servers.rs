@@ -7,6 +7,9 @@ use super::{FaultSpan, Kind, Lane, Moment, find};
 use crate::recording::{RecordedEvent, Recording};
 use crate::scenario::Traffic;
 
+/// The kinds of event that matter to coverage or to a checker, but rarely to the reader of a timeline.
+const DETAILS: [&str; 7] = ["probe", "restart", "backup", "scrub", "member_status", "replica_started", "servers"];
+
 /// A period in which a host was down or paused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
@@ -119,7 +122,11 @@ fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option
         kind if kind.contains('.') || kind.starts_with("client_") || ["apply", "draw", "role"].contains(&kind) => {
             return None;
         }
-        kind => (Kind::Observed, [kind, &event.subject, &event.text].join(" ").trim_end().replace("  ", " ")),
+        "tour" => (Kind::Client, event.text.to_string()),
+        kind => {
+            let text = [kind, &event.subject, &event.text].join(" ").trim_end().replace("  ", " ");
+            (if DETAILS.contains(&kind) { Kind::Detail } else { Kind::Observed }, text)
+        }
     })
 }
 

@@ -7,6 +7,7 @@
 //! To add a probe, add a line to [`PROBES`]. If no existing event reveals the situation, call `restante_runtime::probe`
 //! in the product code and list it with [`explicit`].
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -190,6 +191,8 @@ static BY_KIND: LazyLock<FxHashMap<&'static str, Vec<usize>>> = LazyLock::new(||
 pub struct Coverage {
     /// In the order of [`PROBES`].
     counts: Vec<Count>,
+    /// The [options](crate::options) that clients have drawn.
+    pub options: BTreeSet<&'static str>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -201,7 +204,7 @@ struct Count {
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: vec![Count::default(); PROBES.len()] }
+        Self { counts: vec![Count::default(); PROBES.len()], options: BTreeSet::new() }
     }
 }
 
@@ -219,6 +222,7 @@ impl Coverage {
 
     /// Adds the counts of other runs.
     pub fn merge(&mut self, other: &Self) {
+        self.options.extend(&other.options);
         for (count, other) in self.counts.iter_mut().zip(&other.counts) {
             (count.hits, count.runs) = (count.hits + other.hits, count.runs + other.runs);
         }
@@ -255,8 +259,6 @@ impl fmt::Display for Coverage {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn event<'a>(kind: &'a str, text: &'a str) -> Event<'a> {

@@ -177,6 +177,11 @@ impl Trace {
         }
     }
 
+    /// Records that a client drew an option. This is not an event.
+    pub(crate) fn record_option(&mut self, option: &'static str) {
+        self.coverage.options.insert(option);
+    }
+
     /// Coverage probe hits so far.
     pub fn coverage(&self) -> &Coverage {
         &self.coverage

@@ -198,10 +198,13 @@ async fn write_get(connection: &mut Connection, host: &str, target: &str) -> io:
 pub(super) async fn read_response(connection: &mut Connection, buffer: &mut Vec<u8>) -> io::Result<(Response, bool)> {
     let (status, head) = read_head(connection, buffer).await?;
     let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    let closes = header("connection") == Some("close");
+    if status == 204 {
+        return Ok(((status, Value::Null), closes));
+    }
     let length: usize = header("content-length")
         .and_then(|text| text.parse().ok())
         .ok_or_else(|| invalid_data("missing content-length"))?;
-    let closes = header("connection") == Some("close");
     while buffer.len() < length {
         fill(connection, buffer).await?;
     }

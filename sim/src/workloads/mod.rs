@@ -30,6 +30,7 @@ mod reregister;
 mod restore;
 mod slow_clients;
 mod sse;
+mod tour;
 mod violation;
 mod websocket;
 mod websocket_consumer;
@@ -48,6 +49,7 @@ use restante_storage::OpenError;
 use crate::checkers;
 use crate::env::context;
 use crate::env::offline::OfflineRuntime;
+use crate::options;
 use crate::plan::Plan;
 use crate::rng::seeded_rng;
 use crate::scenario::{
@@ -72,8 +74,9 @@ impl Scenario for Cluster {
         start_server(ctx)
     }
 
-    fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-        process::start(ctx)
+    fn client(&self, mut ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+        options::tap(&mut ctx.host);
+        if ctx.plan.mix.api_tour > 0 { Box::pin(tour::run(ctx)) } else { process::start(ctx) }
     }
 
     fn decoder(&self) -> Box<dyn FrameDecoder> {
@@ -103,7 +106,8 @@ impl Scenario for Cluster {
         leaders.max().map(|(_, host)| host.clone())
     }
 
-    fn operator(&self, ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
+    fn operator(&self, mut ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
+        options::tap(&mut ctx.host);
         operator::start(ctx)
     }
 

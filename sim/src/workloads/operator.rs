@@ -1,20 +1,28 @@
-//! The simulated operator. It performs the plan's membership changes through the client library, retrying each until it
-//! succeeds or its time is up.
+//! The simulated operator. It performs the plan's membership changes through the client library or over HTTP,
+//! retrying each until it succeeds or its time is up.
 
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use rand::RngExt;
 use restante_client::{Client, ClientSettings, Error};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
+use serde_json::json;
 
+use super::http::{HttpClient, SINGLE_ATTEMPT_TIMEOUT};
 use super::{address, addresses};
 use crate::history::Observation;
-use crate::scenario::{AdminAction, AdminTask, OperatorContext, Stage};
+use crate::rng::{SeededRng, seeded_rng};
+use crate::scenario::{AdminAction, AdminTask, ClientContext, OperatorContext, Stage};
 
 /// Delay before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Share of the tasks that use HTTP.
+const HTTP_SHARE: f64 = 0.25;
+/// Share of the removals that skip the check that a quorum remains.
+const FORCED_SHARE: f64 = 0.2;
 
 /// Starts the operator process.
 pub(super) fn start(ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
@@ -51,6 +59,11 @@ async fn execute(ctx: OperatorContext, order: AdminTask, until: restante_runtime
 
 /// Retries until the operation succeeds or fails permanently.
 async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Result<String, String> {
+    let mut rng = seeded_rng(ctx.plan.seed, &format!("operator: {action}"));
+    let force = rng.random_bool(FORCED_SHARE);
+    if rng.random_bool(HTTP_SHARE) {
+        return execute_over_http(ctx, action, force, rng).await;
+    }
     let settings = ClientSettings::new(ctx.plan.server_hosts().iter().flat_map(|server| addresses(&ctx.plan, server)));
     let name = Name::new(action.server()).map_err(|error| error.to_string())?;
     let client = loop {
@@ -63,6 +76,7 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
     loop {
         let result = match action {
             AdminAction::Add(_) => client.admin().add_server(&name, address(&name)).await,
+            AdminAction::Remove(_) if force => client.admin().remove_server_by_force(&name).await,
             AdminAction::Remove(_) => client.admin().remove_server(&name).await,
             AdminAction::Transfer(_) => client.admin().transfer_leadership(&name).await,
             AdminAction::Drain(_) => client.admin().drain_server(&name).await,
@@ -72,6 +86,9 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
             Ok(()) => {
                 client.close().await;
                 return Ok("done".to_owned());
+            }
+            Err(error @ Error::Rejected(ErrorCode::WouldLoseQuorum { .. })) if force => {
+                return Err(format!("{action} by force: {error}"));
             }
             // These errors can clear when a server recovers or is added.
             Err(
@@ -93,5 +110,40 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
             }
             Err(error) => return Err(format!("{action}: {error}")),
         }
+    }
+}
+
+/// Like [`execute_with_retry`], with the admin routes of `/v1`.
+async fn execute_over_http(
+    ctx: &OperatorContext,
+    action: &AdminAction,
+    force: bool,
+    rng: SeededRng,
+) -> Result<String, String> {
+    let OperatorContext { process, host, plan, journal, stages, .. } = ctx.clone();
+    let mut http = HttpClient::new(ClientContext { process, host, plan, journal, rng, stages });
+    let name = action.server();
+    loop {
+        let (method, target, body) = match action {
+            AdminAction::Add(_) => {
+                ("POST", "servers".to_owned(), Some(json!({ "name": name, "address": address(name) })))
+            }
+            AdminAction::Remove(_) => ("DELETE", format!("servers/{name}?force={force}"), None),
+            AdminAction::Transfer(_) => ("PUT", "leader".to_owned(), Some(json!({ "server": name }))),
+            AdminAction::Drain(_) => ("PUT", format!("servers/{name}/drain"), None),
+            AdminAction::Undrain(_) => ("DELETE", format!("servers/{name}/drain"), None),
+        };
+        let response = http.request(method, &format!("/v1/{target}"), body.as_ref(), SINGLE_ATTEMPT_TIMEOUT).await;
+        if let Some((status, problem)) = response {
+            match (status, problem["code"].as_str().unwrap_or_default()) {
+                (204, _) => return Ok("done over HTTP".to_owned()),
+                (503 | 504, _) => {}
+                (_, "last_server" | "cannot_lead" | "no_such_server" | "no_other_server" | "drained_cannot_lead") => {}
+                (_, "would_lose_quorum") if !force => {}
+                (_, "address_mismatch") if ctx.plan.mix.port_change > 0 => {}
+                _ => return Err(format!("{method} /v1/{target} returned {problem}")),
+            }
+        }
+        runtime::sleep(RETRY_INTERVAL).await;
     }
 }

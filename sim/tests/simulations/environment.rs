@@ -280,7 +280,7 @@ fn unfinished_client_is_a_liveness_failure() {
         })
     };
     let Verdict::Liveness(text) = verdict(&Two(idle_server, silent)) else { panic!("it passed") };
-    assert!(text.contains("2 clients have more to send, client1 among them"), "{text}");
+    assert!(text.contains("client1 has not finished sending (and 1 more)"), "{text}");
     let lingers = |ctx: ClientContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
             ctx.journal.write(&ctx.process, restante_sim::history::Observation::DoneSending { stage: Stage::Service });

@@ -90,10 +90,12 @@ fn page_shows_violation_and_clicked_message() {
         assert_eq!(seen["verdict"], "safety", "{seen:#}");
         assert_eq!(seen["focuses"], violations.len(), "{seen:#}");
         let violation = &seen["violation"];
-        for what in ["isInPlot", "isInWindow", "isMarked"] {
+        for what in ["isInPlot", "isInWindow", "isMarked", "isSentenceWhole"] {
             assert_eq!(violation[what], true, "{size:?}: {what}: {seen:#}");
         }
-        assert_eq!(violation["sentence"], violations[0].to_string(), "{seen:#}");
+        let sentence = violation["sentence"].as_str().unwrap_or_default();
+        assert!(sentence.starts_with("The guarantee") && sentence.contains(&violations[0].text), "{seen:#}");
+        assert!(violation["involved"].as_array().is_some_and(|lanes| !lanes.is_empty()), "{seen:#}");
     }
 }
 

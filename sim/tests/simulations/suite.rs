@@ -1,7 +1,9 @@
-//! Runs the fixed seeds. All must pass, and together they must hit every required coverage probe.
+//! Runs the fixed seeds. All must pass, and together they must hit every required coverage probe and draw
+//! every option of every operation.
 
 use std::collections::BTreeSet;
 
+use restante_sim::options;
 use restante_sim::plan::Plan;
 use restante_sim::run::{Verdict, run};
 use restante_sim::search::check::Checks;
@@ -28,6 +30,8 @@ const UNREACHABLE_PROBES: &[(&str, &str)] = &[
 fn fixed_seeds_pass_and_hit_every_required_probe() {
     let counters = Checks::new(&Cluster).seeds(0, SEED_COUNT);
     println!("{counters}");
+    let missing = options::missing(&counters.coverage);
+    assert!(missing.is_empty(), "options that no workload drew in {SEED_COUNT} seeds:\n{}", missing.join("\n"));
     assert_eq!(counters.coverage.missed(), Vec::<&str>::new(), "probes that {SEED_COUNT} seeds never hit\n{counters}");
     // Every kind of fault that seeds can generate must have started at least once.
     let drawn: BTreeSet<&str> =

@@ -87,6 +87,9 @@ fn explanation_shows_faults_leaders_and_traffic() {
     ] {
         assert!(text.contains(part), "no {part:?} in\n{text}");
     }
+    assert!(text.starts_with("All guarantees held") && !text.contains("probe "), "{text}");
+    let details = explanation(&plan, &outcome, &record, &Options { details: true, ..Options::default() });
+    assert!(details.contains("probe LeaderElected"), "{details}");
     assert!(!text.contains("Heartbeat"), "messages are shown only on request");
     assert!(
         text.lines()

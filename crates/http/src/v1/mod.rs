@@ -11,4 +11,5 @@ pub(crate) mod reply;
 mod routes;
 
 pub(crate) use self::middleware::with_middleware;
+pub use self::routes::openapi_document;
 pub(crate) use self::routes::routes;

@@ -300,6 +300,13 @@ impl Context {
         }
     }
 
+    /// Adds an option that a client drew to the run's coverage.
+    pub(crate) fn record_option(&self, option: &'static str) {
+        if let Some(trace) = self.trace.borrow_mut().as_mut() {
+            trace.record_option(option);
+        }
+    }
+
     /// Records a log line of the current host, if the run is being recorded.
     pub(crate) fn log(&self, level: &'static str, line: String) {
         if let Some(recorder) = self.trace.borrow().as_ref().and_then(Trace::recorder) {

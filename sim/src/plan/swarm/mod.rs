@@ -4,6 +4,7 @@
 //! draws determine the plan of every seed; do not change them.
 
 mod aborted_joins;
+mod api_tour;
 mod faults;
 mod rare_paths;
 
@@ -80,6 +81,7 @@ impl Plan {
             plan.mix.read_your_writes = 0;
         }
         plan.draw_rare_path(&mut seeded_rng(seed, "plan: rare path"));
+        plan.draw_api_tour(&mut seeded_rng(seed, "plan: tour"));
         plan
     }
 

@@ -38,7 +38,10 @@ pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
 /// received, and stays valid across server restarts.
 #[utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "watchCluster",
-    params(("after" = Option<u64>, Query, description = "Send only event log entries after this id.", minimum = 0)),
+    params(
+        ("after" = Option<u64>, Query, description = "Send only event log entries after this id.", minimum = 0),
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
+    ),
     responses(
         (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
@@ -132,6 +135,7 @@ impl ClusterWatcher {
         ("after" = Option<u64>, Query, description = "Return only messages after this offset.", minimum = 0),
         ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Fails with 409 if the name has been registered again.", minimum = 0),
         ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
     ),
     responses(
         (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),

@@ -15,6 +15,7 @@ mod websocket;
 use axum::Router;
 use axum::routing::{any, delete, get, post, put};
 
+pub use self::openapi::openapi_document;
 use super::problem::Problem;
 
 /// The routes of `/v1`, without middleware.

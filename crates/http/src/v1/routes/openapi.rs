@@ -54,7 +54,7 @@ use crate::v1::reply::Reply;
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership, admin::backup,
     ),
-    components(schemas(ServerEvent, model::status::TrafficSample, model::Message)),
+    components(schemas(ServerEvent, model::status::TrafficSample, model::Message, websocket::ClientFrame)),
     tags(
         (name = "messages", description = "Sending."),
         (name = "inbox", description = "Receiving and acking."),
@@ -66,9 +66,17 @@ use crate::v1::reply::Reply;
 )]
 struct Document;
 
+/// Returns the OpenAPI 3.1 document of `/v1`, as served at `/v1/openapi.json`.
+///
+/// # Errors
+/// If the document cannot be serialized as JSON.
+pub fn openapi_document() -> serde_json::Result<String> {
+    Document::openapi().to_json()
+}
+
 /// `GET /v1/openapi.json`
 pub(super) async fn document() -> Result<Reply, Problem> {
-    let json = Document::openapi().to_json();
+    let json = openapi_document();
     let json = json.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error))?;
     Ok(Reply::bytes(StatusCode::OK, "application/json", json))
 }

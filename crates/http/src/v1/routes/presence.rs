@@ -50,7 +50,10 @@ impl From<PresenceChanges> for Presence {
 /// if the cursor is too old, in which case list all clients again; `end` when the server stops.
 #[utoipa::path(
     get, path = "/v1/presence/events", tag = "clients", operation_id = "watchPresence",
-    params(("since" = Option<u64>, Query, description = "Send only changes after this cursor. Defaults to now.", minimum = 0)),
+    params(
+        ("since" = Option<u64>, Query, description = "Send only changes after this cursor. Defaults to now.", minimum = 0),
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
+    ),
     responses(
         (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),

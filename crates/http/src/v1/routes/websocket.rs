@@ -29,7 +29,7 @@ use super::messages::send_pooled;
 use crate::transport::budget::MeteredStream;
 use crate::transport::context::Context;
 use crate::v1::extract::{ClientPath, has_few_values};
-use crate::v1::model::{AckRequest, Inbox, Message, PublishAck, Range, SendRequest};
+use crate::v1::model::{AckRequest, Inbox, Message, PartSchema, PublishAck, Range, SendRequest};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 
@@ -44,10 +44,10 @@ const CONTROL_FRAME_OVERHEAD_BYTES: usize = 6;
 
 type Stream = WebSocketStream<MeteredStream<TokioIo<Upgraded>>>;
 
-/// A frame from the client.
-#[derive(Debug, Deserialize)]
+/// A WebSocket frame from the client.
+#[derive(Debug, Deserialize, ToSchema)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum ClientFrame {
+pub(super) enum ClientFrame {
     /// Acks messages.
     Ack {
         up_to: u64,
@@ -61,6 +61,7 @@ enum ClientFrame {
         id: serde_json::Value,
         key: Option<String>,
         #[serde(flatten)]
+        #[schema(value_type = PartSchema)]
         message: Box<SendRequest>,
     },
 }

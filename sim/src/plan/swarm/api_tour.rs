@@ -1,0 +1,26 @@
+//! Plans that run the API tour instead of the other workloads.
+
+use rand::RngExt;
+
+use crate::plan::{Fault, Mix, Plan};
+use crate::rng::SeededRng;
+
+/// Time for the episodes that the faults prevented, which run when new sends are due.
+const EXTRA_LIVENESS_MS: u64 = 120_000;
+
+impl Plan {
+    /// Sometimes replaces the mix with the tour. Must be the last draw, because the tour needs the default limits.
+    pub(super) fn draw_api_tour(&mut self, rng: &mut SeededRng) {
+        // An episode is sequential, and would take minutes at wide-area latency.
+        if !rng.random_bool(0.05) || self.latency.end().0 >= 50 {
+            return;
+        }
+        let Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, .. } = self.mix;
+        let environment =
+            Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, ..Mix::default() };
+        self.mix = Mix { api_tour: 1, inbox_messages: rng.random_range(8..=16), ..environment };
+        self.liveness.0 += EXTRA_LIVENESS_MS;
+        // A clock that jumps by hours could end an episode's producers and idempotency keys between two steps.
+        self.faults.retain(|interval| !matches!(interval.fault, Fault::Clock(_)));
+    }
+}

@@ -1,0 +1,228 @@
+//! Episodes about sending: the fields of a message on every route, keys, producers and delivery receipts.
+
+use futures::future::try_join;
+use serde_json::{Value, json};
+
+use super::episode::{Episode, Step, Stop, contains, definite, delete, exchange, get, post, put, text, verify};
+use crate::workloads::client::fork_context;
+
+/// A delay longer than any run.
+const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+/// A payload that is not UTF-8, and its base64 form.
+pub(super) const BINARY: (&[u8], &str) = (&[255, 0], "/wA=");
+
+/// A way to send a JSON message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    Single,
+    Batch,
+    Producer,
+    Socket,
+    /// Does not wait for the reply, and so has no publish ack.
+    Request,
+}
+
+impl Episode {
+    /// Sends `message`, and requires a publish ack or `problem` that contains `expected`.
+    async fn send_by(&mut self, route: Route, from: &str, key: Option<&str>, message: Value, expected: Value) -> Step {
+        let what = format!("sending {message} by the {route:?} route");
+        let mut with_sender = message.clone();
+        with_sender["from"] = from.into();
+        let call = match route {
+            Route::Single => post("/v1/messages", with_sender),
+            Route::Batch => post("/v1/messages/batch", json!({ "from": from, "messages": [message] })),
+            Route::Request => post("/v1/requests?wait=0", with_sender),
+            Route::Producer => {
+                let opened = self.expect(post("/v1/producers", json!({ "client": from })), 201, json!({})).await?;
+                put(format!("/v1/producers/{}/1", text(&opened["producer"])), message)
+            }
+            Route::Socket => {
+                let (mut frame, mut expected) = (message, expected);
+                frame["type"] = "send".into();
+                if let Some(key) = key {
+                    (frame["key"], frame["id"], expected["id"]) = (key.into(), key.into(), key.into());
+                }
+                let mut socket = self.socket(from, "").await?;
+                return verify(what, &exchange(&mut socket, frame, "sent").await?, &expected);
+            }
+        };
+        let call = key.iter().fold(call, |call, key| call.header("idempotency-key", key));
+        let response = self.call(&call).await?;
+        let outcome = match response.status {
+            200 if route == Route::Batch => definite(response.json["outcomes"][0].clone())?,
+            200 | 201 => response.json,
+            504 if expected["problem"].is_null() => return Ok(()),
+            _ => json!({ "problem": response.json }),
+        };
+        verify(what, &outcome, &expected)
+    }
+
+    /// Sends a message for each payload from `client` to itself.
+    pub(super) async fn fill(&mut self, client: &str, payloads: &[&str]) -> Step {
+        let messages: Vec<Value> = payloads.iter().map(|payload| json!({ "to": client, "payload": payload })).collect();
+        let call = post("/v1/messages/batch", json!({ "from": client, "messages": messages }));
+        let response = self.expect(call, 200, json!({})).await?;
+        for outcome in response["outcomes"].as_array().into_iter().flatten() {
+            definite(outcome.clone())?;
+        }
+        verify("a batch", &response, &json!({ "accepted": payloads.len() }))
+    }
+
+    /// Requires the inbox of `client` to hold exactly `expected`, and acks it. Returns the first message.
+    pub(super) async fn take(&mut self, client: &str, expected: Value) -> Step<Value> {
+        let inbox = format!("/v1/clients/{client}/inbox");
+        let page = self.expect(get(&inbox), 200, json!({ "messages": expected })).await?;
+        if !page["ack"].is_null() {
+            self.expect(post(format!("{inbox}/acks"), page["ack"].clone()), 200, json!({})).await?;
+        }
+        Ok(page["messages"][0].clone())
+    }
+
+    /// Waits until the inbox of `client` holds `count` messages.
+    async fn await_backlog(&mut self, client: &str, count: u64) -> Step {
+        self.poll(get(format!("/v1/clients/{client}/inbox")), |page| page["backlog"] == count).await.map(drop)
+    }
+}
+
+/// Every field of a message has its effect on `route`.
+pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step {
+    let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
+    let topic = episode.name("topic");
+    let (stored, delayed) = (json!({ "inboxes": 1 }), json!({ "inboxes": 0, "offset": null }));
+    // This message must not show up in any of the later steps.
+    let late = json!({ "to": b, "payload": "late", "delay_ms": WEEK_MS });
+    episode.send_by(route, &a, None, late, delayed.clone()).await?;
+
+    let typed = json!({ "to": b, "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" } });
+    episode.send_by(route, &a, None, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
+    let received = episode.take(&b, json!([{ "from": a, "payload_base64": BINARY.1 }])).await?;
+    let own_headers = json!([received["headers"][0], received["headers"][1]]);
+    verify("a message's headers", &own_headers, &json!([["content-type", "x/y"], ["colour", "red"]]))?;
+
+    let (to_list, to_topic) =
+        (json!({ "to": [a, b], "payload": "both" }), json!({ "to": { "topic": topic }, "payload": "news" }));
+    if route == Route::Request {
+        for message in [to_list, to_topic, json!({ "to": { "all": "clients" }, "payload": "all" })] {
+            episode.send_by(route, &a, None, message, json!({ "problem": { "code": "not_one_client" } })).await?;
+        }
+    } else {
+        episode.send_by(route, &a, None, to_list, json!({ "inboxes": 2 })).await?;
+        episode.take(&a, json!([{ "payload": "both", "headers": [] }])).await?;
+        episode.expect(post("/v1/topics", json!({ "name": topic })), 201, json!({})).await?;
+        episode.expect(put(format!("/v1/topics/{topic}/subscribers/{b}"), Value::Null), 204, json!({})).await?;
+        episode.send_by(route, &a, None, to_topic, stored.clone()).await?;
+        episode.take(&b, json!([{ "payload": "both", "topic": null }, { "payload": "news", "topic": topic }])).await?;
+    }
+
+    episode.send_by(route, &a, None, json!({ "to": b, "payload": "brief", "ttl_ms": 300 }), stored).await?;
+    episode.await_backlog(&b, 0).await?;
+    episode.send_by(route, &a, None, json!({ "to": b, "payload": "soon", "delay_ms": 300 }), delayed).await?;
+    episode.await_backlog(&b, 1).await?;
+    episode.take(&b, json!([{ "payload": "soon" }])).await.map(drop)
+}
+
+/// A broadcast on any route reaches the sender and other clients.
+pub(super) async fn broadcasts(episode: &mut Episode) -> Step {
+    let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
+    let mut expected = Vec::new();
+    for route in [Route::Single, Route::Batch, Route::Producer, Route::Socket] {
+        let message = json!({ "to": { "all": "clients" }, "payload": format!("{route:?}") });
+        expected.push(json!({ "payload": message["payload"] }));
+        episode.send_by(route, &a, None, message, json!({ "problem": null })).await?;
+    }
+    for client in [&a, &b] {
+        let page = episode.expect(get(format!("/v1/clients/{client}/inbox")), 200, json!({})).await?;
+        // The broadcast of an abandoned attempt may arrive too.
+        let own = page["messages"].as_array().into_iter().flatten().filter(|message| message["from"] == a);
+        verify(format!("the inbox of {client}"), &own.cloned().collect(), &json!(expected))?;
+    }
+    Ok(())
+}
+
+/// Without `wait`, a request waits for its reply.
+pub(super) async fn replies(episode: &mut Episode) -> Step {
+    let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
+    let mut replier = Episode::new(fork_context(&mut episode.http.ctx));
+    let ask = async {
+        let call = post("/v1/requests", json!({ "from": a, "to": b, "payload": "question" }));
+        match episode.call(&call).await? {
+            response if response.status == 504 => Err(Stop::Abandoned(format!("{call} got no reply"))),
+            response => verify(&call, &response.json, &json!({ "from": b, "payload": "answer" })),
+        }
+    };
+    let reply = async {
+        replier.await_backlog(&b, 1).await?;
+        let page = replier.expect(get(format!("/v1/clients/{b}/inbox")), 200, json!({})).await?;
+        let headers = page["messages"][0]["headers"].as_array().cloned().unwrap_or_default();
+        let header = |name: &str| headers.iter().find(|pair| pair[0] == name).map(|pair| pair[1].clone());
+        let (Some(to), Some(id)) = (header("reply-to"), header("correlation-id")) else {
+            return Err(Stop::Abandoned(format!("the inbox of {b} holds no request: {page}")));
+        };
+        let message = json!({ "from": b, "to": to, "payload": "answer", "headers": { "correlation-id": id } });
+        // The requester may have given up, so only its own response is checked.
+        replier.call(&post("/v1/messages", message)).await.map(drop)
+    };
+    try_join(ask, reply).await.map(drop)
+}
+
+/// A send that is repeated under its key is stored once, and the key cannot be used for another message.
+pub(super) async fn idempotency_keys(episode: &mut Episode) -> Step {
+    let (a, _) = episode.register("a").await?;
+    for (offset, route) in (1..).zip([Route::Single, Route::Batch, Route::Socket]) {
+        let key = format!("key{offset}");
+        let (stored, mismatch) = (json!({ "offset": offset }), json!({ "problem": { "code": "content_mismatch" } }));
+        for (payload, expected) in [("first", stored.clone()), ("first", stored), ("second", mismatch)] {
+            episode.send_by(route, &a, Some(&key), json!({ "to": a, "payload": payload }), expected).await?;
+        }
+    }
+    episode.take(&a, json!(vec![json!({ "payload": "first" }); 3])).await.map(drop)
+}
+
+/// A raw payload keeps its bytes and content type, and only `receipt=delivered` produces a delivery receipt.
+pub(super) async fn raw_payloads_and_receipts(episode: &mut Episode) -> Step {
+    let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
+    let send = |receipt: &str| {
+        post(format!("/v1/messages?from={a}&to={b}&receipt={receipt}"), Value::Null).raw_body("image/png", BINARY.0)
+    };
+    episode.expect(send("accepted"), 201, json!({ "offset": 1, "producer": null })).await?;
+    let ack = episode.expect(send("delivered"), 201, json!({ "offset": 2 })).await?;
+    let call = get(format!("/v1/clients/{b}/messages/2"));
+    let raw = episode.call(&call).await?;
+    verify(&call, &json!([raw.body, raw.head.contains("content-type: image/png")]), &json!([BINARY.0, true]))?;
+    episode.take(&a, json!([])).await?;
+    episode.take(&b, json!([{ "from": a }, { "from": a }])).await?;
+    episode.expect(call, 404, json!({ "code": "no_such_message" })).await?;
+    episode.await_backlog(&a, 1).await?;
+    let receipt = json!({ "producer": ack["producer"], "sequence": ack["sequence"], "outcome": { "acked": 1 } });
+    episode.take(&a, json!([{ "receipt": receipt }])).await.map(drop)
+}
+
+/// A producer's life: opening, raw sends, confirmations, delivery receipts and closing.
+pub(super) async fn producers(episode: &mut Episode) -> Step {
+    let (a, _) = episode.register("a").await?;
+    let open = post("/v1/producers", json!({ "client": a, "request_id": "1f" }));
+    let id = episode.expect(open.clone(), 201, json!({ "next": 1 })).await?["producer"].clone();
+    let producer = format!("/v1/producers/{}", text(&id));
+    let send = |sequence: u64, query: &str| {
+        put(format!("{producer}/{sequence}?to={a}&{query}"), Value::Null).raw_body("image/png", BINARY.0)
+    };
+    episode.expect(send(1, "receipt=accepted"), 200, json!({ "offset": 1 })).await?;
+    episode.expect(send(2, "receipt=delivered&confirmed=1"), 200, json!({ "offset": 2 })).await?;
+    episode.expect(send(1, "receipt=accepted"), 409, json!({ "code": "already_confirmed" })).await?;
+    episode.expect(open, 201, json!({ "producer": id, "next": 3 })).await?;
+    episode.expect(get(&producer), 200, json!({ "client": a, "next": 3 })).await?;
+
+    let (receipts, none) = (format!("{producer}/receipts"), json!({ "receipts": [] }));
+    episode.expect_wait(get(format!("{receipts}?wait=1")), none.clone()).await?;
+    episode.take(&a, json!(vec![json!({ "payload_base64": BINARY.1 }); 2])).await?;
+    let one = json!({ "receipts": [{ "index": 1, "sequence": 2, "outcome": { "delivered": true } }] });
+    let collect = get(format!("{receipts}?collected=1"));
+    // A foreign page must not be able to discard receipts.
+    episode.expect(collect.clone().header("sec-fetch-site", "cross-site"), 403, json!({})).await?;
+    episode.expect(get(&receipts), 200, one).await?;
+    episode.expect(collect, 200, none.clone()).await?;
+    episode.poll(get(&receipts), |left| contains(left, &none)).await?;
+
+    episode.expect(delete(&producer), 204, json!({})).await?;
+    episode.expect(get(&producer), 410, json!({ "code": "producer_closed" })).await.map(drop)
+}
