@@ -20,7 +20,7 @@ use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence, ServerAddress,
-    Time,
+    Time, Timestamp,
 };
 use restante_runtime::{Network as _, RealNetwork};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -259,7 +259,7 @@ impl Session {
                         from: state.producers.get(&producer.0)?.clone(),
                         producer,
                         sequence,
-                        time: Time(0),
+                        timestamp: Timestamp(0),
                         redelivered: false,
                         content_bytes: content.len() as u32,
                         topic: None,

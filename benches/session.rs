@@ -15,7 +15,7 @@ use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::{
-    CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendOutcome, Sequence, ServerAddress, Time,
+    CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendOutcome, Sequence, ServerAddress, Timestamp,
 };
 
 const MESSAGES: u64 = 1024;
@@ -155,7 +155,7 @@ fn deliver(before: u64, registration: Id, epoch: Epoch, contents: &Bytes) -> Fra
         from: name("sender-1"),
         producer: Id(1 << 16),
         sequence: Sequence(before + n),
-        time: Time(0),
+        timestamp: Timestamp(0),
         redelivered: false,
         content_bytes: (contents.len() as u64 / IN_FLIGHT) as u32,
         topic: None,

@@ -8,7 +8,7 @@ use divan::counter::{BytesCount, ItemsCount};
 use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry};
 use restante_proto::client::{Delivery, REPLY_KIND, Reply};
 use restante_proto::command::{Command, encode_content};
-use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time, frame};
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time, Timestamp, frame};
 
 const SENDS: usize = 1024;
 
@@ -99,7 +99,7 @@ fn put_deliveries(bencher: Bencher<'_, '_>) {
                 from: from.clone(),
                 producer: Id(1 << 16),
                 sequence: Sequence(offset),
-                time: Time(1),
+                timestamp: Timestamp(1),
                 redelivered: false,
                 content_bytes: 257,
                 topic: None,

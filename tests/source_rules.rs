@@ -24,7 +24,7 @@ const BANNED: &[(&str, &str)] = &[
     (" Instant::now", "now"),
     ("::Instant::now", "now"),
     ("(Instant::now", "now"),
-    ("SystemTime", "unix_millis"),
+    ("SystemTime::now", "unix_millis"),
     ("tokio::sync::watch", "watch"),
 ];
 /// Code that may use [`BANNED`] items: runtime implementations, and the load generator, which is never simulated.

@@ -19,11 +19,13 @@ pub enum Guarantee {
     Available,
     /// P7: no resource exceeds its limit.
     Bounded,
+    /// P9: timers and timestamps follow true time.
+    OnTime,
 }
 
 impl Guarantee {
     /// All guarantees, in order.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Durable,
         Self::Deduplicated,
         Self::Ordered,
@@ -31,6 +33,7 @@ impl Guarantee {
         Self::Honest,
         Self::Available,
         Self::Bounded,
+        Self::OnTime,
     ];
 }
 
@@ -44,6 +47,7 @@ impl fmt::Display for Guarantee {
             Self::Honest => "honest",
             Self::Available => "available",
             Self::Bounded => "bounded",
+            Self::OnTime => "on-time",
         })
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use restante_client::{Consumer, Delivery};
 use restante_proto::Name;
+use restante_proto::Timestamp;
 use restante_proto::limits;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,7 @@ Examples:
   restante consume alice --json | jq -r .payload
   restante consume alice --no-ack                leave the messages in the inbox
 
-Each --json line has offset, message_id, from, producer, sequence, time_ms, redelivered, headers, and
+Each --json line has offset, message_id, from, producer, sequence, timestamp, redelivered, headers, and
 payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. Delivery
 receipts, requested with `send --receipt delivered`, also have receipt.")]
 pub struct Consume {
@@ -55,7 +56,7 @@ struct MessageView<'a> {
     from: &'a str,
     producer: String,
     sequence: u64,
-    time_ms: u64,
+    timestamp: String,
     redelivered: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<&'a str>,
@@ -177,7 +178,7 @@ struct PeekedMessage {
     payload: Option<String>,
     payload_base64: Option<String>,
     headers: Vec<(String, String)>,
-    time: u64,
+    timestamp: String,
     producer: u64,
     sequence: u64,
     redelivered: bool,
@@ -274,7 +275,7 @@ impl PeekedMessage {
             from: &self.from,
             producer: self.producer.to_string(),
             sequence: self.sequence,
-            time_ms: self.time,
+            timestamp: self.timestamp.clone(),
             redelivered: self.redelivered,
             topic: self.topic.as_deref(),
             receipt: self.receipt.as_ref().map(|PeekedReceipt { producer, sequence, outcome }| Receipt {
@@ -304,7 +305,7 @@ fn message_view(delivery: &Delivery) -> MessageView<'_> {
         from: &delivery.from,
         producer: delivery.producer.to_string(),
         sequence: delivery.sequence.0,
-        time_ms: delivery.time.0,
+        timestamp: Timestamp::from(delivery.timestamp).to_string(),
         redelivered: delivery.redelivered,
         topic: delivery.topic.as_deref(),
         receipt: delivery.receipt.map(|receipt| Receipt {
@@ -352,7 +353,7 @@ mod tests {
             from: "alice",
             producer: "131072".into(),
             sequence: 3,
-            time_ms: 5,
+            timestamp: Timestamp(5).to_string(),
             redelivered,
             topic: None,
             receipt: None,
@@ -386,7 +387,8 @@ mod tests {
             let PeekResponse { messages, .. } = serde_json::from_str(&peek).expect("a valid peek response");
             text(&messages[0].message_view(), messages[0].payload_len())
         };
-        let about = r#""from": "alice", "headers": [], "time": 1, "producer": 7, "sequence": 3, "redelivered": false"#;
+        let about =
+            r#""from": "alice", "headers": [], "timestamp": "", "producer": 7, "sequence": 3, "redelivered": false"#;
         assert_eq!(peek(&format!(r#"{{"offset": 12, "payload": "hello", {about}}}"#)), "    12  alice: hello");
         let bytes = peek(&format!(r#"{{"offset": 12, "payload_base64": "/w==", "topic": "orders", {about}}}"#));
         assert!(bytes.starts_with("    12  alice on orders: (1 bytes of binary data"), "{bytes}");

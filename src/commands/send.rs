@@ -9,6 +9,7 @@ use clap::Args;
 use restante_client::{
     DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
+use restante_proto::Timestamp;
 use restante_proto::limits;
 use restante_proto::{Name, SendRejection};
 use serde::Serialize;
@@ -42,6 +43,7 @@ Examples:
   restante send --from alice --topic orders.new.eu '3 chairs'
   restante send --from alice --broadcast 'lunch is ready'
   restante send --from alice --to alice --delay 2h 'call the dentist'
+  restante send --from alice --to bob --deliver-at 2030-01-01T00:00:00+01:00 'happy new year'
   restante send --from alice --to bob --file photo.jpg --content-type image/jpeg
   date | restante send --from alice --to bob -
   seq 10000 | restante send --from alice --to bob --lines")]
@@ -79,6 +81,9 @@ pub struct Send {
     /// Delay delivery by this long, e.g. 2h. The TTL starts after the delay
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     delay: Option<std::time::Duration>,
+    /// Deliver at this instant in RFC 3339, e.g. 2030-01-31T09:00:00Z. The TTL starts then
+    #[arg(long, value_name = "TIMESTAMP", conflicts_with = "delay")]
+    deliver_at: Option<Timestamp>,
     /// Set the content-type header, e.g. application/json
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
@@ -112,9 +117,9 @@ struct Accepted<'a> {
     inboxes: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     full: Option<u32>,
-    /// The delivery time of a delayed message.
+    /// When a delayed message is due, in RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
-    deliver_at_ms: Option<u64>,
+    deliver_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     delivered: Option<Delivered>,
 }
@@ -243,12 +248,15 @@ impl Send {
     }
 
     fn text(&self, accepted: &Accepted<'_>) -> String {
-        if let Some(after) = self.delay.filter(|_| accepted.deliver_at_ms.is_some()) {
+        if let Some(after) = self.delay.filter(|_| accepted.deliver_at.is_some()) {
             return format!(
                 "accepted: will be delivered to {} in {}",
                 self.recipients_text(),
                 output::human_duration(after)
             );
+        }
+        if let Some(instant) = &accepted.deliver_at {
+            return format!("accepted: will be delivered to {} at {instant}", self.recipients_text());
         }
         match (accepted.offset, accepted.inboxes, accepted.full) {
             (Some(offset), ..) => format!("accepted: offset {} in {}'s inbox", grouped(offset), self.recipients_text()),
@@ -377,6 +385,9 @@ impl Send {
         if let Some(delay) = self.delay {
             message = message.delay(delay);
         }
+        if let Some(instant) = self.deliver_at {
+            message = message.deliver_at(instant.into());
+        }
         if let Some(content_type) = &self.content_type {
             message = message.header("content-type", content_type);
         }
@@ -394,7 +405,7 @@ impl Send {
             offset: one.then_some(ack.offset.0),
             inboxes: many.then_some(ack.inboxes),
             full: many.then_some(ack.skipped_full),
-            deliver_at_ms: ack.scheduled.map(|time| time.0),
+            deliver_at: ack.scheduled.map(|time| Timestamp::from(time).to_string()),
             delivered: None,
         }
     }

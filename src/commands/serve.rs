@@ -220,7 +220,10 @@ fn to_failure(error: &ServerError) -> Failure {
             OpenError::InUse { .. } | OpenError::NotADataDirectory { .. } | OpenError::NotEmpty { .. },
         ) => Exit::DirectoryInUse,
         ServerError::Data(
-            OpenError::NewerFormat { .. } | OpenError::Damaged { .. } | OpenError::IncompleteRestore { .. },
+            OpenError::NewerFormat { .. }
+            | OpenError::OlderFormat { .. }
+            | OpenError::Damaged { .. }
+            | OpenError::IncompleteRestore { .. },
         )
         | ServerError::OtherServer { .. }
         | ServerError::Retired(_) => Exit::BadData,

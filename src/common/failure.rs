@@ -120,6 +120,7 @@ impl From<client::Error> for Failure {
             Error::NoServers
             | Error::InvalidName(_)
             | Error::TooLarge { .. }
+            | Error::DelayAndDeliverAt
             | Error::InvalidPrefetch { .. }
             | Error::InvalidRecipients { .. }
             | Error::RetentionTooLarge { .. }

@@ -1,11 +1,11 @@
 //! Delays, overflow policies, retention and presence, through the client library, the CLI and HTTP.
 
 use std::io::{BufRead as _, BufReader};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use restante_client::{Client, InboxSettings, Message, Overflow, PresenceChange, TrackedSend};
+use restante_client::{Error, InboxSettings, Message, Overflow, PresenceChange, TrackedSend};
 use restante_proto::sharing::DeliveryOutcome;
-use restante_proto::{Offset, SendRejection, Time};
+use restante_proto::{Offset, SendRejection, Timestamp};
 use serde_json::{Value, json};
 
 use crate::support::Cluster;
@@ -13,8 +13,11 @@ use crate::support::http::{Http, ask};
 use crate::support::mail::{payloads, registered, single_server, take};
 use crate::support::traffic::{client, name, within};
 
-async fn cluster_time(client: &Client) -> Time {
-    client.admin().status().await.expect("the server answers").time
+/// The two clocks of a stamp are rounded separately.
+const ROUNDING: Duration = Duration::from_millis(10);
+
+fn now() -> SystemTime {
+    Timestamp(restante_runtime::unix_millis()).into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +50,7 @@ async fn delayed_messages_survive_a_full_restart() {
     let mut inbox = client.consume(&name("bob"), 10).await.unwrap();
     let taken = take(&mut inbox, 3).await;
     assert_eq!(payloads(&taken), ["first", "second", "third"]);
-    assert!(cluster_time(&client).await >= third, "nothing is delivered early");
+    assert!(now() + ROUNDING >= third, "nothing is delivered early");
     assert_eq!(taken[1].topic, Some(name("news")));
     inbox.ack_up_to(Offset(3));
     inbox.flush().await.unwrap();
@@ -68,14 +71,14 @@ async fn delayed_message_reserves_capacity_and_its_ttl_starts_when_due() {
     let TrackedSend { ack: accepted, receipt: delivered } =
         producer.send_with_receipt(&name("bob"), delayed.ttl(Duration::from_millis(300))).await.unwrap();
     // Pipeline the sends, so that the first cannot expire before the last arrives.
-    let now = producer.send(&name("bob"), "now").await.unwrap();
+    let immediate = producer.send(&name("bob"), "now").await.unwrap();
     let full = producer.send(&name("bob"), "over capacity").await.unwrap();
     let due = accepted.await.unwrap().scheduled.expect("a time");
-    now.await.unwrap();
+    immediate.await.unwrap();
     assert_eq!(full.await, Err(SendRejection::InboxFull.into()), "one slot is used and the other is reserved");
     let outcome = within("a delivery receipt", delivered).await.unwrap();
     assert_eq!(outcome, DeliveryOutcome { expired: 1, ..DeliveryOutcome::default() });
-    assert!(cluster_time(&client).await.0 >= due.0 + 300, "the TTL starts at the due time");
+    assert!(now() + ROUNDING >= due + Duration::from_millis(300), "the TTL starts at the due time");
     producer.send(&name("bob"), "room").await.unwrap().await.unwrap();
     let mut inbox = client.consume(&name("bob"), 10).await.unwrap();
     assert_eq!(payloads(&take(&mut inbox, 2).await), ["now", "room"]);
@@ -211,7 +214,7 @@ fn cli_delays_configures_inboxes_and_replays() {
     let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--delay", "300ms", "later"]).ok();
     assert_eq!(sent, "accepted: will be delivered to bob in 0.30 s\n");
     let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--delay", "300ms", "--json", "also"]).json();
-    assert!(sent["deliver_at_ms"].as_u64() > Some(0) && sent["to"] == "bob" && sent["inboxes"].is_null(), "{sent}");
+    assert!(sent["deliver_at"].is_string() && sent["to"] == "bob" && sent["inboxes"].is_null(), "{sent}");
     for body in ["one", "two"] {
         cluster.run(&["send", "--from", "alice", "--to", "bob", body]).ok();
     }
@@ -256,10 +259,10 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     assert_eq!(call("PUT", "/clients/missing/inbox/settings", Some(json!({}))).status, 404);
     let sent = json!({ "from": "alice", "to": "bob", "payload": "now" });
     let sent = call("POST", "/messages?receipt=delivered", Some(sent)).expect_status(201);
-    assert!(sent["deliver_at_ms"].is_null() && sent["sequence"] == 1, "{sent}");
+    assert!(sent["deliver_at"].is_null() && sent["sequence"] == 1, "{sent}");
     let delayed = json!({ "from": "alice", "to": "bob", "payload": "later", "delay_ms": 300 });
     let receipt = call("POST", "/messages", Some(delayed)).expect_status(201);
-    assert!(receipt["deliver_at_ms"].as_u64() > Some(0) && receipt["inboxes"] == 0, "{receipt}");
+    assert!(receipt["deliver_at"].is_string() && receipt["inboxes"] == 0, "{receipt}");
     let seen = call("GET", "/clients/bob/inbox?after=1&wait=60", None).expect_status(200);
     assert_eq!(seen["messages"][0]["payload"], "later");
     let seen = call("GET", "/clients/bob/inbox", None).expect_status(200);
@@ -289,4 +292,43 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     let event = lines.find(|line| line.starts_with("data: ") && line.contains("carol")).expect("an event");
     let event: Value = serde_json::from_str(&event["data: ".len()..]).expect("JSON");
     assert_eq!((&event["change"], &event["client"]["online"]), (&"registered".into(), &false.into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_protocol_schedules_for_an_instant_and_shows_timestamps() {
+    let cluster = single_server(&[]);
+    let client = registered(&cluster, &["alice", "bob"]).await;
+    let producer = client.open_producer("alice").await.unwrap();
+    let (before, address) = (now(), cluster.address(0));
+    let post = |body: Value| ask(&address, "POST", "/v1/messages", Some(&body.to_string()));
+    let send = |at: &str, more: &[&str]| {
+        cluster.run(&[&["send", "--from", "alice", "--to", "bob", "--deliver-at", at, "cli"], more].concat())
+    };
+
+    let far = "2999-01-01T01:00:00+01:00";
+    let body = json!({ "from": "alice", "to": "bob", "payload": "http", "deliver_at": far });
+    assert_eq!(post(body).expect_status(201)["deliver_at"], "2999-01-01T00:00:00.000Z");
+    assert_eq!(send(far, &[]).ok(), "accepted: will be delivered to bob at 2999-01-01T00:00:00.000Z\n");
+
+    let body = json!({ "from": "alice", "to": "bob", "payload": "x", "deliver_at": far, "delay_ms": 1 });
+    assert_eq!(post(body).status, 400);
+    send(far, &["--delay", "1s"]).fails(2, "--delay");
+    send("tomorrow", &[]).fails(2, "RFC 3339");
+    let both = Message::from("x").delay(Duration::from_secs(1)).deliver_at(before);
+    assert_eq!(producer.send("bob", both).await.err(), Some(Error::DelayAndDeliverAt));
+
+    // An instant in the past means now.
+    assert_eq!(send("2001-01-01T00:00:00Z", &["--json"]).json()["offset"], 1);
+    let instant = now() + Duration::from_millis(300);
+    producer.send("bob", Message::from("native").deliver_at(instant)).await.unwrap().await.unwrap();
+    let taken = take(&mut client.consume("bob", 10).await.unwrap(), 2).await;
+    assert!(now() + ROUNDING >= instant, "nothing is delivered early");
+    assert_eq!(payloads(&taken), ["cli", "native"]);
+    assert!(taken.iter().all(|message| (before - ROUNDING..now() + ROUNDING).contains(&message.timestamp)));
+
+    let timestamp = Timestamp::from(taken[0].timestamp).to_string();
+    let page = ask(&address, "GET", "/v1/clients/bob/inbox", None).expect_status(200);
+    assert_eq!(page["messages"][0]["timestamp"], timestamp);
+    assert!(cluster.run(&["peek", "bob", "--json"]).ok().contains(&timestamp));
+    assert_eq!(cluster.run(&["consume", "bob", "--count", "1", "--json"]).json()["timestamp"], timestamp);
 }

@@ -16,6 +16,9 @@ pub enum Error {
     /// A string is not a valid name.
     #[error(transparent)]
     InvalidName(#[from] BadName),
+    /// A message has both a delay and a delivery instant. Nothing was sent.
+    #[error("the message has both a delay and a delivery instant; set only one")]
+    DelayAndDeliverAt,
     /// No server accepted the connection within the timeout.
     #[error("cannot reach any of {servers} within {timeout:?}: is the cluster running? (last error: {cause})")]
     Unreachable {

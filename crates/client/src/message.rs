@@ -2,15 +2,15 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
 use crate::error::Error;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
-use restante_proto::sharing::DeliveryReceipt;
-use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
+use restante_proto::sharing::{DeliveryReceipt, SendOptions};
+use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence};
 
 /// A message to send: a payload with optional headers, TTL and delay.
 ///
@@ -25,14 +25,13 @@ use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequen
 pub struct Message {
     headers: Headers,
     payload: Bytes,
-    ttl_ms: u64,
-    delay_ms: u64,
+    options: SendOptions,
 }
 
 impl Message {
     /// Creates a message without headers.
     pub fn new(payload: impl Into<Bytes>) -> Self {
-        Self { headers: Headers::new(), payload: payload.into(), ttl_ms: 0, delay_ms: 0 }
+        Self { headers: Headers::new(), payload: payload.into(), options: SendOptions::default() }
     }
 
     /// Appends a header. Names may repeat, and their order is preserved.
@@ -42,33 +41,38 @@ impl Message {
         self
     }
 
-    /// Sets the time to live, measured in milliseconds of cluster time from when the message is stored. An expired
-    /// message is not delivered. With [`Self::delay`], the TTL starts when the delay ends.
+    /// Sets the time to live, counted in milliseconds from when the message is stored. An expired message is not
+    /// delivered. With [`Self::delay`] or [`Self::deliver_at`], the TTL starts when the message is due.
     #[must_use]
     pub fn ttl(mut self, duration: Duration) -> Self {
-        self.ttl_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
+        self.options.ttl_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
         self
     }
 
-    /// Delays delivery, measured in milliseconds of cluster time from when the message is stored.
+    /// Delays delivery, counted in milliseconds from when the message is stored. Time passes during outages too.
     ///
     /// A delayed message is durable once it is acked; see [`PublishAck::scheduled`]. Capacity is reserved in the
     /// inboxes of named recipients, whereas a topic's subscribers are determined when the delay ends. Delayed messages
     /// are exempt from the producer's ordering.
     #[must_use]
     pub fn delay(mut self, duration: Duration) -> Self {
-        self.delay_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        self.options.delay_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         self
     }
 
-    /// The delay in milliseconds, or 0 for none.
-    pub(super) fn delay_ms(&self) -> u64 {
-        self.delay_ms
+    /// Schedules delivery for `instant` by the servers' wall clocks, rounded up to a millisecond. If the instant has
+    /// passed, the message is delivered at once. Otherwise like [`Self::delay`].
+    ///
+    /// Sending a message that has both fails with [`Error::DelayAndDeliverAt`].
+    #[must_use]
+    pub fn deliver_at(mut self, instant: SystemTime) -> Self {
+        self.options.deliver_at = Some(instant.into());
+        self
     }
 
-    /// The TTL in milliseconds, or 0 for none.
-    pub(super) fn ttl_ms(&self) -> u64 {
-        self.ttl_ms
+    /// The TTL, delay and delivery instant.
+    pub(super) fn options(&self) -> SendOptions {
+        self.options
     }
 
     /// The headers, in insertion order.
@@ -81,11 +85,14 @@ impl Message {
         &self.payload
     }
 
-    /// Checks the size limits.
+    /// Checks the options and the size limits.
     ///
     /// # Errors
-    /// [`Error::TooLarge`].
+    /// [`Error::DelayAndDeliverAt`] or [`Error::TooLarge`].
     pub(super) fn check(&self) -> Result<(), Error> {
+        if self.options.delay_ms > 0 && self.options.deliver_at.is_some() {
+            return Err(Error::DelayAndDeliverAt);
+        }
         if self.payload.len() > limits::PAYLOAD_BYTES_MAX {
             return Err(Error::TooLarge { part: "payload", bytes: self.payload.len(), max: limits::PAYLOAD_BYTES_MAX });
         }
@@ -141,8 +148,8 @@ pub struct PublishAck {
     pub inboxes: u32,
     /// The number of topic or broadcast recipients skipped because their inbox was full.
     pub skipped_full: u32,
-    /// The cluster time at which a delayed message becomes deliverable. See [`Message::delay`].
-    pub scheduled: Option<Time>,
+    /// When a delayed message is due. See [`Message::delay`] and [`Message::deliver_at`].
+    pub scheduled: Option<SystemTime>,
 }
 
 /// A registered name.
@@ -171,8 +178,9 @@ pub struct Delivery {
     pub producer: ProducerId,
     /// The message's sequence number within its producer.
     pub sequence: Sequence,
-    /// When the message was stored, in milliseconds of cluster time.
-    pub time: Time,
+    /// When the cluster accepted the message, by the servers' wall clocks and to the millisecond. Timestamps can
+    /// decrease if those clocks are corrected; use the offset for order.
+    pub timestamp: SystemTime,
     /// Whether an earlier consumer may have received this message.
     pub redelivered: bool,
     /// The topic the message was published to, if any.

@@ -46,7 +46,7 @@ pub struct Header {
     pub server: Name,
     /// The backup contains the effects of exactly the entries up to this log index.
     pub applied: u64,
-    /// Cluster time at that index.
+    /// Elapsed time at that index.
     pub time: Time,
     /// Creation time by the server's clock, in Unix milliseconds. Informational.
     pub created_unix_ms: u64,

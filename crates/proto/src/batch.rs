@@ -11,13 +11,14 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::frame;
-use super::types::{Origin, Time};
+use super::time::Stamp;
+use super::types::Origin;
 
 /// The header of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryHeader {
-    /// Cluster time at which the leader proposed the entry.
-    pub time: Time,
+    /// When the leader proposed the entry.
+    pub time: Stamp,
     /// Number of batches that follow.
     pub batches: u32,
 }
@@ -64,9 +65,9 @@ pub enum BadEntry {
 }
 
 /// Encodes a log entry.
-pub fn encode_entry(time: Time, batches: &[Batch]) -> Bytes {
-    let mut buffer = BytesMut::with_capacity(16 + batches.iter().map(|b| b.frames.len() + 40).sum::<usize>());
-    frame::put_postcard(&mut buffer, &EntryHeader { time, batches: batches.len() as u32 });
+pub fn encode_entry(time: impl Into<Stamp>, batches: &[Batch]) -> Bytes {
+    let mut buffer = BytesMut::with_capacity(32 + batches.iter().map(|b| b.frames.len() + 40).sum::<usize>());
+    frame::put_postcard(&mut buffer, &EntryHeader { time: time.into(), batches: batches.len() as u32 });
     for batch in batches {
         debug_assert_eq!(batch.header.bytes as usize, batch.frames.len());
         frame::put_postcard(&mut buffer, &batch.header);

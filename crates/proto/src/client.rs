@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 pub use super::status::{DiskCondition, DiskStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
+use super::time::Timestamp;
 use super::types::{
     ClusterId, Epoch, ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence,
     ServerAddress, Time,
@@ -489,8 +490,8 @@ pub struct Delivery {
     pub producer: ProducerId,
     /// The message's sequence within its producer.
     pub sequence: Sequence,
-    /// Cluster time at which the message was accepted.
-    pub time: Time,
+    /// When the message was accepted.
+    pub timestamp: Timestamp,
     /// Whether another process may already have received the message.
     pub redelivered: bool,
     /// Size of the content (headers and payload), in bytes.
@@ -512,7 +513,7 @@ pub struct ClientInfo {
     pub server: Name,
     /// Whether a consumer is attached on a server that is not known to be down.
     pub online: bool,
-    /// Cluster time of the client's last attach, detach, send or ack.
+    /// Elapsed time of the client's last attach, detach, send or ack.
     pub last_seen: Time,
     /// Number of pending messages in the inbox.
     pub backlog: u64,

@@ -120,7 +120,7 @@ pub enum Command<'a> {
     },
     /// Replaces the quotas.
     SetQuotas(Quotas),
-    /// Advances cluster time so that timers fire. Proposed only when a timer is due.
+    /// Makes the leader stamp an entry. Proposed only when a timer is due or UTC was corrected.
     Tick,
     /// Reports that a server lost a consumer's connection. Proposed by servers; has no reply. Ignored unless the
     /// consumer is still attached on that server, so a delayed copy cannot affect a consumer that has reconnected

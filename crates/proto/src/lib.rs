@@ -23,8 +23,10 @@ pub mod peer;
 pub mod records;
 pub mod sharing;
 mod status;
+mod time;
 pub mod types;
 
+pub use time::{BadTimestamp, Stamp, Timestamp};
 pub use types::*;
 
 /// The first bytes of a client connection. They distinguish the protocols that share a port.
@@ -32,9 +34,9 @@ pub const CLIENT_MAGIC: [u8; 4] = *b"RSTC";
 /// The first bytes of a peer connection.
 pub const PEER_MAGIC: [u8; 4] = *b"RSTP";
 /// Version of the client protocol. A server rejects other versions with `ErrorCode::Version`.
-pub const CLIENT_VERSION: u16 = 1;
+pub const CLIENT_VERSION: u16 = 2;
 /// Version of the peer protocol. Servers with different versions reject each other's connections.
 ///
 /// Increase it when an older build could not decode what is sent, and **whenever applying an entry can produce a
 /// different state** than before. Otherwise replicas would diverge.
-pub const PEER_VERSION: u16 = 2;
+pub const PEER_VERSION: u16 = 3;

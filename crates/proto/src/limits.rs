@@ -80,7 +80,7 @@ pub const PRODUCER_IN_FLIGHT_DEFAULT: u32 = 4096;
 pub const PRODUCER_IN_FLIGHT_MAX: u32 = 1 << 20;
 /// Default quota of registered clients per shard.
 pub const CLIENTS_DEFAULT: u64 = 10_000_000;
-/// Default time after which an idle producer is closed, in milliseconds of cluster time.
+/// Default time after which an idle producer is closed, in milliseconds of elapsed time.
 pub const PRODUCER_IDLE_MS_DEFAULT: u64 = 60 * 60 * 1000;
 /// Maximum prefetch: the number of unacked deliveries that a consumer may hold.
 pub const PREFETCH_MAX: u32 = 65_536;

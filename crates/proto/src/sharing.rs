@@ -6,6 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits;
 
+use super::time::Timestamp;
 use super::types::{Name, ProducerId, Sequence};
 
 /// The recipients of a [`super::command::Command::SendWithOptions`], borrowed from its frame.
@@ -82,29 +83,38 @@ impl From<Vec<Name>> for Recipients {
 
 /// Per-message options.
 ///
-/// Encoded as a flags byte (1 = receipt, 2 = delay), `ttl_ms`, and `delay_ms` only if the delay flag is set.
+/// Encoded as a flags byte (1 = receipt, 2 = delay, 4 = scheduled), `ttl_ms`, and then `delay_ms` and `deliver_at` if
+/// their flags are set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SendOptions {
     /// Request a delivery receipt. See [`DeliveryOutcome`].
     pub receipt: bool,
-    /// Time to live in milliseconds of cluster time, counted from the end of the delay. 0 means no TTL.
+    /// Time to live in milliseconds, counted from when the message is due. 0 means no TTL.
     pub ttl_ms: u64,
-    /// Delay before the message enters the inboxes, in milliseconds of cluster time. 0 means no delay.
+    /// Delay before the message enters the inboxes, in milliseconds. 0 means no delay.
     pub delay_ms: u64,
+    /// The instant at which the message enters the inboxes; at once if it has passed. Excludes `delay_ms`.
+    pub deliver_at: Option<Timestamp>,
 }
 
 const RECEIPT_FLAG: u8 = 1;
 const DELAY_FLAG: u8 = 2;
+const SCHEDULED_FLAG: u8 = 4;
 
 impl Serialize for SendOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_delayed = self.delay_ms > 0;
-        let flags = (u8::from(self.receipt) * RECEIPT_FLAG) | (u8::from(is_delayed) * DELAY_FLAG);
-        let mut fields = serializer.serialize_tuple(2 + usize::from(is_delayed))?;
+        let (is_delayed, is_scheduled) = (self.delay_ms > 0, self.deliver_at.is_some());
+        let flags = (u8::from(self.receipt) * RECEIPT_FLAG)
+            | (u8::from(is_delayed) * DELAY_FLAG)
+            | (u8::from(is_scheduled) * SCHEDULED_FLAG);
+        let mut fields = serializer.serialize_tuple(2 + usize::from(is_delayed) + usize::from(is_scheduled))?;
         fields.serialize_element(&flags)?;
         fields.serialize_element(&self.ttl_ms)?;
         if is_delayed {
             fields.serialize_element(&self.delay_ms)?;
+        }
+        if let Some(instant) = &self.deliver_at {
+            fields.serialize_element(instant)?;
         }
         fields.end()
     }
@@ -117,7 +127,7 @@ impl<'de> Deserialize<'de> for SendOptions {
             type Value = SendOptions;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("flags, a TTL and an optional delay")
+                f.write_str("flags, a TTL, and an optional delay or instant")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<SendOptions, A::Error> {
@@ -128,14 +138,18 @@ impl<'de> Deserialize<'de> for SendOptions {
                     0 => 0,
                     _ => fields.next_element()?.ok_or_else(|| missing(2))?,
                 };
+                let deliver_at = match flags & SCHEDULED_FLAG {
+                    0 => None,
+                    _ => Some(fields.next_element()?.ok_or_else(|| missing(3))?),
+                };
                 // Accept only the canonical encoding, because deduplication compares the encoded bytes.
-                if flags > RECEIPT_FLAG | DELAY_FLAG || (flags & DELAY_FLAG > 0) != (delay_ms > 0) {
+                if flags > RECEIPT_FLAG | DELAY_FLAG | SCHEDULED_FLAG || (flags & DELAY_FLAG > 0) != (delay_ms > 0) {
                     return Err(de::Error::custom("invalid send option flags"));
                 }
-                Ok(SendOptions { receipt: flags & RECEIPT_FLAG > 0, ttl_ms, delay_ms })
+                Ok(SendOptions { receipt: flags & RECEIPT_FLAG > 0, ttl_ms, delay_ms, deliver_at })
             }
         }
-        deserializer.deserialize_tuple(3, Fields)
+        deserializer.deserialize_tuple(4, Fields)
     }
 }
 
@@ -163,7 +177,7 @@ pub struct InboxSettings {
     /// messages do not count against the inbox's quotas, but their total size is separately capped at the same byte
     /// quota.
     pub retain_messages: u32,
-    /// How long to retain a message after its ack, in milliseconds of cluster time. 0 means no time limit.
+    /// How long to retain a message after its ack, in milliseconds. 0 means no time limit.
     pub retain_ms: u64,
 }
 
@@ -311,17 +325,18 @@ mod tests {
     #[test]
     fn options_and_outcomes_encode_compatibly() {
         let bytes = |options: SendOptions| postcard::to_allocvec(&options).expect("it encodes");
-        let plain = SendOptions { receipt: true, ttl_ms: 300, delay_ms: 0 };
+        let plain = SendOptions { receipt: true, ttl_ms: 300, ..SendOptions::default() };
         assert_eq!(bytes(plain), postcard::to_allocvec(&(true, 300u64)).expect("it encodes"));
         for options in [
             plain,
             SendOptions::default(),
             SendOptions { delay_ms: 7, ..plain },
-            SendOptions { receipt: false, ttl_ms: 0, delay_ms: u64::MAX },
+            SendOptions { delay_ms: u64::MAX, ..SendOptions::default() },
+            SendOptions { deliver_at: Some(Timestamp(0)), ..plain },
         ] {
             assert_eq!(postcard::from_bytes::<SendOptions>(&bytes(options)), Ok(options));
         }
-        for bad in [&[4u8, 0][..], &[2, 0, 0], &[2, 0], &[0]] {
+        for bad in [&[8u8, 0][..], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
             assert!(postcard::from_bytes::<SendOptions>(bad).is_err(), "{bad:?}");
         }
         let outcome = DeliveryOutcome { acked: 1, ended: 2, expired: 300, dropped: 0 };

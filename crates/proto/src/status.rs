@@ -37,7 +37,7 @@ pub struct Status {
     /// Digest of the applied state, equal on all servers at the same applied index. `None` if it was not requested or
     /// the state changed too fast to compute it.
     pub digest: Option<u64>,
-    /// The current cluster time.
+    /// The current elapsed time. A follower estimates it from its own clocks.
     pub time: Time,
     /// Number of registered clients.
     pub clients: u64,
@@ -128,4 +128,7 @@ pub struct ServerInfo {
     pub problem: Option<String>,
     /// Whether it is drained, and so serves no clients and does not lead.
     pub drained: bool,
+    /// How far its wall clock is ahead of the cluster's UTC, in milliseconds; negative if it is behind. Only the leader
+    /// reports this, and only for voters.
+    pub clock_skew_ms: Option<i64>,
 }

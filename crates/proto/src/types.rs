@@ -9,6 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::sharing::Unreached;
+use super::time::Timestamp;
 use crate::limits;
 
 /// The name of a client, server or topic: 1 to 64 characters from `A-Za-z0-9._-`. Cheap to clone.
@@ -124,7 +125,7 @@ u64_newtype! {
     Epoch
 }
 u64_newtype! {
-    /// Cluster time in milliseconds. The leader stamps it on each entry, and it never decreases.
+    /// Elapsed time: milliseconds since the cluster's first entry, including outages. It never decreases.
     Time
 }
 
@@ -224,9 +225,9 @@ pub enum SendOutcome {
         /// Number of inboxes skipped because they were full.
         full: u32,
     },
-    /// The message is durable on a majority and will enter the inboxes at this cluster time. Named recipients have
+    /// The message is durable on a majority and is due to enter the inboxes at this instant. Named recipients have
     /// capacity reserved for it.
-    Scheduled(Time),
+    Scheduled(Timestamp),
 }
 
 /// Why a send was permanently rejected.

@@ -16,7 +16,7 @@ use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::frame::{self, BadFrame, Frame};
 use restante_proto::limits;
 use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
-use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time};
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp};
 
 /// An allocator that counts the bytes requested by each thread.
 struct Counting;
@@ -121,8 +121,9 @@ fn batch() -> impl Strategy<Value = Batch> {
     )
 }
 
-fn entry() -> impl Strategy<Value = (Time, Vec<Batch>)> {
-    (any::<u64>().prop_map(Time), vec(batch(), 0..20))
+fn entry() -> impl Strategy<Value = (Stamp, Vec<Batch>)> {
+    let stamp = |(elapsed, utc, utc_error_ms)| Stamp { elapsed: Time(elapsed), utc: Timestamp(utc), utc_error_ms };
+    (any::<(u64, u64, u64)>().prop_map(stamp), vec(batch(), 0..20))
 }
 
 /// Splits frames off `buffer` until it is exhausted or invalid.

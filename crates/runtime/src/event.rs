@@ -40,8 +40,8 @@ pub enum Event {
     /// A vote was synced.
     Voted(Vote),
 
-    /// The leader stamped an entry with cluster time `time_ms`.
-    EntryStamped { time_ms: u64, term: u64 },
+    /// The leader stamped an entry with this elapsed time and UTC.
+    EntryStamped { elapsed_ms: u64, utc_ms: u64 },
     /// The state reached entry `index`, by applying it or by installing a snapshot. `digest` is the state's digest.
     Applied { index: u64, term: u64, digest: u64 },
     /// The content and effects of an applied entry. Reported only if [`wants_entry`](crate::wants_entry) asks for it.
@@ -170,7 +170,7 @@ pub struct ServerSet {
 pub struct EntryEffects {
     /// The entry's index.
     pub index: u64,
-    /// Cluster time after the entry.
+    /// Elapsed time after the entry.
     pub time_ms: u64,
     /// The encoded entry.
     pub entry: Vec<u8>,
@@ -178,7 +178,7 @@ pub struct EntryEffects {
     pub effects: Vec<String>,
     /// The state's counters after the entry.
     pub counters: StateCounters,
-    /// Cluster time at which the next timer fires, if there is one.
+    /// Elapsed time at which the next timer fires, if there is one.
     pub next_timer_ms: Option<u64>,
 }
 
@@ -293,7 +293,7 @@ impl fmt::Display for Event {
             Self::LogTruncating { after } | Self::LogTruncated { after } => write!(f, "after={after}"),
             Self::LogPurged { up_to } => write!(f, "up_to={up_to}"),
             Self::Voted(vote) => write!(f, "{vote}"),
-            Self::EntryStamped { time_ms, term } => write!(f, "time_ms={time_ms} term={term}"),
+            Self::EntryStamped { elapsed_ms, utc_ms } => write!(f, "elapsed_ms={elapsed_ms} utc_ms={utc_ms}"),
             Self::Applied { index, term, digest } => write!(f, "index={index} term={term} digest={digest:016x}"),
             Self::EntryEffects(entry) => write!(f, "index={} effects={}", entry.index, entry.effects.len()),
             Self::MembershipApplying { applied, members, .. } => write!(f, "applied={applied} {members:?}"),

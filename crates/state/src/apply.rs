@@ -14,7 +14,9 @@ use restante_proto::batch::{self, BadEntry, Batch};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::sharing::DeliveryReceipt;
-use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence};
+use restante_proto::{
+    Epoch, Id, Offset, Origin, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence, Stamp,
+};
 
 /// The callback that receives effects.
 pub(super) type EffectSink<'a> = &'a mut dyn FnMut(Effect<'_>);
@@ -59,7 +61,9 @@ impl StateMachine {
         assert!(index > self.applied, "entry {index} is not after the last applied entry {}", self.applied);
         let (header, batches) = batch::decode_entry(entry)?;
         self.applied = index;
-        self.time = self.time.max(header.time);
+        if header.time.elapsed >= self.time {
+            self.set_stamp(header.time);
+        }
         self.deliver_due(effect);
         self.expire(effect);
         self.evict_expired_retained();
@@ -76,6 +80,10 @@ impl StateMachine {
         self.messages.close_entry();
         (self.entry_fanout, self.entry_lookups, self.entry_receipts_resent) = (0, 0, 0);
         Ok(())
+    }
+
+    pub(super) fn set_stamp(&mut self, stamp: Stamp) {
+        (self.time, self.utc, self.utc_error_ms) = (stamp.elapsed, stamp.utc, stamp.utc_error_ms);
     }
 
     /// Applies a batch whose first command has ordinal `first` in the entry. Frames beyond the declared count of
@@ -224,7 +232,7 @@ impl StateMachine {
             id: context.id,
             producer: send.producer,
             sequence: send.sequence,
-            time: self.time,
+            timestamp: self.utc,
             from: self.registry.get(sender).name.clone(),
             digest,
             content_bytes: bytes,

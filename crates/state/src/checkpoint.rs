@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 pub use restante_proto::records::Change;
 use rustc_hash::FxHashSet;
 
+use super::deadline::Deadline;
 use super::inbox::Stored;
 use super::messages::Released;
 use super::producers::Producer;
@@ -19,7 +20,7 @@ use super::records::{self, Kind};
 use super::registry::Client;
 use super::topics::{Filter, TopicId};
 use super::{StateMachine, serialize};
-use restante_proto::{MessageId, ProducerId, RegistrationId, Time};
+use restante_proto::{MessageId, ProducerId, RegistrationId};
 
 /// Removed objects that may still be in the checkpoint.
 #[derive(Debug, Default)]
@@ -49,7 +50,7 @@ pub(super) enum DirtyKey {
     Subscriber(TopicId, RegistrationId),
     Subscription(RegistrationId, Filter),
     Tracked(MessageId),
-    Scheduled(Time, MessageId),
+    Scheduled(Deadline, MessageId),
     Settings(RegistrationId),
     Retained(RegistrationId, u64),
 }

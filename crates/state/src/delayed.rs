@@ -1,4 +1,4 @@
-//! Delayed messages.
+//! Delayed messages: those sent with a delay, and those scheduled for an instant.
 //!
 //! A delayed message is deduplicated and made durable like any other. Named recipients get capacity reserved at once,
 //! so an accepted message always arrives. The recipients of a publish or broadcast are resolved when it is due, and
@@ -11,18 +11,16 @@ use serde::{Deserialize, Serialize};
 use super::StateMachine;
 use super::apply::EffectSink;
 use super::checkpoint::DirtyKey;
+use super::deadline::{self, Deadline};
 use super::effect::Effect;
 use super::fanout::{Admitted, SendWithOptions};
 use super::topics::TopicId;
 use restante_proto::limits::{FANOUT_MAX, SCHEDULED_MAX};
-use restante_proto::sharing::Target;
-use restante_proto::{MessageId, Name, Offset, RegistrationId, SendOutcome, SendRejection, Time};
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{MessageId, Name, Offset, RegistrationId, SendOutcome, SendRejection};
 
 /// Approximate limit on the inbox slots that one entry fills with due messages. The next entry continues with the rest.
 const DELIVERED_PER_ENTRY_MAX: usize = 65_536;
-
-/// The latest due time that fits the 56 bits of a packed outcome.
-const DUE_TIME_MAX: u64 = (1 << 56) - 1;
 
 /// A delayed message that is not due yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,11 +42,12 @@ pub(super) enum Destination {
 }
 
 impl StateMachine {
-    /// When a send's message enters the inboxes.
-    pub(super) fn due(&self, send: &SendWithOptions<'_>) -> Time {
-        match send.options.delay_ms {
-            0 => self.time,
-            delay => Time(self.time.0.saturating_add(delay).min(DUE_TIME_MAX)),
+    /// When a send's message enters the inboxes, or `None` if it does so at once.
+    pub(super) fn due(&self, send: &SendWithOptions<'_>) -> Option<Deadline> {
+        match send.options {
+            SendOptions { deliver_at: Some(instant), .. } => (instant > self.utc).then(|| Deadline::utc(instant)),
+            SendOptions { delay_ms: 0, .. } => None,
+            SendOptions { delay_ms, .. } => Some(Deadline::elapsed(self.time).plus_ms(delay_ms)),
         }
     }
 
@@ -57,6 +56,7 @@ impl StateMachine {
         &mut self,
         admitted: Admitted<'_>,
         topic: Option<Name>,
+        due: Deadline,
         emit: EffectSink<'_>,
     ) -> SendOutcome {
         let Admitted { context, send, owner, .. } = admitted;
@@ -65,7 +65,6 @@ impl StateMachine {
             self.recipients.clear();
             return SendOutcome::Rejected(SendRejection::TooManyScheduled { limit: SCHEDULED_MAX });
         }
-        let due = self.due(send);
         let sender = sender.id;
         let to = match &send.to {
             Target::Client(_) | Target::Clients(_) => {
@@ -87,17 +86,16 @@ impl StateMachine {
         self.registry.get_mut(owner).scheduled += 1;
         self.scheduled.insert((due, context.id), Scheduled { key, sender, to });
         self.changes.touch(DirtyKey::Scheduled(due, context.id));
-        SendOutcome::Scheduled(due)
+        SendOutcome::Scheduled(due.to_utc(self.stamp()))
     }
 
     /// Moves the delayed messages that are due into their inboxes.
     pub(super) fn deliver_due(&mut self, emit: EffectSink<'_>) {
+        let now = self.stamp();
         let mut work = 0;
         while work < DELIVERED_PER_ENTRY_MAX
-            && let Some(first) = self.scheduled.first_entry()
-            && first.key().0 <= self.time
+            && let Some(((due, id), scheduled)) = deadline::pop_due(&mut self.scheduled, now)
         {
-            let ((due, id), scheduled) = first.remove_entry();
             self.changes.touch(DirtyKey::Scheduled(due, id));
             work += 1 + self.deliver_scheduled(id, scheduled, emit);
         }

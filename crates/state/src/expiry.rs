@@ -1,14 +1,15 @@
 //! Message TTLs.
 //!
-//! Expiry uses cluster time and runs before an entry's commands, so every server expires a message at the same point in
+//! Expiry uses stamped time and runs before an entry's commands, so every server expires a message at the same point in
 //! the log. A consumer may already have received an expired message; its ack then has no effect, and the delivery
 //! receipt reports the expiry.
 
 use super::StateMachine;
 use super::apply::EffectSink;
+use super::deadline::{self, Deadline};
 use super::effect::Effect;
 use super::receipts::ReleaseReason;
-use restante_proto::{MessageId, Offset, RegistrationId, Time};
+use restante_proto::{MessageId, Offset, RegistrationId};
 
 /// Approximate limit on the inbox slots that one entry expires. The next entry continues with the rest.
 const EXPIRED_PER_ENTRY_MAX: usize = 65_536;
@@ -26,11 +27,10 @@ impl StateMachine {
     /// Withdraws the messages whose TTL has elapsed.
     pub(super) fn expire(&mut self, emit: EffectSink<'_>) {
         let mut cleared = 0;
+        let now = self.stamp();
         while cleared < EXPIRED_PER_ENTRY_MAX
-            && let Some(first) = self.expiring.first_entry()
-            && first.key().0 <= self.time
+            && let Some((_, Expiring { key, slots })) = deadline::pop_due(&mut self.expiring, now)
         {
-            let Expiring { key, slots } = first.remove();
             cleared += 1;
             for (registration, offset) in slots {
                 cleared += usize::from(self.withdraw(registration, offset, key, ReleaseReason::Expired, emit));
@@ -41,7 +41,7 @@ impl StateMachine {
 
     /// Drops stale slots from a message's expiry entry. Otherwise one slow recipient of a fan-out would keep the slots
     /// of all the others in memory.
-    pub(super) fn prune_expiry_slots(&mut self, expires_at: Time, id: MessageId) {
+    pub(super) fn prune_expiry_slots(&mut self, expires_at: Deadline, id: MessageId) {
         let Some(Expiring { key, slots }) = self.expiring.get_mut(&(expires_at, id)) else { return };
         let (key, registry) = (*key, &self.registry);
         slots.retain(|(registration, offset)| {
@@ -51,7 +51,7 @@ impl StateMachine {
     }
 
     /// Number of inboxes in which an expiring message is still pending.
-    pub(super) fn expiry_slot_count(&self, expires_at: Time, id: MessageId) -> usize {
+    pub(super) fn expiry_slot_count(&self, expires_at: Deadline, id: MessageId) -> usize {
         let Some(Expiring { key, slots }) = self.expiring.get(&(expires_at, id)) else { return 0 };
         let is_pending = |(registration, offset): &&(RegistrationId, u64)| {
             let client = self.registry.find(*registration);

@@ -5,6 +5,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::StateMachine;
 use super::apply::{CommandContext, EffectSink};
 use super::checkpoint::DirtyKey;
+use super::deadline::Deadline;
 use super::effect::Effect;
 use super::expiry::Expiring;
 use super::messages::{Extra, Message, NOT_HELD};
@@ -13,7 +14,7 @@ use restante_proto::client::SendFailure;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX};
 use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached};
 use restante_proto::{
-    ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence, Time,
+    ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence,
 };
 
 /// Makes these digests differ from that of a plain send with the same bytes.
@@ -62,9 +63,9 @@ impl StateMachine {
         let admitted = Admitted { context, send, owner, digest };
         self.recipients.clear();
         let mut topic = None;
-        let outcome = match self.find_recipients(send, owner, &mut topic) {
-            Ok(_) if send.options.delay_ms > 0 => self.schedule(admitted, topic, emit),
-            Ok(full) => {
+        let outcome = match self.find_recipients(send, owner, &mut topic).map(|full| (full, self.due(send))) {
+            Ok((_, Some(due))) => self.schedule(admitted, topic, due, emit),
+            Ok((full, None)) => {
                 let inboxes = self.recipients.len() as u32;
                 self.fan_out(admitted, topic, emit);
                 match (&send.to, self.recipients.first()) {
@@ -160,7 +161,7 @@ impl StateMachine {
         if self.entry_fanout > 0 && self.entry_fanout + self.recipients.len() > FANOUT_ENTRY_MAX {
             return Err(NotSent::Busy);
         }
-        if send.options.delay_ms > 0 && !matches!(send.to, Target::Client(_) | Target::Clients(_)) {
+        if self.due(send).is_some() && !matches!(send.to, Target::Client(_) | Target::Clients(_)) {
             // The recipients of a delayed publish or broadcast are resolved when it is due.
             self.recipients.clear();
             return Ok(0);
@@ -206,9 +207,10 @@ impl StateMachine {
     pub(super) fn new_message(&mut self, admitted: Admitted<'_>, topic: Option<Name>, inboxes: u32) -> u32 {
         let Admitted { context, send, owner, digest } = admitted;
         let wants_receipt = send.options.receipt;
-        let due = (send.options.delay_ms > 0).then(|| self.due(send));
-        let visible_at = due.unwrap_or(self.time).0;
-        let expires_at = (send.options.ttl_ms > 0).then(|| Time(visible_at.saturating_add(send.options.ttl_ms)));
+        let due = self.due(send);
+        let visible_at = due.unwrap_or(Deadline::elapsed(self.time));
+        let expires_at = (send.options.ttl_ms > 0).then(|| visible_at.plus_ms(send.options.ttl_ms));
+        let due = due.map(|due| due.to_utc(self.stamp()));
         let has_extra = wants_receipt || topic.is_some() || expires_at.is_some() || due.is_some();
         let sender = self.registry.get_mut(owner);
         sender.inbox.reserved += u64::from(wants_receipt);
@@ -216,7 +218,7 @@ impl StateMachine {
             id: context.id,
             producer: send.producer,
             sequence: send.sequence,
-            time: self.time,
+            timestamp: self.utc,
             from: sender.name.clone(),
             digest,
             content_bytes: send.content.len() as u32,

@@ -9,6 +9,7 @@
 mod apply;
 mod capacity;
 mod checkpoint;
+mod deadline;
 mod delayed;
 mod effect;
 mod expiry;
@@ -47,13 +48,16 @@ pub use validate::{MalformedCommand, check_command};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use restante_proto::batch::BadEntry;
-use restante_proto::{MessageId, Offset, Quotas, RegistrationId, Time};
+use restante_proto::{MessageId, Offset, Quotas, RegistrationId, Time, Timestamp};
 
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
 pub struct StateMachine {
     applied: u64,
+    /// The three parts of the last stamp. See [`Self::stamp`].
     time: Time,
+    utc: Timestamp,
+    utc_error_ms: u64,
     quotas: Quotas,
     /// Total number of malformed commands skipped.
     malformed: u64,
@@ -67,9 +71,9 @@ pub struct StateMachine {
     /// Pending messages whose sender requested a delivery receipt.
     tracked: BTreeMap<MessageId, receipts::Tracked>,
     /// Messages with a TTL, by expiry time.
-    expiring: BTreeMap<(Time, MessageId), expiry::Expiring>,
+    expiring: BTreeMap<(deadline::Deadline, MessageId), expiry::Expiring>,
     /// Delayed messages, by due time.
-    scheduled: BTreeMap<(Time, MessageId), delayed::Scheduled>,
+    scheduled: BTreeMap<(deadline::Deadline, MessageId), delayed::Scheduled>,
     /// Retained messages with a time limit, as `(deadline, inbox, offset)`.
     retention_timers: BTreeSet<(Time, RegistrationId, u64)>,
     /// Number of pending messages across all inboxes.

@@ -7,6 +7,7 @@ use rustc_hash::FxHashMap;
 
 use super::StateMachine;
 use super::checkpoint::Changes;
+use super::deadline::Deadline;
 use super::delayed::{Destination, Scheduled};
 use super::inbox::{Consumer, Inbox};
 use super::messages::{Extra, Message, NOT_HELD};
@@ -21,7 +22,7 @@ use super::retention::{RetainedMessage, RetainedRecord};
 use super::servers::{Progress, ServerEntry, ServerHistory};
 use super::topics::{ClientConfig, Clients, Topic};
 use restante_proto::sharing::{InboxSettings, is_filter};
-use restante_proto::{BadName, Id, MessageId, Name, ReplicaId, RequestId, Time};
+use restante_proto::{BadName, Id, MessageId, Name, ReplicaId, RequestId};
 
 /// A checkpoint that is corrupt or from another version. After quarantining it, the server can fetch a snapshot from a
 /// peer.
@@ -88,7 +89,7 @@ impl Loader {
                 let record = records::decode_all::<MetaRecord>(value).map_err(bad("state"))?;
                 self.meta = true;
                 self.state.applied = record.applied;
-                self.state.time = record.time;
+                self.state.set_stamp(record.time);
                 self.state.quotas = record.quotas;
                 self.state.malformed = record.malformed;
             }
@@ -170,7 +171,7 @@ impl Loader {
             }
             Kind::Scheduled => {
                 let record = records::decode_all::<ScheduledRecord>(value).map_err(bad("scheduled message"))?;
-                self.scheduled(Time(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), record)?;
+                self.scheduled(Deadline(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), record)?;
             }
             Kind::Settings => {
                 let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
@@ -221,18 +222,19 @@ impl Loader {
         Ok(())
     }
 
-    fn scheduled(&mut self, due: Time, message: MessageId, record: ScheduledRecord) -> Result<(), LoadError> {
+    fn scheduled(&mut self, due: Deadline, message: MessageId, record: ScheduledRecord) -> Result<(), LoadError> {
         let ScheduledRecord { sender, to } = record;
         let Some(key) = self.messages.get(&message).copied() else {
             return Err(LoadError::Inconsistent("a delayed message is missing"));
         };
         let state = &mut self.state;
+        let now = state.stamp();
         let existing = state.messages.get_mut(key);
         if existing.inboxes > 0 {
             return Err(LoadError::Inconsistent("a delayed message is already in an inbox"));
         }
         existing.inboxes = 1;
-        existing.extra.get_or_insert_default().due = Some(due);
+        existing.extra.get_or_insert_default().due = Some(due.to_utc(now));
         let bytes = existing.content_bytes;
         if let Some(sender) = state.registry.key(sender) {
             state.registry.get_mut(sender).scheduled += 1;
@@ -352,7 +354,7 @@ impl Loader {
             id,
             producer: record.producer,
             sequence: record.sequence,
-            time: record.time,
+            timestamp: record.timestamp,
             from: self.name(record.from)?,
             digest: record.digest,
             content_bytes: record.content_bytes,

@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use slab::Slab;
 
+use super::deadline::Deadline;
 use super::serialize::at_or_after;
 use restante_proto::sharing::DeliveryReceipt;
-use restante_proto::{MessageId, Name, ProducerId, Sequence, Time};
+use restante_proto::{MessageId, Name, ProducerId, Sequence, Timestamp};
 
 /// The entry key of a message whose content is only in the checkpoint.
 pub(super) const NOT_HELD: u32 = u32::MAX;
@@ -23,7 +24,8 @@ pub(super) struct Message {
     pub id: MessageId,
     pub producer: ProducerId,
     pub sequence: Sequence,
-    pub time: Time,
+    /// When the message was accepted.
+    pub timestamp: Timestamp,
     pub from: Name,
     pub digest: u64,
     pub content_bytes: u32,
@@ -46,11 +48,11 @@ pub(super) struct Extra {
     /// Set if this message is itself a delivery receipt.
     pub receipt: Option<DeliveryReceipt>,
     /// When the TTL ends.
-    pub expires_at: Option<Time>,
+    pub expires_at: Option<Deadline>,
     /// Number of inboxes that retain the message.
     pub retained: u32,
     /// When the delay ends. For metrics only: it is not reloaded once the message is in the inboxes.
-    pub due: Option<Time>,
+    pub due: Option<Timestamp>,
 }
 
 /// The result of releasing one reference to a message.
@@ -66,7 +68,7 @@ pub(super) struct Released {
     pub removed: bool,
     /// Whether the sender requested a delivery receipt.
     pub wants_receipt: bool,
-    pub expires_at: Option<Time>,
+    pub expires_at: Option<Deadline>,
 }
 
 impl Message {
@@ -78,7 +80,7 @@ impl Message {
         self.extra.as_ref()?.receipt
     }
 
-    pub fn expires_at(&self) -> Option<Time> {
+    pub fn expires_at(&self) -> Option<Deadline> {
         self.extra.as_ref()?.expires_at
     }
 
@@ -87,8 +89,8 @@ impl Message {
     }
 
     /// When the message entered the inboxes.
-    pub fn visible_since(&self) -> Time {
-        self.extra.as_ref().and_then(|extra| extra.due).unwrap_or(self.time)
+    pub fn visible_since(&self) -> Timestamp {
+        self.extra.as_ref().and_then(|extra| extra.due).unwrap_or(self.timestamp)
     }
 
     /// Number of inboxes that retain the message.
@@ -285,7 +287,7 @@ mod tests {
             id: Id::at(index, 0),
             producer: Id(1),
             sequence: Sequence(1),
-            time: Time(0),
+            timestamp: Timestamp(0),
             from,
             digest: 0,
             content_bytes,

@@ -11,7 +11,7 @@ use restante_proto::client::SendFailure;
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, Unreached};
 use restante_proto::{
-    MessageId, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, SendRejection, Sequence, Time,
+    MessageId, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, SendRejection, Sequence, Time, Timestamp,
 };
 
 /// A send's digest and outcome in 16 bytes. A producer stores thousands of them.
@@ -84,7 +84,7 @@ impl PackedOutcome {
                 rejected(SendRejection::TooManyInboxes { inboxes: code as u32, limit: limits::FANOUT_MAX as u32 })
             }
             (_, NO_CAPACITY) => rejected(SendRejection::NoCapacityForReceipt),
-            (code, SCHEDULED) => SendOutcome::Scheduled(Time(code & ((1 << TAG_SHIFT) - 1))),
+            (code, SCHEDULED) => SendOutcome::Scheduled(Timestamp(code & ((1 << TAG_SHIFT) - 1))),
             (_, TOO_MANY_SCHEDULED) => rejected(SendRejection::TooManyScheduled { limit: limits::SCHEDULED_MAX }),
             _ => rejected(SendRejection::InboxFull),
         }

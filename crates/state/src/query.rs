@@ -4,16 +4,16 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::StateMachine;
 use super::registry::Client;
 use super::servers::ServerEntry;
 use super::topics::Topic;
+use super::{StateMachine, deadline};
 use restante_proto::client::{ClientInfo, Delivery, Subscriber, TopicInfo};
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
 use restante_proto::{
     Epoch, MessageId, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, SendOutcome,
-    Sequence, Time,
+    Sequence, Stamp, Time, Timestamp,
 };
 
 /// A registration.
@@ -25,7 +25,7 @@ pub struct RegistrationView {
     pub name: Name,
     /// The server that the client is, or was last, attached on.
     pub server: Name,
-    /// Cluster time of the last attach, detach, send or ack.
+    /// Elapsed time of the last attach, detach, send or ack.
     pub last_seen: Time,
     /// The inbox's current epoch.
     pub epoch: Epoch,
@@ -48,7 +48,7 @@ pub struct ProducerView {
     pub last: Sequence,
     /// The client has confirmed publish acks up to this sequence.
     pub confirmed: Sequence,
-    /// Cluster time of the last use.
+    /// Elapsed time of the last use.
     pub last_used: Time,
 }
 
@@ -96,7 +96,7 @@ pub struct PendingMessage {
     /// Whether the sender requested a delivery receipt.
     pub wants_receipt: bool,
     /// When the message entered the inbox: at acceptance, or at the end of its delay.
-    pub visible_since: Time,
+    pub visible_since: Timestamp,
 }
 
 /// The location of a message's content.
@@ -154,9 +154,14 @@ impl StateMachine {
         self.applied
     }
 
-    /// Cluster time as of the last applied entry.
+    /// Elapsed time as of the last applied entry.
     pub fn time(&self) -> Time {
         self.time
+    }
+
+    /// The stamp of the last applied entry.
+    pub fn stamp(&self) -> Stamp {
+        Stamp { elapsed: self.time, utc: self.utc, utc_error_ms: self.utc_error_ms }
     }
 
     /// The current quotas.
@@ -178,8 +183,18 @@ impl StateMachine {
     /// When the next tick should be proposed: the earliest TTL, delay, retention deadline or producer idle timeout. The
     /// producer may have been used since, in which case the tick only refiles it.
     pub fn next_due(&self) -> Option<Time> {
-        let expires_at = self.expiring.first_key_value().map(|((expires_at, _), _)| *expires_at);
-        let scheduled = self.scheduled.first_key_value().map(|((due, _), _)| *due);
+        self.next_due_at(self.stamp())
+    }
+
+    /// Whether an entry stamped `now` would fire a timer.
+    pub fn is_timer_due(&self, now: Stamp) -> bool {
+        self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
+    }
+
+    /// The next timer in elapsed time. `now` converts the deadlines that are in UTC.
+    fn next_due_at(&self, now: Stamp) -> Option<Time> {
+        let expires_at = deadline::first(&self.expiring, now).map(|(deadline, _)| deadline.to_elapsed(now));
+        let scheduled = deadline::first(&self.scheduled, now).map(|(deadline, _)| deadline.to_elapsed(now));
         let retained = self.retention_timers.first().map(|(until, ..)| *until);
         [self.producers.next_due(self.quotas.producer_idle_ms), expires_at, scheduled, retained]
             .into_iter()
@@ -308,7 +323,7 @@ impl StateMachine {
             from: message.from.clone(),
             producer: message.producer,
             sequence: message.sequence,
-            time: message.time,
+            timestamp: message.timestamp,
             redelivered: offset.0 <= client.inbox.redelivered_up_to(),
             content_bytes: message.content_bytes,
             topic: message.topic().cloned(),

@@ -151,7 +151,7 @@ impl StateMachine {
             id: receipt_message_id(message),
             producer: receipt.producer,
             sequence: receipt.sequence,
-            time: self.time,
+            timestamp: self.utc,
             from: client.name.clone(),
             digest: 0,
             content_bytes: 0,

@@ -8,13 +8,16 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::deadline::Deadline;
 use super::delayed::Destination;
 use super::producers::{PackedOutcome, PendingReceipt};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, Unreached};
-use restante_proto::{Epoch, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Time};
+use restante_proto::{
+    Epoch, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Stamp, Time, Timestamp,
+};
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 1;
+pub const RECORDS_VERSION: u8 = 2;
 /// The only shard.
 const SHARD: ShardId = 0;
 
@@ -73,11 +76,11 @@ pub enum BadRecord {
         key: String,
     },
     /// The record has an unsupported version.
-    #[error("the record has version {found}, but this build supports up to {known}; use a newer build")]
-    Newer {
+    #[error("the record has version {found}, but this build supports only {known}; use the build that wrote it")]
+    Version {
         /// The record's version.
         found: u8,
-        /// The newest supported version.
+        /// The supported version.
         known: u8,
     },
     /// The value cannot be decoded.
@@ -97,7 +100,7 @@ pub enum BadRecord {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MetaRecord {
     pub applied: u64,
-    pub time: Time,
+    pub time: Stamp,
     pub quotas: Quotas,
     pub malformed: u64,
 }
@@ -209,14 +212,14 @@ pub(super) struct OwnedProducerRecord {
 pub(super) struct MessageRecord<'a> {
     pub producer: ProducerId,
     pub sequence: Sequence,
-    pub time: Time,
+    pub timestamp: Timestamp,
     pub from: &'a str,
     pub digest: u64,
     pub content_bytes: u32,
     pub topic: Option<&'a str>,
     pub wants_receipt: bool,
     pub receipt: Option<DeliveryReceipt>,
-    pub expires_at: Option<Time>,
+    pub expires_at: Option<Deadline>,
 }
 
 /// Builds a key from a kind and numeric ids.
@@ -301,7 +304,7 @@ pub(super) fn put<T: Serialize>(buffer: &mut Vec<u8>, record: &T) {
 pub(super) fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a [u8]), BadRecord> {
     match value.split_first() {
         Some((&RECORDS_VERSION, rest)) => Ok(postcard::take_from_bytes(rest)?),
-        Some((&found, _)) => Err(BadRecord::Newer { found, known: RECORDS_VERSION }),
+        Some((&found, _)) => Err(BadRecord::Version { found, known: RECORDS_VERSION }),
         None => Err(BadRecord::Value(postcard::Error::DeserializeUnexpectedEnd)),
     }
 }
@@ -345,7 +348,7 @@ mod tests {
         let record = MessageRecord {
             producer: Id(1),
             sequence: Sequence(2),
-            time: Time(3),
+            timestamp: Timestamp(3),
             from: "a",
             digest: u64::MAX,
             content_bytes: 5,
@@ -359,8 +362,8 @@ mod tests {
         assert_eq!(content_of(&value.clone().into()).as_deref(), Ok(&b"hello"[..]));
         value.push(b'!');
         assert_eq!(content_of(&value.clone().into()), Err(BadRecord::Length { have: 6, expected: 5 }));
-        value[0] = 2;
-        assert_eq!(content_of(&value.into()), Err(BadRecord::Newer { found: 2, known: 1 }));
+        value[0] = 99;
+        assert_eq!(content_of(&value.into()), Err(BadRecord::Version { found: 99, known: RECORDS_VERSION }));
         assert!(content_of(&Bytes::new()).is_err());
     }
 }

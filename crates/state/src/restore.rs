@@ -16,7 +16,7 @@ const RECEIPT_INDEX_JUMP: u64 = 1 << 32;
 pub struct AppliedState {
     /// The last applied log index, not counting Raft's own entries.
     pub applied: u64,
-    /// Cluster time at that index.
+    /// Elapsed time at that index.
     pub time: Time,
 }
 
@@ -31,7 +31,7 @@ pub fn applied_state_key() -> Vec<u8> {
 /// [`BadRecord`] if the value is not a valid metadata record.
 pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
     let record = records::decode_all::<MetaRecord>(value)?;
-    Ok(AppliedState { applied: record.applied, time: record.time })
+    Ok(AppliedState { applied: record.applied, time: record.time.elapsed })
 }
 
 /// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::StateMachine;
 use super::checkpoint::{Change, DirtyKey};
+use super::deadline::Deadline;
 use super::delayed::Scheduled;
 use super::messages::Message;
 use super::producers::Producer;
@@ -20,7 +21,7 @@ use super::retention::{RetainedMessage, RetainedRecord};
 use super::servers::{Progress, Servers};
 use super::topics::{Topic, TopicId};
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{MessageId, Offset, RegistrationId, ReplicaId, Time};
+use restante_proto::{MessageId, Offset, RegistrationId, ReplicaId};
 
 /// The part of a record's key after its kind.
 pub(super) enum Id<'a> {
@@ -78,7 +79,7 @@ fn put_key(buffer: &mut Vec<u8>, kind: Kind, id: Id<'_>) {
 
 pub(super) fn meta(state: &StateMachine, to: &mut impl Records) {
     let record =
-        MetaRecord { applied: state.applied, time: state.time, quotas: state.quotas, malformed: state.malformed };
+        MetaRecord { applied: state.applied, time: state.stamp(), quotas: state.quotas, malformed: state.malformed };
     to.put(Kind::Meta, Id::Numbers(&[]), &record, Bytes::new());
 }
 
@@ -176,7 +177,7 @@ pub(super) fn message(message: &Message, content: Bytes, to: &mut impl Records) 
     let record = MessageRecord {
         producer: message.producer,
         sequence: message.sequence,
-        time: message.time,
+        timestamp: message.timestamp,
         from: &message.from,
         digest: message.digest,
         content_bytes: message.content_bytes,
@@ -219,7 +220,7 @@ fn tracked(message: MessageId, tracked: &Tracked, to: &mut impl Records) {
     to.put(Kind::Tracked, Id::Numbers(&[message.0]), &record, Bytes::new());
 }
 
-fn scheduled(due: Time, message: MessageId, scheduled: &Scheduled, to: &mut impl Records) {
+fn scheduled(due: Deadline, message: MessageId, scheduled: &Scheduled, to: &mut impl Records) {
     let record = ScheduledRecord { sender: scheduled.sender, to: scheduled.to.clone() };
     to.put(Kind::Scheduled, Id::Numbers(&[due.0, message.0]), &record, Bytes::new());
 }
@@ -321,7 +322,7 @@ enum DigestCursor {
     Topic(TopicId),
     Tracked(MessageId),
     /// The first delayed message with at least this due time and id.
-    Scheduled(Time, MessageId),
+    Scheduled(Deadline, MessageId),
     Done,
 }
 
@@ -432,7 +433,7 @@ impl StateMachine {
             }
             DigestCursor::Tracked(message) => {
                 let Some((message, existing)) = self.tracked.range(message..).next() else {
-                    return (DigestCursor::Scheduled(Time(0), MessageId::default()), 0);
+                    return (DigestCursor::Scheduled(Deadline(0), MessageId::default()), 0);
                 };
                 tracked(*message, existing, to);
                 (DigestCursor::Tracked(restante_proto::Id(message.0 + 1)), 1)

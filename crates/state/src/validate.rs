@@ -32,7 +32,10 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             return Err(MalformedCommand("the content is too large"));
         }
         Command::Send { .. } => return Ok((command, content)),
-        Command::SendWithOptions { to, .. } => {
+        Command::SendWithOptions { to, options, .. } => {
+            if options.delay_ms > 0 && options.deliver_at.is_some() {
+                return Err(MalformedCommand("the send has both a delay and a delivery instant; use one"));
+            }
             if content.len() > limits::CONTENT_BYTES_MAX {
                 return Err(MalformedCommand("the content is too large"));
             }

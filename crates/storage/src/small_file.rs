@@ -28,6 +28,8 @@ pub enum ReadError {
     Damaged,
     /// The file has this newer format version.
     NewerFormat(u32),
+    /// The file has this older format version.
+    OlderFormat(u32),
 }
 
 impl From<io::Error> for ReadError {
@@ -95,6 +97,6 @@ pub fn read(disk: &dyn Disk, path: &str, kind: FileKind) -> Result<Option<Vec<u8
     match u32_at(8) {
         format if format == kind.format => Ok(Some(bytes.split_off(HEADER_BYTES))),
         format if format > kind.format => Err(ReadError::NewerFormat(format)),
-        _ => Err(ReadError::Damaged),
+        format => Err(ReadError::OlderFormat(format)),
     }
 }

@@ -19,7 +19,7 @@ mod run;
 use arbitrary::{Arbitrary, Result, Unstructured};
 use restante_proto::Quotas;
 
-use self::operation::{Batch, Destination, Operation, Step, opening};
+use self::operation::{Batch, Delay, Destination, Operation, Step, opening};
 
 /// Longer histories only slow the target down: the model compares the full state after each step.
 const STEPS_MAX: usize = 60;
@@ -77,7 +77,8 @@ fn step(u: &mut Unstructured<'_>) -> Result<Step> {
             if u.ratio(1, 8)? {
                 batches.push(batch(u)?);
             }
-            Step::Entry { elapsed_ms, batches }
+            let utc_step_ms = if u.ratio(1, 10)? { u.int_in_range(-100..=100)? } else { 0 };
+            Step::Entry { elapsed_ms, utc_step_ms, batches }
         }
     })
 }
@@ -175,7 +176,11 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
             },
             receipt: bool::arbitrary(u)?,
             expires: if bool::arbitrary(u)? { u.int_in_range(1..=100)? } else { 0 },
-            delay: if u.ratio(1, 3)? { u.int_in_range(1..=100)? } else { 0 },
+            delay: match u.int_in_range(0..=5u8)? {
+                0 => Delay::For(u.int_in_range(1..=100)?),
+                1 => Delay::Until(u.int_in_range(-20..=100)?),
+                _ => Delay::For(0),
+            },
             content: topic(u)?,
         },
         4 => Operation::Collect { producer: named(u)?, up_to: small_delta(u)? },

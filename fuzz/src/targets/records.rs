@@ -174,7 +174,7 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         sequence: Sequence(sequence),
         confirmed: Sequence(sequence / 3),
         to,
-        options: SendOptions { receipt, ttl_ms: sequence % 2 * 50, delay_ms: sequence / 10 * 1000 },
+        options: SendOptions { receipt, ttl_ms: sequence % 2 * 50, delay_ms: sequence / 10 * 1000, deliver_at: None },
     };
     let update_client = |name, registration: Id, request_id, change| Command::UpdateClient {
         request_id,

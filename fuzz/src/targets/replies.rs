@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use arbitrary::Arbitrary;
 use restante_proto::client::{self, ClientInfo, Reply, SendFailure};
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress, Time,
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress,
+    Time, Timestamp,
 };
 
 /// A server reply. Request ids are chosen among those the session sent recently.
@@ -166,7 +167,7 @@ impl ArbitraryReply {
                     from: name(offset),
                     producer: id(1),
                     sequence: Sequence(offset.into()),
-                    time: Time(0),
+                    timestamp: Timestamp(0),
                     redelivered: offset % 2 == 0,
                     content_bytes: (content_bytes % 4).into(),
                     topic: None,

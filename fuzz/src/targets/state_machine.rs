@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time};
+use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time, Timestamp};
 use restante_state::{Change, StateMachine};
 
 /// One input step. Names, ids and sequences come from small ranges so that commands interact.
@@ -294,7 +294,12 @@ impl Run {
                         sequence,
                         confirmed,
                         to,
-                        options: SendOptions { receipt, ttl_ms: ttl.into(), delay_ms: u64::from(target / 4) },
+                        options: SendOptions {
+                            receipt,
+                            ttl_ms: ttl.into(),
+                            delay_ms: if target < 192 { u64::from(target / 4) } else { 0 },
+                            deliver_at: (target >= 192).then(|| Timestamp(self.time + u64::from(target - 192))),
+                        },
                     },
                     &content,
                 );

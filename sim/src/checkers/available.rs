@@ -166,6 +166,8 @@ fn overdue(history: &History, plan: &Plan) -> Vec<String> {
         || plan.latency.end().0 >= 50
         || plan.mix.lazy_ack > 0;
     let bound = if is_slow { plan.service_timeout.into() } else { MAX_DELAY_OVERSHOOT };
+    // Drift leaves wall clocks wrong after it ends, which moves a scheduled instant.
+    let bound = bound + Duration::from_millis(super::tolerance::lasting_error_ms(plan));
     let Some((calm, _)) = history.stages.iter().find(|(_, stage)| *stage == Stage::Service) else { return Vec::new() };
     let mut due: BTreeMap<&SendKey, Duration> = BTreeMap::new();
     let mut violations = Vec::new();

@@ -58,7 +58,7 @@ struct Publication<'a> {
     digest: u64,
     expires: bool,
     delayed: bool,
-    /// The due time of a delayed message, in cluster time.
+    /// The due time of a delayed message, in Unix milliseconds.
     due: Option<u64>,
     posted: usize,
     answered: usize,

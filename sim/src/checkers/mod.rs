@@ -6,7 +6,7 @@
 //! presence, fan-out, timing and request/reply.
 //!
 //! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
-//! linearizable reads, cluster time, the effects of each entry, backups, resource limits, and the preconditions of
+//! linearizable reads, elapsed time, the effects of each entry, backups, resource limits, and the preconditions of
 //! promotion and quarantine.
 
 mod available;
@@ -36,6 +36,7 @@ mod request_reply;
 mod stable_leader;
 mod state_model;
 mod timing;
+mod tolerance;
 
 pub use self::oracle::oracle;
 pub use crate::guarantee::{Guarantee, Violation};
@@ -53,9 +54,11 @@ impl Guarantee {
             Self::Honest => [honest::check(history, &plan.mix), presence::check(history)].concat(),
             Self::Available => available::check(history, plan),
             Self::Bounded => bounded::check(history, plan.mix.inbox_messages),
+            // The timing checker below covers it.
+            Self::OnTime => Vec::new(),
         };
         texts.extend(fanout::check(history, self, plan.mix.producers_expire()));
-        texts.extend(timing::check(history, self));
+        texts.extend(timing::check(history, self, tolerance::Tolerance::of(plan)));
         texts.extend(request_reply::check(history, plan, self));
         texts.into_iter().map(|text| Violation { guarantee: self, text }).collect()
     }

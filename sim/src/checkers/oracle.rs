@@ -14,6 +14,7 @@ use super::quarantine::QuarantineChecker;
 use super::raft::{ExpectedDisk, RaftChecker};
 use super::stable_leader::StableLeaderChecker;
 use super::state_model::ModelChecker;
+use super::tolerance::Tolerance;
 use super::{bounded, protocol, quotas};
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Entry, History, Observation};
@@ -25,7 +26,7 @@ use crate::verdict::Verdict;
 /// Returns the oracle for a run of `plan`. Unless `is_replicated`, it checks neither availability nor the events of
 /// Raft and the state machine.
 pub fn oracle(plan: &Plan, is_replicated: bool) -> Box<dyn Oracle> {
-    Box::new(Checkers { plan: plan.clone(), is_replicated, ..Checkers::default() })
+    Box::new(Checkers { plan: plan.clone(), is_replicated, tolerance: Tolerance::of(plan), ..Checkers::default() })
 }
 
 #[derive(Default)]
@@ -38,6 +39,7 @@ struct Checkers {
     quarantines: QuarantineChecker,
     reads: LinearizabilityChecker,
     clocks: ClockChecker,
+    tolerance: Tolerance,
     backups: BackupChecker,
     model: ModelChecker,
     idle: IdleChecker,
@@ -80,7 +82,9 @@ impl Oracle for Checkers {
             protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
             self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
             self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
-            self.clocks.read(host, event, observed.local_ms).map_err(unavailable)?;
+            self.clocks
+                .read(event, context.now.as_millis() as u64, self.tolerance)
+                .map_err(|text| violation(Guarantee::OnTime, text))?;
         }
         if context.is_idle {
             self.idle.read(host, event, self.plan.mix.http > 0).map_err(unavailable)?;

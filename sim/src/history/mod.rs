@@ -178,7 +178,7 @@ pub enum Observation {
         topic: Option<String>,
         /// For a delivery receipt: how many recipients acked the original, and how many copies were dropped.
         receipt: Option<(u32, u32)>,
-        /// Cluster time at which the message was accepted, in milliseconds.
+        /// The message's timestamp in Unix milliseconds, or 0 if the broker has none.
         time: u64,
     },
     /// A topic is known to exist.
@@ -221,9 +221,9 @@ pub enum Observation {
     Scheduled {
         /// Identifies the send.
         send: SendKey,
-        /// Cluster time at which it will be delivered, in milliseconds.
+        /// When it is due according to the cluster, in Unix milliseconds.
         due: u64,
-        /// The requested delay, in milliseconds.
+        /// The requested delay, or the time from the send to the requested instant, in milliseconds.
         after: u64,
     },
     /// The client listed the acked messages that its inbox retains.

@@ -42,6 +42,9 @@ pub use self::fault::{
 pub use self::mix::Mix;
 pub use self::parse::ParsePlanError;
 
+/// True UTC at the start of every run, in Unix milliseconds: 2026-01-01T00:00:00Z.
+pub const EPOCH_MS: u64 = 1_767_225_600_000;
+
 /// A simulated duration in milliseconds, the resolution of turmoil's timers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);

@@ -31,15 +31,13 @@ use crate::env::runtime::SimRuntime;
 use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{History, Journal};
-use crate::plan::{Millis, Plan};
+use crate::plan::{EPOCH_MS, Millis, Plan};
 use crate::rng::seeded_rng;
 use crate::scenario::{AdminQueue, ClusterView, EventContext, Oracle, Scenario, Stage, Stages};
 use crate::trace::coverage::Coverage;
 use crate::trace::{Event, Trace, TraceOutput};
 pub use crate::verdict::Verdict;
 
-/// The wall clock at the start of every run: 2026-01-01T00:00:00Z.
-const EPOCH_MS: u64 = 1_767_225_600_000;
 /// A run counts as making progress if a message was delivered within this time.
 const PROGRESS_WINDOW: Duration = Duration::from_secs(3);
 /// While a run makes progress, its liveness bound is multiplied by this factor.

@@ -53,9 +53,11 @@ fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
             let text = format!("gets the publish ack for {send}: stored in {inboxes} inboxes, {full} were full");
             (Kind::PublishAck, text, Some(send))
         }
-        Observation::Scheduled { send, due, .. } => {
-            (Kind::PublishAck, format!("gets the publish ack for {send}, due at {due} ms"), Some(send))
-        }
+        Observation::Scheduled { send, due, .. } => (
+            Kind::PublishAck,
+            format!("gets the publish ack for {send}, due at {}", restante_proto::Timestamp(*due)),
+            Some(send),
+        ),
         Observation::RetainedListed { inbox, messages, .. } => {
             (Kind::Client, format!("lists {} retained messages of {inbox}", messages.len()), None)
         }

@@ -308,7 +308,7 @@ impl ConsumerWorkload {
             message: delivery.message_id.0,
             topic: delivery.topic.map(|topic| topic.to_string()),
             receipt: delivery.receipt.map(|notice| super::fanout::outcome_counts(notice.outcome)),
-            time: delivery.time.0,
+            time: restante_proto::Timestamp::from(delivery.timestamp).0,
         });
         if let Some(request) = request {
             self.profile.forward_request(request);

@@ -11,7 +11,7 @@ use restante_client::{
     SendError, TrackedSend,
 };
 use restante_proto::client::SendFailure;
-use restante_proto::{ErrorCode, Name, Offset, SendRejection};
+use restante_proto::{ErrorCode, Name, Offset, SendRejection, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
 use restante_runtime::{BoxFuture, Instant};
@@ -25,7 +25,7 @@ const TOPICS: [&str; 3] = ["news", "news.eu", "talk"];
 const FILTERS: [&str; 6] = ["news.*", "news.>", ">", "talk", "*.eu", "*"];
 /// Number of actions during the fault stage.
 const STEP_COUNT: u32 = 40;
-/// A delayed message arrives within this time after it is due, unless cluster time has stalled.
+/// A delayed message arrives within this time after it is due, unless clocks are wrong.
 const DELAY_SLACK: Duration = Duration::from_millis(1500);
 /// Number of attempts to scan the retained messages while they keep changing.
 const RETAINED_SCAN_ATTEMPTS: u32 = 5;
@@ -109,7 +109,7 @@ struct FanoutWorkload {
     open: Option<(Producer, (u64, u64))>,
     /// Tasks that record delivery receipts.
     receipts: Vec<JoinHandle<()>>,
-    /// When all delayed messages should have arrived, unless cluster time has stalled.
+    /// When all delayed messages should have arrived, unless clocks are wrong.
     last_due: Instant,
 }
 
@@ -211,7 +211,11 @@ impl FanoutWorkload {
             0 => Message::new(payload),
             ttl_ms => Message::new(payload).ttl(Duration::from_millis(ttl_ms)),
         };
-        let message = if delay > 0 { message.delay(Duration::from_millis(delay)) } else { message };
+        let message = match delay {
+            0 => message,
+            _ if chance(&mut self.ctx.rng, 50) => message.delay(Duration::from_millis(delay)),
+            _ => message.deliver_at(Timestamp(runtime::unix_millis() + delay).into()),
+        };
         let submitted = match receipt {
             true => producer.send_with_receipt(recipients, message).await.map(|sent| {
                 let TrackedSend { ack: accepted, receipt: delivered } = sent;
@@ -238,7 +242,11 @@ impl FanoutWorkload {
                 match receipt.scheduled {
                     Some(due) => {
                         self.last_due = self.last_due.max(runtime::now() + Duration::from_millis(delay) + DELAY_SLACK);
-                        self.write(Observation::Scheduled { send: send.clone(), due: due.0, after: delay });
+                        self.write(Observation::Scheduled {
+                            send: send.clone(),
+                            due: Timestamp::from(due).0,
+                            after: delay,
+                        });
                     }
                     None => {
                         let (inboxes, full) = (receipt.inboxes, receipt.skipped_full);

@@ -288,7 +288,11 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
                 _ => Target::Topic(pick(random, &TOPICS)),
             };
             let mut some = |chance: f64| if random.random_bool(chance) { random.random_range(1..3000) } else { 0 };
-            let options = SendOptions { ttl_ms: some(0.3), delay_ms: some(0.3), receipt: some(0.5) > 0 };
+            let (ttl_ms, delay_ms, receipt) = (some(0.3), some(0.3), some(0.5) > 0);
+            // Up to a second in the past, or two in the future.
+            let ahead_ms = Some(some(0.2)).filter(|millis| *millis > 0 && delay_ms == 0);
+            let deliver_at = ahead_ms.map(|millis| restante_proto::Timestamp(runtime::unix_millis() + millis - 1000));
+            let options = SendOptions { receipt, ttl_ms, delay_ms, deliver_at };
             Command::SendWithOptions { producer, sequence: Sequence(sequence), confirmed, to, options }
         }
         11 | 12 => {

@@ -283,6 +283,8 @@ pub(super) fn delivered(session: u64, inbox: String, message: &Value) -> Result<
     let (send, digest) = SendKey::from_payload(&payload_of(message)?);
     let number = |field: &str| message[field].as_u64().unwrap_or(0);
     let offset = number("offset");
+    let timestamp = message["timestamp"].as_str().unwrap_or_default().parse::<restante_proto::Timestamp>();
+    let timestamp = timestamp.map_err(|error| error.to_string())?;
     let delivered = Observation::Delivered {
         session,
         inbox,
@@ -298,7 +300,7 @@ pub(super) fn delivered(session: u64, inbox: String, message: &Value) -> Result<
             let ended = message["receipt"]["ended"].as_u64().unwrap_or(0);
             (acked as u32, ended as u32)
         }),
-        time: number("time"),
+        time: timestamp.0,
     };
     Ok((offset, delivered))
 }

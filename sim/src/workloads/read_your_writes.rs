@@ -110,7 +110,7 @@ impl PrivateInbox {
     }
 
     /// Sends a message with the given extra JSON fields. Returns the publish ack, if there is one.
-    async fn send(&mut self, options: &[(&str, u64)]) -> Option<Value> {
+    async fn send(&mut self, options: &[(&str, Value)]) -> Option<Value> {
         for _ in 0..CONNECT_ATTEMPTS {
             if self.http.ensure_connected().await {
                 break;
@@ -118,8 +118,8 @@ impl PrivateInbox {
         }
         let text = format!("something {}", next_request_id(&self.http.ctx));
         let mut body = json!({ "from": self.name.as_str(), "to": self.name.as_str(), "payload": text });
-        for (field, millis) in options {
-            body[*field] = (*millis).into();
+        for (field, value) in options {
+            body[*field] = value.clone();
         }
         // No retry, because it could create a second message.
         match self.http.request("POST", "/v1/messages", Some(&body), SINGLE_ATTEMPT_TIMEOUT).await {
@@ -158,9 +158,13 @@ impl PrivateInbox {
     /// Checks that a delayed message wakes both a long poll and an event stream on the same server. Neither a pending
     /// message with a much later expiry nor a concurrent peek may postpone the wakeup.
     async fn check_delayed_wakeup(&mut self) {
-        let delay = self.http.ctx.rng.random_range(300..=900);
-        let Some(before) = self.send(&[("ttl_ms", HOUR_MS)]).await else { return };
-        if self.send(&[("delay_ms", delay)]).await.is_none() {
+        let delay: u64 = self.http.ctx.rng.random_range(300..=900);
+        let Some(before) = self.send(&[("ttl_ms", HOUR_MS.into())]).await else { return };
+        let option = match self.http.ctx.rng.random() {
+            true => ("delay_ms", delay.into()),
+            false => ("deliver_at", restante_proto::Timestamp(runtime::unix_millis() + delay).to_string().into()),
+        };
+        if self.send(&[option]).await.is_none() {
             return;
         }
         let Some((server, connection)) = self.connect().await else { return };

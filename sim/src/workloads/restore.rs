@@ -109,7 +109,7 @@ fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std:
 /// Checks that all clients and pending messages survived, that no consumer is attached, and that pending messages are
 /// flagged as redelivered.
 fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
-    expect_equal("cluster time", &before.time(), &after.time())?;
+    expect_equal("the last stamp", &before.stamp(), &after.stamp())?;
     expect_equal("next timer", &before.next_due(), &after.next_due())?;
     expect_equal("quotas", before.quotas(), after.quotas())?;
     let totals = |state: &StateMachine| restante_state::Totals { content_bytes_in_memory: 0, ..state.totals() };

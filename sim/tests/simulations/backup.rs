@@ -1,13 +1,13 @@
 //! Takes a backup under load, with power loss on the serving server, and checks a new cluster restored from it.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use restante_broker::backup::{check, restore};
 use restante_broker::{ServerError, Settings};
-use restante_client::{Client, ClientSettings, Delivery, Error};
-use restante_proto::{ClusterId, Name, ServerAddress};
+use restante_client::{Client, ClientSettings, Delivery, Error, Message};
+use restante_proto::{ClusterId, Name, ServerAddress, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Disk, Host, OpenMode};
 use restante_sim::checkers;
@@ -28,6 +28,9 @@ const ACKED_MESSAGES: u64 = 20;
 /// Time that the client takes to store each part of the backup.
 const PART_DELAY: Duration = Duration::from_millis(200);
 
+/// The delay of one message and the TTL of another. Both end after the backup was taken.
+const TIMER: Duration = Duration::from_secs(1);
+
 /// Runs one cluster until a backup exists, then restores the backup into a second cluster.
 #[derive(Default)]
 struct BackupAndRestore {
@@ -43,6 +46,8 @@ struct Seen {
     accepted_before: u64,
     accepted: u64,
     restored: u64,
+    /// When the delayed message is due.
+    due: Option<SystemTime>,
 }
 
 impl Scenario for BackupAndRestore {
@@ -154,6 +159,7 @@ async fn use_old_cluster(
     let producer = client.open_producer(&sender).await.map_err(to_message)?;
     let mut inbox = client.consume(&consumer, 4).await.map_err(to_message)?;
     let mut saving = None;
+    client.register("timers").await.map_err(to_message)?;
     for sequence in 1..=MESSAGES {
         let publish_ack = producer.send(&named("reader"), payload(sequence)).await.map_err(to_message)?;
         let publish_ack = publish_ack.await.map_err(to_message)?;
@@ -169,6 +175,11 @@ async fn use_old_cluster(
             inbox.flush().await.map_err(to_message)?;
         }
         if sequence == MESSAGES / 2 {
+            let timers = client.open_producer(&sender).await.map_err(to_message)?;
+            for message in [Message::from("expiring").ttl(TIMER), Message::from("delayed").delay(TIMER)] {
+                let ack = timers.send("timers", message).await.map_err(to_message)?.await.map_err(to_message)?;
+                seen.lock().due = ack.scheduled;
+            }
             seen.lock().accepted_before = sequence;
             let task: BoxFuture<'static, _> = Box::pin(save(ctx.host.clone(), seen.clone()));
             saving = Some(runtime::spawn(task));
@@ -193,7 +204,7 @@ async fn use_old_cluster(
     .await
     .map_err(to_message)?;
     let contents = contents.map_err(to_message)?;
-    if contents.summary != summary || contents.totals.backlog != MESSAGES - ACKED_MESSAGES || names != ["again"] {
+    if contents.summary != summary || contents.totals.backlog != MESSAGES - ACKED_MESSAGES + 1 || names != ["again"] {
         return Err(format!("the saved backup is wrong after a power cut: {contents:?}, {names:?}"));
     }
     let cluster = client.admin().status().await.map_err(to_message)?.cluster.ok_or("the status has no cluster id")?;
@@ -244,7 +255,14 @@ async fn use_restored_cluster(ctx: &ClientContext, old: ClusterId, seen: &Mutex<
             Err(error) => return Err(error.to_string()),
         }
     };
-    let Seen { accepted_before, accepted, .. } = seen.lock().clone();
+    let Seen { accepted_before, accepted, due, .. } = seen.lock().clone();
+    // The time between the backup and the restore counts, so one message has expired and the other is due.
+    let is_due = due.is_some_and(|due| due < SystemTime::from(Timestamp(runtime::unix_millis())));
+    let mut timers = client.consume("timers", 8).await.map_err(to_message)?;
+    let first = timers.next().await.ok_or("the consumer has ended")?.map_err(to_message)?;
+    if !is_due || first.payload != "delayed" || due.is_none_or(|due| first.timestamp + TIMER != due) {
+        return Err(format!("expected the delayed message that was due at {due:?}, got {first:?}"));
+    }
     let last = ACKED_MESSAGES + waiting;
     if !(accepted_before..=accepted).contains(&last) {
         return Err(format!("{last} messages were restored, expected between {accepted_before} and {accepted}"));

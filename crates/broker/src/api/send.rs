@@ -7,7 +7,7 @@ use restante_proto::command::Command;
 use restante_proto::idempotency::{key_request_id, keys_max};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
-    ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time, limits,
+    ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Timestamp, limits,
 };
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -37,8 +37,8 @@ pub enum Placement {
         /// Recipients that were skipped because their inboxes are full.
         full: u32,
     },
-    /// Delayed until this cluster time.
-    Delayed(Time),
+    /// Delayed until this instant.
+    Delayed(Timestamp),
 }
 
 /// The outcome of each send in a batch.

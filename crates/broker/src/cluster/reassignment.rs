@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Name, Time};
+use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
@@ -22,7 +22,7 @@ use crate::replica::Replica;
 /// timeout.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a proposed reassignment stays valid, in milliseconds of cluster time.
+/// How long a proposed reassignment stays valid, in milliseconds of elapsed time.
 const PROPOSAL_TTL_MS: u64 = 2000;
 /// Timeout for the connection probe in [`is_down`].
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -60,7 +60,8 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
                 runtime::probe(Probe::ClientsReassignedFromDownServer);
             }
             let to = serving.iter().map(Name::as_str).collect();
-            let until = Time(replica.clock.now().0 + PROPOSAL_TTL_MS);
+            let Some(now) = replica.leader_time() else { break };
+            let until = now.plus_ms(PROPOSAL_TTL_MS).elapsed;
             let last = proposed.entry(server.clone()).or_default();
             registry.propose_unless_pending(last, &Command::ReassignClients { from: server, to, until });
         }

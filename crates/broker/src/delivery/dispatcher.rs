@@ -37,7 +37,7 @@ impl Dispatcher {
             let mut registry = self.registry.lock();
             (pull(&state, &mut registry, id), registry.drain(id))
         };
-        self.replica.metrics.record_deliveries(&mut pulled.stats, self.replica.clock.now());
+        self.replica.metrics.record_deliveries(&mut pulled.stats, self.replica.clock.recent_utc());
         for fetch in pulled.fetches {
             // The receiver is dropped only when the node stops.
             let _ = self.fetches.send(fetch);

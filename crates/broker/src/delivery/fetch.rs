@@ -87,7 +87,7 @@ async fn complete(replica: Arc<Replica>, registry: Arc<SessionRegistry>, fetch: 
         {
             let mut stats = DeliveryStats::default();
             queue_frame(&mut registry, registration, messages, contents, reserved, &mut stats);
-            replica.metrics.record_deliveries(&mut stats, replica.clock.now());
+            replica.metrics.record_deliveries(&mut stats, replica.clock.recent_utc());
         }
         Ok(_) => {
             runtime::probe(Probe::LoadedPayloadObsolete);

@@ -33,7 +33,7 @@ use crate::monitoring::status::StatusProbe;
 use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
-    LocalServer, LogStore, NetworkFactory, Raft, Reachability, StateMachineHandle, StateStore, TypeConfig,
+    LocalClock, LocalServer, LogStore, NetworkFactory, Raft, Reachability, StateMachineHandle, StateStore, TypeConfig,
 };
 use crate::recovery::RecoveredState;
 use crate::registry::SessionRegistry;
@@ -88,7 +88,7 @@ impl Node {
             settings.batch_commands,
             settings.batch_limits,
         ));
-        let clock = Arc::new(ClusterClock::new(state_machine.time()));
+        let clock = Arc::new(LocalClock::new(boot, state_machine.stamp()));
 
         metrics.forget_batches();
         let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
@@ -125,7 +125,7 @@ impl Node {
             store: state,
             wal: log,
             disk: LocalDisk::new(disk.clone(), directory),
-            clock,
+            clock: ClusterClock::new(clock),
             leader_contact: Arc::default(),
             reachability,
             metrics: metrics.clone(),

@@ -69,7 +69,8 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     move || replica.check_hello(&hello).is_none()
                 },
             };
-            serve_raft(node.replica.raft.clone(), link, node.replica.leader_contact.clone(), checks).await
+            let clock = node.replica.clock.local.clone();
+            serve_raft(node.replica.raft.clone(), link, node.replica.leader_contact.clone(), clock, checks).await
         }
         Purpose::Snapshot => {
             serve_snapshot(

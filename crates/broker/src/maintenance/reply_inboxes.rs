@@ -27,17 +27,16 @@ pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<Sess
     let mut last_batch = 0;
     loop {
         runtime::sleep(SWEEP_INTERVAL).await;
-        if !replica.raft.is_leader() {
+        let Some(now) = replica.leader_time() else {
             after = None;
             continue;
-        }
+        };
         // An isolated leader cannot commit. Wait for the previous commands, or duplicates would pile up.
         if !registry.lock().batcher.is_applied(last_batch) {
             continue;
         }
         let (clients, more) = replica.store.state_machine.lock().list_clients(after.as_ref(), SWEEP_PAGE_SIZE);
-        let now = replica.clock.now();
-        for client in clients.iter().filter(|client| is_abandoned(client, now)) {
+        for client in clients.iter().filter(|client| is_abandoned(client, now.elapsed)) {
             runtime::probe(Probe::AbandonedReplyInboxRemoved);
             let (request_id, registration) = (new_request_id(), Some(client.registration));
             last_batch =

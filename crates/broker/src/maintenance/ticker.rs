@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
-use restante_proto::{Time, limits};
+use restante_proto::{Stamp, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -22,9 +22,9 @@ use crate::replica::Replica;
 
 /// Minimum time between tick entries, which bounds how late a timer fires on an idle cluster.
 const TICK_INTERVAL_MIN_MS: u64 = 50;
-/// While timers are pending, a tick is logged at least this often, because cluster time resumes from the last entry
-/// after a full restart.
-const CLOCK_PERSIST_INTERVAL_MS: u64 = 60_000;
+/// A correction of UTC by more than this is logged at once. The next leader compares wall clocks with the last stamp,
+/// and would mistake the correction for elapsed time.
+const UTC_CORRECTION_MIN_MS: u64 = 500;
 
 /// Runs the maintenance loop until the task is aborted.
 pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: FairPool) {
@@ -94,10 +94,10 @@ impl MembershipWatcher {
     }
 }
 
-/// Makes the leader propose a tick when a timer is due.
+/// Makes the leader propose a tick when a timer is due or UTC was corrected.
 #[derive(Debug, Default)]
 struct TimerDriver {
-    /// Cluster time of the last tick.
+    /// Elapsed time of the last tick.
     last: Time,
     /// The batch that holds the last tick.
     last_batch: u64,
@@ -105,19 +105,25 @@ struct TimerDriver {
 
 impl TimerDriver {
     fn tick(&mut self, replica: &Replica, registry: &SessionRegistry) {
-        let (due, known) = {
+        let Some(now) = replica.leader_time() else { return };
+        let is_needed = {
             let state = replica.store.state_machine.lock();
-            (state.next_due(), state.time())
+            state.is_timer_due(now) || is_utc_corrected(state.stamp(), now)
         };
-        let now = replica.clock.now();
-        let is_time = due.is_some_and(|due| due <= now || now.0 >= known.0 + CLOCK_PERSIST_INTERVAL_MS);
-        // Use the absolute difference: a new leader can set the clock back after an outage.
-        if is_time && now.0.abs_diff(self.last.0) >= TICK_INTERVAL_MIN_MS {
-            self.last = now;
+        if is_needed && now.elapsed.0.abs_diff(self.last.0) >= TICK_INTERVAL_MIN_MS {
+            self.last = now.elapsed;
             registry.propose_unless_pending(&mut self.last_batch, &Command::Tick);
         }
     }
 }
+
+/// Whether UTC has stepped, or has become more certain, since the `logged` stamp.
+fn is_utc_corrected(logged: Stamp, now: Stamp) -> bool {
+    let expected = logged.plus_ms(now.elapsed.0.saturating_sub(logged.elapsed.0));
+    let correction = now.utc.0.abs_diff(expected.utc.0).max(logged.utc_error_ms.saturating_sub(now.utc_error_ms));
+    logged != Stamp::default() && correction > UTC_CORRECTION_MIN_MS
+}
+
 /// Reports resource usage to the simulator's leak checks.
 fn report_sizes(replica: &Replica, registry: &SessionRegistry, backups: &FairPool) {
     // One more frame is admitted as long as any capacity is left.

@@ -23,7 +23,7 @@ use self::event_log::EventLog;
 use self::limits::{Limit, Limits};
 use self::sampler::Sampler;
 use self::traffic::Traffic;
-use restante_proto::Time;
+use restante_proto::Timestamp;
 use restante_runtime::Instant;
 
 /// Maximum number of delivery latency samples buffered between flushes.
@@ -120,8 +120,8 @@ impl Metrics {
         self.batch_starts.lock().clear();
     }
 
-    /// Flushes `stats` into the delivery metrics. `now` is cluster time.
-    pub fn record_deliveries(&self, stats: &mut DeliveryStats, now: Time) {
+    /// Flushes `stats` into the delivery metrics.
+    pub fn record_deliveries(&self, stats: &mut DeliveryStats, now: Timestamp) {
         if stats.stalls > 0 {
             self.limits.hit_by(Limit::Outbox, std::mem::take(&mut stats.stalls));
         }
@@ -147,12 +147,12 @@ impl Metrics {
 pub struct DeliveryStats {
     messages: u64,
     stalls: u64,
-    newest: Vec<Time>,
+    newest: Vec<Timestamp>,
 }
 
 impl DeliveryStats {
     /// Records a delivery frame with `messages` messages, the newest of which became available at `time`.
-    pub fn record(&mut self, messages: usize, time: Option<Time>) {
+    pub fn record(&mut self, messages: usize, time: Option<Timestamp>) {
         self.messages += messages as u64;
         if self.newest.len() < LATENCY_SAMPLES_MAX {
             self.newest.extend(time);
@@ -200,10 +200,10 @@ mod tests {
     fn deliveries_are_counted_per_message_and_timed_per_frame() {
         let metrics = Metrics::default();
         let mut stats = DeliveryStats::default();
-        stats.record(3, Some(Time(1000)));
-        stats.record(1, Some(Time(1500)));
-        metrics.record_deliveries(&mut stats, Time(2000));
-        metrics.record_deliveries(&mut stats, Time(9000));
+        stats.record(3, Some(Timestamp(1000)));
+        stats.record(1, Some(Timestamp(1500)));
+        metrics.record_deliveries(&mut stats, Timestamp(2000));
+        metrics.record_deliveries(&mut stats, Timestamp(9000));
         assert_eq!(metrics.delivered.get(), 4);
         let text = render(&metrics.delivery_latency);
         assert!(text.contains("_count 2\n") && text.contains("_sum 1.5\n"), "{text}");

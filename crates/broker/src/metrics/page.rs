@@ -78,7 +78,18 @@ impl MetricsPage {
         unit: Option<Unit>,
         values: impl IntoIterator<Item = (Labels, u64)>,
     ) {
-        let values = values.into_iter().map(|(labels, value)| (labels, Value::Gauge(value as f64)));
+        self.float_gauges(name, help, unit, values.into_iter().map(|(labels, value)| (labels, value as f64)));
+    }
+
+    /// Like [`Self::gauges`], for values that can be negative or fractional.
+    pub fn float_gauges(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        unit: Option<Unit>,
+        values: impl IntoIterator<Item = (Labels, f64)>,
+    ) {
+        let values = values.into_iter().map(|(labels, value)| (labels, Value::Gauge(value)));
         self.put(name, help, unit, values.collect());
     }
 

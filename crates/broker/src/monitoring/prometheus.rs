@@ -127,6 +127,12 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     let reachable =
         status.servers.iter().map(|row| (vec![("server", row.server.name.to_string())], u64::from(row.reachable)));
     page.gauges("server_reachable", "1 if this server had recent contact with the labelled server.", None, reachable);
+    let skews = status
+        .servers
+        .iter()
+        .filter_map(|row| Some((vec![("server", row.server.name.to_string())], row.clock_skew_ms? as f64 / 1000.0)));
+    let help = "How far each voter's wall clock is ahead of the cluster's UTC. Reported by the leader.";
+    page.float_gauges("clock_skew", help, Some(Unit::Seconds), skews);
     page.gauge("clients", "Registered clients.", None, usage.totals.clients);
     page.gauge("producers", "Open producers.", None, usage.totals.producers);
     page.gauge("backlog_messages", "Unacked messages in all inboxes.", None, usage.totals.backlog);

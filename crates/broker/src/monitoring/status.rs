@@ -18,6 +18,7 @@ use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
+use crate::replica::clock::SKEW_WARNING_MS;
 use crate::replica::servers::unstarted_server;
 
 /// Records hashed per hold of the state lock, which takes a few milliseconds.
@@ -218,10 +219,12 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
                  the data directory"
         ));
     }
-    let (time, totals, applied_index) = {
+    problems.extend(servers.iter().filter_map(describe_skew));
+    let time = replica.estimated_time();
+    let (totals, applied_index) = {
         let state = replica.store.state_machine.lock();
         let (applied, _) = replica.store.applied();
-        (replica.clock.now(), state.totals(), applied.map_or(0, |id| id.index))
+        (state.totals(), applied.map_or(0, |id| id.index))
     };
     Status {
         server: replica.me.name.clone(),
@@ -246,6 +249,16 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         ready: unavailable.is_none() && replica.can_append(0),
         disk: None,
     }
+}
+
+fn describe_skew(row: &ServerInfo) -> Option<String> {
+    let skew_ms = row.clock_skew_ms.filter(|skew_ms| skew_ms.unsigned_abs() > SKEW_WARNING_MS)?;
+    Some(format!(
+        "the clock of {} is {:.1} s {} the cluster's time; synchronize the servers' clocks, for example with NTP",
+        row.server.name,
+        skew_ms.unsigned_abs() as f64 / 1000.0,
+        if skew_ms > 0 { "ahead of" } else { "behind" },
+    ))
 }
 
 fn explain_no_leader(replica: &Replica, servers: &[ServerInfo]) -> String {

@@ -38,7 +38,7 @@ struct AppendHead {
     is_stalled: bool,
 }
 
-/// A follower's response to an append.
+/// A follower's response to an append. Its frame also carries a [`super::ClockReading`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum AppendReply {
     /// The log is durable up to this entry.

@@ -5,6 +5,7 @@
 mod addresses;
 mod async_runtime;
 mod checkpoint;
+mod clock;
 mod contact;
 mod failure;
 mod identity;
@@ -20,6 +21,7 @@ mod types;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use clock::{ClockReading, LocalClock};
 pub use contact::{LeaderContact, LeaderEvidence, Suspicion, end_lease};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;

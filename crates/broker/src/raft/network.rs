@@ -23,6 +23,7 @@ use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use parking_lot::Mutex;
 
 use super::addresses::AddressBook;
+use super::clock::{ClockReading, ClockSample};
 use super::failure::StorageFailure;
 use super::identity::LocalServer;
 use super::link::{Link, LinkError, transfer_time};
@@ -53,6 +54,7 @@ pub struct Reachability {
     /// Whether this server leads but cannot commit. Every append tells the follower.
     leader_stalled: AtomicBool,
     servers: Mutex<BTreeMap<ReplicaId, Contact>>,
+    clocks: Mutex<BTreeMap<ReplicaId, ClockSample>>,
     retired: Mutex<Option<PeerRejection>>,
 }
 
@@ -118,6 +120,16 @@ impl Reachability {
     /// Returns whether this server leads but cannot commit.
     pub fn is_leader_stalled(&self) -> bool {
         self.leader_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Records the clock reading in the reply to a request that was sent at `sent`.
+    fn record_clock(&self, server: ReplicaId, reading: ClockReading, sent: Instant) {
+        self.clocks.lock().insert(server, ClockSample { reading, sent, received: runtime::now() });
+    }
+
+    /// Returns the latest reading of `server`'s clocks.
+    pub fn clock_sample(&self, server: ReplicaId) -> Option<ClockSample> {
+        self.clocks.lock().get(&server).copied()
     }
 
     fn record_snapshot_progress(&self, server: ReplicaId) {
@@ -495,11 +507,12 @@ where
         }
         let Some(link) = &mut self.link else { return Err(network(&io::Error::from(io::ErrorKind::NotConnected))) };
         self.is_writing = true;
+        let since = runtime::now();
         link.writer.send_with_bodies(&mut self.out, &bodies, APPEND_TIMEOUT).await.map_err(|e| network(&e))?;
         self.is_writing = false;
         if is_awaited {
             let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
-            self.in_flight.push_back(InFlight { since: runtime::now(), deadline, bytes: bytes as u64 });
+            self.in_flight.push_back(InFlight { since, deadline, bytes: bytes as u64 });
         }
         if !request.entries.is_empty() {
             self.has_sent_entries = true;
@@ -514,6 +527,9 @@ where
         let Some(abandoned) = self.abandoned.as_mut().filter(|_| frame.kind == peer::APPEND_REPLY) else {
             return false;
         };
+        if let Ok((_, clock)) = super::link::decode_payload::<(AppendReply, ClockReading)>(&frame.payload) {
+            self.network.reachability.record_clock(self.network.target, clock, abandoned.since);
+        }
         abandoned.responses -= 1;
         if abandoned.responses == 0 {
             self.abandoned = None;
@@ -531,8 +547,12 @@ where
                 super::link::decode_payload(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
             return Err(network(&io::Error::new(io::ErrorKind::ConnectionAborted, text)));
         }
-        let reply: AppendReply = super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
-        self.in_flight.pop_front();
+        let (reply, clock): (AppendReply, ClockReading) =
+            super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
+        // A rejection may answer a commit-only update, whose sending time is not recorded.
+        if let (Some(request), AppendReply::Appended(_)) = (self.in_flight.pop_front(), &reply) {
+            self.network.reachability.record_clock(self.network.target, clock, request.since);
+        }
         self.network.reachability.record_success(self.network.target);
         if self.is_sending_entries && self.in_flight.is_empty() {
             self.is_sending_entries = false;

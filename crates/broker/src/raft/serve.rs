@@ -12,6 +12,7 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft_rt::watch::WatchReceiver as _;
 
+use super::clock::LocalClock;
 use super::contact::{LeaderContact, end_lease};
 use super::link::{FrameReader, Link, decode_payload};
 use super::messages::{self, AppendReply, SnapshotBegin};
@@ -51,6 +52,7 @@ pub async fn serve_raft(
     raft: Raft,
     link: Link,
     contact: Arc<LeaderContact>,
+    clock: Arc<LocalClock>,
     checks: AdmissionChecks<impl Fn(usize, bool) -> bool + Send + 'static, impl Fn() -> bool + Send + 'static>,
 ) -> io::Result<()> {
     let Link { mut reader, mut writer, .. } = link;
@@ -102,7 +104,7 @@ pub async fn serve_raft(
                     Err(StreamAppendError::Conflict(id)) => AppendReply::Conflict(id),
                     Err(StreamAppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
                 };
-                frame::put(&mut out, peer::APPEND_REPLY, &reply, &[]);
+                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read()), &[]);
                 writer.send(&mut out).await?;
                 if !matches!(reply, AppendReply::Appended(_)) {
                     // A rejection ends the append stream and discards the requests pipelined after it.

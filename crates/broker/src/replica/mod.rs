@@ -42,7 +42,7 @@ pub(crate) struct Replica {
     pub store: Arc<StateStore>,
     pub wal: Wal,
     pub disk: LocalDisk,
-    pub clock: Arc<ClusterClock>,
+    pub clock: ClusterClock,
     pub leader_contact: Arc<LeaderContact>,
     pub reachability: Arc<Reachability>,
     pub metrics: Arc<Metrics>,

@@ -33,6 +33,7 @@ impl Replica {
             let is = |server: &&(Name, ServerEntry)| server.0 == member.name && server.1.replica_id == Some(id);
             listed.iter().find(is).map_or(&member.address, |(_, server)| &server.address).clone()
         };
+        let skews = self.clock_skews();
         let mut rows: Vec<ServerInfo> = Vec::new();
         for (&id, member) in membership.nodes() {
             let me = id == self.me.replica_id;
@@ -57,6 +58,7 @@ impl Replica {
                 // Report only recent errors: a follower rarely contacts its peers.
                 problem: problem.filter(|(at, _)| !reachable && self.is_recent(*at)).map(|(_, text)| text),
                 drained: is_drained(&member.name),
+                clock_skew_ms: skews.get(&id).copied().filter(|_| reachable),
             };
             // A server has two replica ids while a new disk catches up. Report the newer.
             match rows.iter_mut().find(|r| r.server.name == row.server.name) {
@@ -123,7 +125,16 @@ impl Replica {
 
 /// A listed server about which nothing else is known.
 pub(crate) fn unstarted_server(server: ServerAddress, drained: bool) -> ServerInfo {
-    ServerInfo { server, replica_id: None, voter: false, reachable: false, lag: None, problem: None, drained }
+    ServerInfo {
+        server,
+        replica_id: None,
+        voter: false,
+        reachable: false,
+        lag: None,
+        problem: None,
+        clock_skew_ms: None,
+        drained,
+    }
 }
 
 /// The replicas that vote however a pending membership change ends. A replacement counts only once the change is

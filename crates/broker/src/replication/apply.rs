@@ -8,15 +8,14 @@ use restante_state::{BatchOutcome, Effect, StateMachine};
 
 use crate::metrics::Metrics;
 use crate::metrics::counters::Counters;
-use crate::raft::LogId;
+use crate::raft::{LocalClock, LogId};
 use crate::registry::SessionRegistry;
-use crate::replica::clock::ClusterClock;
 
 /// Receives callbacks from the Raft apply task.
 pub(crate) struct EffectRouter {
     origin: Origin,
     registry: Arc<SessionRegistry>,
-    clock: Arc<ClusterClock>,
+    clock: Arc<LocalClock>,
 
     metrics: Arc<Metrics>,
     counters: Counters,
@@ -24,13 +23,7 @@ pub(crate) struct EffectRouter {
 
 impl EffectRouter {
     /// Creates the listener for the server whose batches carry `origin`.
-    pub fn new(
-        origin: Origin,
-        registry: Arc<SessionRegistry>,
-        clock: Arc<ClusterClock>,
-
-        metrics: Arc<Metrics>,
-    ) -> Self {
+    pub fn new(origin: Origin, registry: Arc<SessionRegistry>, clock: Arc<LocalClock>, metrics: Arc<Metrics>) -> Self {
         Self { origin, registry, clock, metrics, counters: Counters::new(origin) }
     }
 }
@@ -47,7 +40,7 @@ impl crate::raft::ApplyListener for EffectRouter {
     }
 
     fn applied(&self, state: &StateMachine, id: LogId) {
-        self.clock.applied(state.time(), id.leader_id.term);
+        self.clock.record_applied(state.stamp(), id.leader_id.term);
         self.counters.applied(&self.metrics);
         let mut registry = self.registry.lock();
 
@@ -67,7 +60,7 @@ impl crate::raft::ApplyListener for EffectRouter {
     }
 
     fn installed(&self, state: &StateMachine, last: Option<LogId>) {
-        self.clock.applied(state.time(), last.map_or(0, |id| id.leader_id.term));
+        self.clock.record_applied(state.stamp(), last.map_or(0, |id| id.leader_id.term));
         self.counters.installed();
         let mut registry = self.registry.lock();
         let applied = state.last_sequence(registry.batcher.origin);

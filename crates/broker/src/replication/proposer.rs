@@ -1,4 +1,4 @@
-//! The leader's proposer: combines queued batches into log entries and stamps them with cluster time.
+//! The leader's proposer: combines queued batches into log entries and stamps them with the time.
 //!
 //! Batches that arrive while [`MAX_IN_FLIGHT`] entries are replicating form the next entry.
 
@@ -15,7 +15,7 @@ use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::batch::Batch;
-use restante_proto::{Origin, batch, frame, limits, peer};
+use restante_proto::{Origin, Stamp, batch, frame, limits, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe, WatchReceiver, WatchSender, watch};
 use tokio::sync::mpsc;
@@ -148,10 +148,13 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
                 continue;
             }
         }
+        let Some(time) = wait_for_time(&replica, &registry).await else {
+            left_over = None;
+            discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
+            continue;
+        };
         trace::proposed(&batches);
-        let term = own_term(&replica);
-        let time = replica.clock.stamp(term);
-        runtime::observe(|| Event::EntryStamped { time_ms: time.0, term });
+        runtime::observe(|| Event::EntryStamped { elapsed_ms: time.elapsed.0, utc_ms: time.utc.0 });
         let entry = batch::encode_entry(time, &batches);
         let (responder, result) = OneshotResponder::new_pair();
         if replica.raft.client_write_ff(EntryBody(entry), Some(responder)).await.is_err() {
@@ -177,10 +180,19 @@ fn is_isolated(replica: &Replica) -> bool {
         && metrics.membership_config.membership().voter_ids().count() > 1
 }
 
-/// The term in which this server leads or campaigns, or 0 if it voted for another.
-fn own_term(replica: &Replica) -> u64 {
-    let leader = replica.raft.server_metrics().borrow_watched().vote.leader_id;
-    if leader.voted_for == replica.me.replica_id { leader.term } else { 0 }
+/// The stamp for an entry proposed now. A new leader has none until the first entry of its term is applied. Returns
+/// `None` if this server does not lead, or waits so long that it may be isolated.
+async fn wait_for_time(replica: &Replica, registry: &SessionRegistry) -> Option<Stamp> {
+    let deadline = runtime::now() + ISOLATION_CHECK_INTERVAL;
+    loop {
+        let applied = registry.applied.notified();
+        let time = replica.leader_time();
+        if time.is_some() || !replica.raft.is_leader() || runtime::now() >= deadline {
+            return time;
+        }
+        // Losing the leadership applies no entry, so poll for that.
+        let _ = runtime::timeout(LOSS_BACKOFF, applied).await;
+    }
 }
 
 fn size(batches: &[Batch]) -> u64 {

@@ -12,6 +12,7 @@ use crate::connection::shared::Shared;
 use crate::error::{Error, ReceiptError, SendError};
 use crate::message::{Message, PublishAck};
 use crate::session::{Response, SendAttempt, Token};
+use restante_proto::sharing::SendOptions;
 use restante_proto::sharing::{DeliveryOutcome, Recipients};
 use restante_proto::{Name, Sequence};
 use restante_runtime as runtime;
@@ -92,7 +93,7 @@ impl Producer {
     /// Nothing is sent on error.
     pub async fn send(&self, to: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
         let message = message.into();
-        if message.ttl_ms() > 0 || message.delay_ms() > 0 {
+        if message.options() != SendOptions::default() {
             return self.send_to(Name::new(to)?, message).await;
         }
         Name::check(to)?;

@@ -510,7 +510,7 @@ fn unpack(delivery: client::Delivery, content: Bytes) -> Delivery {
         from: delivery.from,
         producer: delivery.producer,
         sequence: delivery.sequence,
-        time: delivery.time,
+        timestamp: delivery.timestamp.into(),
         redelivered: delivery.redelivered,
         topic: delivery.topic,
         receipt: delivery.receipt,

@@ -172,8 +172,7 @@ impl Session {
         token: Token,
         delivered: Option<Token>,
     ) -> SendAttempt {
-        let (ttl_ms, delay_ms) = (message.ttl_ms(), message.delay_ms());
-        let options = SendOptions { receipt: delivered.is_some(), ttl_ms, delay_ms };
+        let options = SendOptions { receipt: delivered.is_some(), ..message.options() };
         let sent = self.enqueue(now, key, to.bytes(), message, token, |producer, sequence, confirmed| {
             Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options }
         });
@@ -277,7 +276,7 @@ impl Session {
             let result = match *outcome {
                 SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
                 SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
-                SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time), ..empty }),
+                SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time.into()), ..empty }),
                 SendOutcome::Rejected(error_code) => Err(SendError::Rejected(error_code)),
             };
             self.settle(key, sequence, result);

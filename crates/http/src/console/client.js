@@ -219,7 +219,7 @@ export function clientView(name) {
       message(message) {
         last = Math.max(last, message.offset);
         const says = message.receipt ? `Your message ${number(message.receipt.sequence)}: ${describeOutcome(message.receipt.outcome)}` : message.payload ?? `${size(message.payload_base64.length * 0.75)} of data`;
-        const row = bubble(message.receipt ? "notice" : "", says, element("b", {}, message.receipt ? "receipt" : message.from), message.topic ? ` to #${message.topic}` : "", ` · offset ${message.offset}${message.redelivered ? " · redelivered" : ""}${formatHeaders(message.headers)}`);
+        const row = bubble(message.receipt ? "notice" : "", says, element("b", {}, message.receipt ? "receipt" : message.from), message.topic ? ` to #${message.topic}` : "", ` · ${new Date(message.timestamp).toLocaleTimeString()} · offset ${message.offset}${message.redelivered ? " · redelivered" : ""}${formatHeaders(message.headers)}`);
         row.dataset.offset = message.offset;
         rows.set(message.offset, row);
         add(row);

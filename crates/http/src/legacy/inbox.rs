@@ -68,7 +68,7 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
         "sender_id": delivery.from.as_str(),
         "producer": delivery.producer.0,
         "sequence": delivery.sequence.0,
-        "time": delivery.time.0,
+        "timestamp": delivery.timestamp.to_string(),
         "redelivered": delivery.redelivered,
     });
     match std::str::from_utf8(&body) {

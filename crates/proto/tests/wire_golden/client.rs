@@ -5,7 +5,7 @@ use restante_proto::client::{
     REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail, Subscriber, TopicInfo,
 };
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
-use restante_proto::{ClusterId, Epoch, ErrorCode, Offset, SendOutcome, SendRejection, Sequence, Time};
+use restante_proto::{ClusterId, Epoch, ErrorCode, Offset, SendOutcome, SendRejection, Sequence, Time, Timestamp};
 
 use crate::{Golden, ID, REQUEST_ID, name, server, variants};
 
@@ -77,7 +77,7 @@ mod replies {
             from: name("alice"),
             producer: ID,
             sequence: Sequence(offset + 100),
-            time: Time(1_700_000_000_000),
+            timestamp: Timestamp(1_700_000_000_000),
             redelivered,
             content_bytes,
             topic: None,
@@ -94,6 +94,7 @@ mod replies {
             lag,
             problem: lag.is_none().then(|| "connection refused".to_owned()),
             drained: letter == "b",
+            clock_skew_ms: lag.map(|lag| -(lag as i64)),
         };
         Status {
             server: name("a"),
@@ -316,7 +317,7 @@ mod outcomes {
         golden.value(variant(&accepted), &accepted);
         let reached = SendOutcome::Reached { inboxes: 300, full: 1 };
         golden.value(variant(&reached), &reached);
-        let scheduled = SendOutcome::Scheduled(Time(1_700_000_000_000));
+        let scheduled = SendOutcome::Scheduled(Timestamp(1_700_000_000_000));
         golden.value(variant(&scheduled), &scheduled);
         let mut all = Vec::new();
         for error_code in [

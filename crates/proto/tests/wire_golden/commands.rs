@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Offset, Quotas, Sequence, Time, frame};
+use restante_proto::{Epoch, Offset, Quotas, Sequence, Time, Timestamp, frame};
 
 use crate::{Golden, ID, REQUEST_ID, variants};
 
@@ -46,8 +46,9 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         to,
         options,
     };
-    let send_to = |to, receipt| send_with(to, SendOptions { receipt, ttl_ms: 300, delay_ms: 0 });
-    let delayed = SendOptions { receipt: true, ttl_ms: 0, delay_ms: 300 };
+    let send_to = |to, receipt| send_with(to, SendOptions { receipt, ttl_ms: 300, ..SendOptions::default() });
+    let delayed = SendOptions { receipt: true, delay_ms: 300, ..SendOptions::default() };
+    let scheduled = SendOptions { deliver_at: Some(Timestamp(1_700_000_000_000)), ..SendOptions::default() };
     let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
     let update = |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, change };
     vec![
@@ -105,6 +106,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("clients", send_to(Target::Clients(vec!["bob", "carol"]), false), b"\x00hello"),
         ("topic", send_to(Target::Topic("orders.new.eu"), false), b"\x00hello"),
         ("broadcast", send_to(Target::Broadcast, false), b"\x00hello"),
+        ("scheduled", send_with(Target::Client("bob"), scheduled), b"\x00hello"),
         ("delayed", send_with(Target::Client("bob"), delayed), b"\x00hello"),
         ("", Command::CollectReceipts { producer: ID, up_to: 300 }, b""),
         ("", Command::CreateTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
 use restante_proto::command::Command;
-use restante_proto::{Origin, Sequence, Time, frame};
+use restante_proto::{Origin, Sequence, Stamp, Time, Timestamp, frame};
 
 use crate::{Golden, ID};
 
@@ -34,7 +34,7 @@ fn examples() -> Vec<(&'static str, Vec<Batch>)> {
 fn batches_and_entries() {
     let mut golden = Golden::open("entries.hex");
     for (label, batches) in examples() {
-        let time = Time(1_700_000_123_456);
+        let time = Stamp { elapsed: Time(5), utc: Timestamp(1_700_000_123_456), utc_error_ms: 7 };
         let bytes = golden.check(&format!("entry.{label}"), &encode_entry(time, &batches));
         let (header, decoded) = decode_entry(&bytes).expect("the golden decodes");
         assert_eq!(header, EntryHeader { time, batches: batches.len() as u32 }, "{label}");

@@ -254,11 +254,11 @@ fn a_damaged_checkpoint_is_rejected() {
             assert!(matches!(load(&bad), Err(LoadError::Record { .. })), "{key:?}");
         }
         let mut newer = value.to_vec();
-        newer[0] = 2;
+        newer[0] = 99;
         let mut bad = good.clone();
         bad.insert(key.clone(), newer.into());
         let rejected =
-            matches!(load(&bad), Err(LoadError::Record { source: BadRecord::Newer { found: 2, known: 1 }, .. }));
+            matches!(load(&bad), Err(LoadError::Record { source: BadRecord::Version { found: 99, .. }, .. }));
         assert!(rejected, "{key:?}");
     }
     // An inbox with an impossible end offset.

@@ -120,7 +120,7 @@ fn delayed_messages_per_sender_are_limited() {
     // The delayed messages become due.
     fixture.time = 5;
     fixture.entry(&[]);
-    let scheduled = Ok(SendOutcome::Scheduled(Time(10)));
+    let scheduled = Ok(SendOutcome::Scheduled(restante_proto::Timestamp(10)));
     assert_eq!(fixture.run(&[delayed_send(max + 2)]), [sent(producer, max + 2, scheduled)]);
 }
 

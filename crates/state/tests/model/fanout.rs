@@ -10,10 +10,34 @@ use restante_state::Effect;
 
 use super::model::{Client, Effects, Message, Model, Tracked};
 
+/// A deadline on one of the two clocks.
+#[derive(Debug, Clone, Copy)]
+pub enum Due {
+    Elapsed(u64),
+    Utc(u64),
+}
+
+impl Due {
+    /// Milliseconds left at the given elapsed time and UTC; negative if the deadline has passed.
+    fn left(self, (elapsed, utc): (u64, u64)) -> i128 {
+        match self {
+            Self::Elapsed(due) => i128::from(due) - i128::from(elapsed),
+            Self::Utc(due) => i128::from(due) - i128::from(utc),
+        }
+    }
+
+    fn plus(self, millis: u64) -> Self {
+        match self {
+            Self::Elapsed(due) => Self::Elapsed(due + millis),
+            Self::Utc(due) => Self::Utc(due + millis),
+        }
+    }
+}
+
 /// A delayed message that is not due yet.
 #[derive(Debug, Clone)]
 pub struct Delayed {
-    pub due: u64,
+    pub due: Due,
     pub message: Message,
     pub to: DelayedDestination,
 }
@@ -57,7 +81,8 @@ impl Model {
         let backlog = self.clients.iter().flat_map(|client| &client.messages).filter(|message| !message.acked);
         let retained = self.clients.iter().flat_map(|client| &client.retained).filter_map(|(.., until)| *until);
         let delayed = self.delayed.iter().map(|delayed| delayed.due);
-        silent.chain(backlog.filter_map(|message| message.expires)).chain(delayed).chain(retained).min()
+        let elapsed = |due: Due| (i128::from(self.time) + due.left((self.time, self.utc))).max(0) as u64;
+        silent.chain(backlog.filter_map(|message| message.expires).chain(delayed).map(elapsed)).chain(retained).min()
     }
 
     /// Counts all live messages, pending messages with a TTL, and retained copies with a time limit.
@@ -184,7 +209,12 @@ impl Model {
         reached.dedup();
         let all = reached.len();
         let is_named = matches!(to, Target::Client(_) | Target::Clients(_));
-        if options.delay_ms > 0 && !is_named {
+        let due = match options.deliver_at {
+            Some(instant) if instant.0 > self.utc => Due::Utc(instant.0),
+            _ => Due::Elapsed(self.time + options.delay_ms),
+        };
+        let wait = due.left((self.time, self.utc)) as u64;
+        if wait > 0 && !is_named {
             reached.clear();
         }
         reached.retain(|client| !self.is_full(*client, content.len(), extra_slots(*client)));
@@ -195,27 +225,26 @@ impl Model {
         for client in &reached {
             self.free_capacity(*client, content.len(), extra_slots(*client), effects);
         }
-        let due = self.time + options.delay_ms;
         let message = Message {
             id,
             producer,
             sequence: sequence.0,
-            time: self.time,
+            timestamp: self.utc,
             from,
             content: content.to_vec(),
             acked: false,
             topic: topic.as_ref().map(|(_, name)| name.clone()),
             receipt: None,
-            expires: (options.ttl_ms > 0).then_some(due + options.ttl_ms),
+            expires: (options.ttl_ms > 0).then_some(due.plus(options.ttl_ms)),
         };
-        let is_delayed = options.delay_ms > 0 && rejected.is_none();
+        let is_delayed = wait > 0 && rejected.is_none();
         let mut arrived = Vec::new();
         if !is_delayed {
             self.put_all(&reached, &message, &mut arrived);
         }
         let outcome = match (rejected, to, arrived.first()) {
             (Some(rejection), ..) => SendOutcome::Rejected(rejection),
-            _ if is_delayed => SendOutcome::Scheduled(restante_proto::Time(due)),
+            _ if is_delayed => SendOutcome::Scheduled(restante_proto::Timestamp(self.utc).plus_ms(wait)),
             (None, Target::Client(_), Some(Effect::Appended { offset, .. })) => SendOutcome::Accepted(*offset),
             _ => SendOutcome::Reached { inboxes: reached.len() as u32, full },
         };
@@ -257,9 +286,9 @@ impl Model {
 
     /// Delivers the delayed messages that are due. Runs first in every entry.
     pub fn deliver_due(&mut self, effects: &mut Effects) {
-        let now = self.time;
-        let mut due: Vec<Delayed> = self.delayed.iter().filter(|delayed| delayed.due <= now).cloned().collect();
-        due.sort_by_key(|delayed| (delayed.due, delayed.message.id));
+        let now = (self.time, self.utc);
+        let mut due: Vec<Delayed> = self.delayed.iter().filter(|delayed| delayed.due.left(now) <= 0).cloned().collect();
+        due.sort_by_key(|delayed| (delayed.due.left(now), delayed.message.id));
         for Delayed { message, to, .. } in due {
             self.delayed.retain(|delayed| delayed.message.id != message.id);
             let bytes = message.content.len();
@@ -294,14 +323,15 @@ impl Model {
 
     /// Expires pending and retained messages. Runs before an entry's commands.
     pub fn expire(&mut self, effects: &mut Effects) {
-        let now = self.time;
-        let is_due = |message: &Message| !message.acked && message.expires.is_some_and(|expires| expires <= now);
-        let due: BTreeSet<(Option<u64>, Id)> = self
+        let now = (self.time, self.utc);
+        let is_due =
+            |message: &Message| !message.acked && message.expires.is_some_and(|expires| expires.left(now) <= 0);
+        let due: BTreeSet<(Option<i128>, Id)> = self
             .clients
             .iter()
             .flat_map(|client| &client.messages)
             .filter(|message| is_due(message))
-            .map(|message| (message.expires, message.id))
+            .map(|message| (message.expires.map(|due| due.left(now)), message.id))
             .collect();
         for (_, id) in due {
             let mut cleared = Vec::new();
@@ -317,7 +347,7 @@ impl Model {
             self.settle_as(&cleared, |outcome| &mut outcome.expired, effects);
         }
         for client in &mut self.clients {
-            client.retained.retain(|(.., until)| until.is_none_or(|until| until > now));
+            client.retained.retain(|(.., until)| until.is_none_or(|until| until > now.0));
         }
     }
 
@@ -378,14 +408,14 @@ impl Model {
         receipt: DeliveryReceipt,
         effects: &mut Effects,
     ) {
-        let time = self.time;
+        let timestamp = self.utc;
         let client = self.client(sender).expect("a sender");
         let from = client.name.clone();
         client.messages.push(Message {
             id: Id(message.0 | 0x8000),
             producer: receipt.producer,
             sequence: receipt.sequence.0,
-            time,
+            timestamp,
             from,
             content: Vec::new(),
             acked: false,

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use restante_proto::Quotas;
 
-use super::operation::{Batch, Destination, Operation, Step, opening};
+use super::operation::{Batch, Delay, Destination, Operation, Step, opening};
 
 /// Relative weights of the kinds of operation in a history.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +23,10 @@ fn near() -> impl Strategy<Value = i64> {
 
 fn name() -> impl Strategy<Value = usize> {
     prop_oneof![12 => 0usize..3, 2 => Just(3), 1 => Just(4)]
+}
+
+fn delay() -> impl Strategy<Value = Delay> {
+    prop_oneof![4 => time().prop_map(Delay::For), 1 => (-20i64..120).prop_map(Delay::Until)]
 }
 
 /// A TTL or delay in milliseconds, usually 0 (none).
@@ -99,7 +103,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         2 => Just(Destination::Broadcast),
     ];
     let sharing = prop_oneof![
-        10 => (0usize..5, near(), near(), destination, any::<bool>(), time(), time(), 0usize..4).prop_map(
+        10 => (0usize..5, near(), near(), destination, any::<bool>(), time(), delay(), 0usize..4).prop_map(
             |(producer, ahead, confirmed, to, receipt, expires, delay, content)| {
                 Operation::SendWithOptions { producer, ahead, confirmed: confirmed - 1, to, receipt, expires, delay, content }
             }
@@ -156,8 +160,13 @@ fn batch(mix: Mix) -> impl Strategy<Value = Batch> {
 
 /// Generates a history with the given mix of operations.
 pub fn history(mix: Mix) -> impl Strategy<Value = Vec<Step>> {
-    let entry = (0u64..40, prop::collection::vec(batch(mix), 1..3))
-        .prop_map(|(later, batches)| Step::Entry { elapsed_ms: later, batches });
+    let entry = (0u64..40, prop::collection::vec(batch(mix), 1..3));
+    let utc_step = prop_oneof![9 => Just(0i64), 1 => -100i64..100];
+    let entry = (entry, utc_step).prop_map(|((elapsed_ms, batches), utc_step_ms)| Step::Entry {
+        elapsed_ms,
+        utc_step_ms,
+        batches,
+    });
     let step = prop_oneof![
         20 => entry,
         mix.checkpoints * 3 => Just(Step::Take),

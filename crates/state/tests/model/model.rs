@@ -12,7 +12,7 @@ use restante_proto::{
 };
 use restante_state::{BatchOutcome, Effect, Response};
 
-use super::fanout::Delayed;
+use super::fanout::{Delayed, Due};
 
 pub type Effects = Vec<Effect<'static>>;
 
@@ -21,13 +21,13 @@ pub struct Message {
     pub id: Id,
     pub producer: ProducerId,
     pub sequence: u64,
-    pub time: u64,
+    pub timestamp: u64,
     pub from: String,
     pub content: Vec<u8>,
     pub acked: bool,
     pub topic: Option<String>,
     pub receipt: Option<DeliveryReceipt>,
-    pub expires: Option<u64>,
+    pub expires: Option<Due>,
 }
 
 #[derive(Debug, Clone)]
@@ -162,6 +162,7 @@ pub struct Producer {
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     pub time: u64,
+    pub utc: u64,
     pub quotas: Quotas,
     pub malformed: u64,
     pub boots: BTreeMap<u64, (u64, u64)>,
@@ -333,13 +334,13 @@ impl Model {
         from: &str,
         content: &[u8],
     ) -> Offset {
-        let time = self.time;
+        let timestamp = self.utc;
         let client = self.client(recipient).expect("a recipient");
         client.messages.push(Message {
             id,
             producer,
             sequence: sequence.0,
-            time,
+            timestamp,
             from: from.to_owned(),
             content: content.to_vec(),
             acked: false,

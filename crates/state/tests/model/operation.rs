@@ -4,7 +4,7 @@
 use restante_proto::command::Command;
 use restante_proto::idempotency::key_request_id;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time};
+use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time, Timestamp};
 
 use super::model::Model;
 
@@ -24,6 +24,8 @@ const CONTENTS: [&[u8]; 4] = [b"", b"x", b"bx", b"a longer one"];
 pub enum Step {
     Entry {
         elapsed_ms: u64,
+        /// A correction of UTC.
+        utc_step_ms: i64,
         batches: Vec<Batch>,
     },
     /// Starts a checkpoint flush.
@@ -48,6 +50,12 @@ pub struct Batch {
     pub operations: Vec<Operation>,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub enum Delay {
+    For(u64),
+    Until(i64),
+}
+
 #[derive(Debug, Clone)]
 pub enum Operation {
     Send {
@@ -64,7 +72,8 @@ pub enum Operation {
         to: Destination,
         receipt: bool,
         expires: u64,
-        delay: u64,
+        /// A delay, or an instant relative to the current UTC.
+        delay: Delay,
         content: usize,
     },
     Collect {
@@ -195,7 +204,7 @@ pub fn opening(quotas: Quotas) -> Step {
     operations.extend([0, 1].map(|name| Operation::UpdateClient { request_id: 9, name, ahead: 0, change: 0, what: 1 }));
     operations.push(Operation::Attach { request_id: 0, name: 1, server: 3, epoch: 0, resumes: None, prefetch: 2 });
     let batch = Batch { replica_id: 1, boot_ahead: 0, sequence_ahead: 0, operations };
-    Step::Entry { elapsed_ms: 0, batches: vec![batch] }
+    Step::Entry { elapsed_ms: 0, utc_step_ms: 0, batches: vec![batch] }
 }
 
 /// All ids ever created, so that histories can also refer to deleted objects.
@@ -246,7 +255,11 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
                 Destination::Topic(topic) => Target::Topic(TOPICS[*topic]),
                 Destination::Broadcast => Target::Broadcast,
             };
-            let options = SendOptions { receipt, ttl_ms: expires, delay_ms: delay };
+            let (delay_ms, deliver_at) = match delay {
+                Delay::For(millis) => (millis, None),
+                Delay::Until(ahead) => (0, Some(Timestamp(plus(model.utc, ahead)))),
+            };
+            let options = SendOptions { receipt, ttl_ms: expires, delay_ms, deliver_at };
             return Some((Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENTS[content]));
         }
         Operation::Collect { producer, up_to } => {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{PresenceChange, PresenceEvent};
-use restante_proto::{Id, Name, Offset, Origin, Sequence, Time, frame};
+use restante_proto::{Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
 use restante_state::{
     BatchOutcome, Change, ConsumerKind, Content, Effect, PendingMessage, Response, StateMachine, content_key,
     content_of,
@@ -31,7 +31,7 @@ struct Run {
 impl Run {
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Entry { elapsed_ms: later, batches } => self.entry(*later, batches),
+            Step::Entry { elapsed_ms, utc_step_ms, batches } => self.entry(*elapsed_ms, *utc_step_ms, batches),
             Step::Take => self.flushing = Some(self.state.take_changes()),
             Step::Finish { durable, effective } => {
                 let Some(changes) = self.flushing.take() else { return };
@@ -75,10 +75,12 @@ impl Run {
         }
     }
 
-    fn entry(&mut self, later: u64, batches: &[operation::Batch]) {
+    fn entry(&mut self, later: u64, utc_step_ms: i64, batches: &[operation::Batch]) {
         let index = self.state.applied() + 1;
         let time = self.model.time + later;
         self.model.time = time;
+        self.model.utc = (self.model.utc + later).saturating_add_signed(utc_step_ms);
+        let stamp = Stamp { elapsed: Time(time), utc: Timestamp(self.model.utc), utc_error_ms: 0 };
         let mut expected = Effects::new();
         self.model.deliver_due(&mut expected);
         self.model.expire(&mut expected);
@@ -103,7 +105,7 @@ impl Run {
             let (bytes, commands) = (frames.len() as u32, operations.len() as u32);
             encoded.push(Batch { header: BatchHeader { origin, sequence, bytes, commands }, frames: frames.freeze() });
         }
-        let entry = encode_entry(Time(time), &encoded);
+        let entry = encode_entry(stamp, &encoded);
         let mut seen = Effects::new();
         self.state.apply_entry(index, &entry, &mut |effect| seen.push(owned(&effect))).expect("an entry of our own");
         self.log.push((index, entry));
@@ -293,7 +295,10 @@ impl Run {
             for (seen, (offset, message)) in seen.iter().zip(&backlog) {
                 let d = &seen.delivery;
                 assert_eq!((d.offset.0, d.message, d.producer), (*offset, message.id, message.producer));
-                assert_eq!((d.sequence.0, d.time.0, &*d.from), (message.sequence, message.time, &*message.from));
+                assert_eq!(
+                    (d.sequence.0, d.timestamp.0, &*d.from),
+                    (message.sequence, message.timestamp, &*message.from)
+                );
                 assert_eq!(d.redelivered, client.redelivered.contains(offset), "position {offset}");
                 assert_eq!(d.redelivered, d.offset < consumer.redelivered_below);
                 assert_eq!((d.topic.as_deref(), d.receipt), (message.topic.as_deref(), message.receipt));

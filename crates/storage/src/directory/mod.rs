@@ -31,7 +31,7 @@ use restante_runtime as runtime;
 use restante_runtime::Disk;
 
 const MANIFEST: &str = "manifest";
-const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 1 };
+const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 2 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
@@ -68,6 +68,19 @@ pub enum OpenError {
         /// The file's format version.
         found: u32,
         /// The newest format version supported.
+        known: u32,
+    },
+    /// A file was written by an older version, whose data this one cannot read. Nothing was changed.
+    #[error(
+        "{file} was written by an older version (format {found}, this version supports {known}); use that \
+         version, or a new data directory"
+    )]
+    OlderFormat {
+        /// The file's name.
+        file: String,
+        /// The file's format version.
+        found: u32,
+        /// The supported format version.
         known: u32,
     },
     /// A file is corrupt or missing.
@@ -200,7 +213,7 @@ impl DataDirectory {
         for (file, kind) in [(MANIFEST, MANIFEST_KIND), (IDENTITY, IDENTITY_KIND)] {
             match small_file::read(disk, file, kind) {
                 Ok(Some(_)) => {}
-                Ok(None) | Err(ReadError::Damaged | ReadError::NewerFormat(_)) => {
+                Ok(None) | Err(ReadError::Damaged | ReadError::NewerFormat(_) | ReadError::OlderFormat(_)) => {
                     return Err(OpenError::Damaged { file: file.to_owned() });
                 }
                 Err(ReadError::Io(error)) => return Err(error.into()),
@@ -249,6 +262,7 @@ impl DataDirectory {
                 ReadError::Io(error) => OpenError::Io(error),
                 ReadError::Damaged => OpenError::Damaged { file },
                 ReadError::NewerFormat(found) => OpenError::NewerFormat { file, found, known: kind.format },
+                ReadError::OlderFormat(found) => OpenError::OlderFormat { file, found, known: kind.format },
             }
         };
         let restore_info = match restore::read(&*disk).map_err(failed(restore::FILE, restore::KIND))? {

@@ -52,7 +52,7 @@ pub fn read(disk: &dyn Disk) -> Result<Option<NewestMarker>, WalError> {
             }
             _ => Err(damaged()),
         },
-        Err(ReadError::Damaged) => Err(damaged()),
+        Err(ReadError::Damaged | ReadError::OlderFormat(_)) => Err(damaged()),
         Err(ReadError::NewerFormat(found)) => {
             Err(WalError::NewerFormat { path: path(), on_read_error: found, known: KIND.format })
         }

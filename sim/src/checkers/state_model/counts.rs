@@ -69,7 +69,7 @@ mod tests {
     fn model() -> Model {
         let (mut model, mut reported) = (Model::default(), Effects::new());
         let (producer, sequence, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
-        let options = SendOptions { receipt: false, ttl_ms: 50, delay_ms: 0 };
+        let options = SendOptions { ttl_ms: 50, ..SendOptions::default() };
         let commands = [
             Command::Register { request_id: 1, name: "alice", server: "a" },
             Command::Register { request_id: 2, name: "bob", server: "a" },

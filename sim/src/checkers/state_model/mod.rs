@@ -245,7 +245,9 @@ fn apply_to_model(
     before: &mut dyn FnMut(&Model, &Command<'_>),
 ) -> Option<Effects> {
     let (header, batches) = decode_entry(entry).ok()?;
-    model.time = model.time.max(header.time.0);
+    if header.time.elapsed.0 >= model.time {
+        (model.time, model.utc) = (header.time.elapsed.0, header.time.utc.0);
+    }
     let mut effects = Effects::new();
     model.deliver_due(&mut effects);
     model.expire(&mut effects);

@@ -13,9 +13,9 @@ use proptest::prelude::*;
 
 use self::file::Golden;
 use super::super::types::{LeaderId, Member, StoredMembership};
-use super::super::{CheckpointMeta, TypeConfig};
+use super::super::{CheckpointMeta, ClockReading, TypeConfig};
 use super::*;
-use restante_proto::{Name, Quotas, peer};
+use restante_proto::{Name, Quotas, Time, Timestamp, peer};
 
 type Config = TypeConfig;
 
@@ -106,6 +106,8 @@ fn messages_between_servers() {
         };
         check_round_trip(&mut golden, name, &reply);
     }
+    let clock = ClockReading { boot: 1, uptime_ms: 2, wall: Timestamp(3), applied: Time(4), applied_at_ms: 5 };
+    check_round_trip(&mut golden, "append-reply.clock", &clock);
     check_round_trip::<VoteRequest<Config>>(&mut golden, "vote-request", &VoteRequest::new(Vote::new(6, 2), last));
     check_round_trip::<VoteResponse<Config>>(
         &mut golden,

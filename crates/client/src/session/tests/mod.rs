@@ -248,7 +248,7 @@ fn delivery(offset: u64, content_bytes: u32) -> client::Delivery {
         from: name("alice"),
         producer: Id(1),
         sequence: Sequence(offset),
-        time: Time(0),
+        timestamp: restante_proto::Timestamp(0),
         redelivered: false,
         content_bytes,
         topic: None,

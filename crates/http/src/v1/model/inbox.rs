@@ -36,7 +36,7 @@ pub struct Client {
     pub server: String,
     /// Whether a native session is consuming its inbox.
     pub online: bool,
-    /// When it last attached, detached, sent or acked, in milliseconds of cluster time.
+    /// When it last attached, detached, sent or acked, in milliseconds of elapsed time.
     pub last_seen: u64,
     /// Number of unacked messages in its inbox.
     pub backlog: u64,
@@ -102,8 +102,9 @@ pub struct Message {
     pub payload_base64: Option<String>,
     /// Its headers, as name and value pairs.
     pub headers: Vec<(String, String)>,
-    /// When it was accepted, in milliseconds of cluster time.
-    pub time: u64,
+    /// When the cluster accepted it, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub timestamp: String,
     /// The id of the producer that sent it.
     pub producer: u64,
     /// Its sequence in that producer.
@@ -131,7 +132,7 @@ impl Message {
             payload: text,
             payload_base64: base64,
             headers,
-            time: delivery.time.0,
+            timestamp: delivery.timestamp.to_string(),
             producer: delivery.producer.0,
             sequence: delivery.sequence.0,
             redelivered: delivery.redelivered,

@@ -6,10 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_broker::{OutgoingMessage, Placement};
-use restante_proto::Name;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
 use restante_proto::sharing::SendOptions;
+use restante_proto::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -53,6 +53,9 @@ pub struct TextMessage {
     /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
     delay_ms: Option<u64>,
+    /// When the message enters the inboxes, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
+    #[schema(format = DateTime)]
+    deliver_at: Option<String>,
 }
 
 /// A message with a binary payload.
@@ -79,6 +82,9 @@ pub struct Base64Message {
     /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
     delay_ms: Option<u64>,
+    /// When the message enters the inboxes, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
+    #[schema(format = DateTime)]
+    deliver_at: Option<String>,
 }
 
 /// A message without `from`, for a batch or a producer.
@@ -114,6 +120,9 @@ pub struct TextPart {
     /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
     delay_ms: Option<u64>,
+    /// When the message enters the inboxes, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
+    #[schema(format = DateTime)]
+    deliver_at: Option<String>,
 }
 
 /// A message with a binary payload, for a batch or a producer.
@@ -137,6 +146,9 @@ pub struct Base64Part {
     /// Delay in milliseconds before the message enters the inboxes.
     #[schema(minimum = 1)]
     delay_ms: Option<u64>,
+    /// When the message enters the inboxes, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
+    #[schema(format = DateTime)]
+    deliver_at: Option<String>,
 }
 
 /// A message as parsed. Each route checks the fields that it requires.
@@ -153,6 +165,7 @@ pub(crate) struct SendRequest {
     pub ttl_ms: Option<u64>,
     #[serde(default, deserialize_with = "optional_integer")]
     pub delay_ms: Option<u64>,
+    pub deliver_at: Option<String>,
 }
 
 impl SendRequest {
@@ -185,7 +198,12 @@ impl SendRequest {
             }
         }
         let (ttl_ms, delay_ms) = (self.ttl_ms.unwrap_or(0), self.delay_ms.unwrap_or(0));
-        let options = SendOptions { receipt: false, ttl_ms, delay_ms };
+        let deliver_at = self.deliver_at.as_deref().map(str::parse::<Timestamp>).transpose();
+        let deliver_at = deliver_at.map_err(|error| Problem::invalid(format!("`deliver_at`: {error}")))?;
+        if delay_ms > 0 && deliver_at.is_some() {
+            return Err(Problem::invalid("`delay_ms` and `deliver_at` exclude each other; use one"));
+        }
+        let options = SendOptions { receipt: false, ttl_ms, delay_ms, deliver_at };
         let payload = match (&self.payload, &self.payload_base64) {
             (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
             (None, Some(base64)) => {
@@ -238,9 +256,10 @@ pub struct PublishAck {
     /// For a topic or broadcast, the number of recipients skipped because their inbox was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
-    /// When a delayed message is due, in milliseconds of cluster time.
+    /// When a delayed message is due, in RFC 3339.
+    #[schema(format = DateTime)]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub deliver_at_ms: Option<u64>,
+    pub deliver_at: Option<String>,
     /// The producer that the delivery receipt will name, if one was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub producer: Option<u64>,
@@ -251,11 +270,11 @@ pub struct PublishAck {
 
 impl From<Placement> for PublishAck {
     fn from(placement: Placement) -> Self {
-        let empty = Self { offset: None, inboxes: 0, full: None, deliver_at_ms: None, producer: None, sequence: None };
+        let empty = Self { offset: None, inboxes: 0, full: None, deliver_at: None, producer: None, sequence: None };
         match placement {
             Placement::At(offset) => Self { offset: Some(offset.0), inboxes: 1, ..empty },
             Placement::In { inboxes, full } => Self { inboxes, full: Some(full), ..empty },
-            Placement::Delayed(time) => Self { deliver_at_ms: Some(time.0), ..empty },
+            Placement::Delayed(time) => Self { deliver_at: Some(time.to_string()), ..empty },
         }
     }
 }
@@ -293,9 +312,10 @@ pub struct PartOutcome {
     /// Number of recipients skipped because their inbox was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
-    /// When a delayed message is due, in milliseconds of cluster time.
+    /// When a delayed message is due, in RFC 3339.
+    #[schema(format = DateTime)]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub deliver_at_ms: Option<u64>,
+    pub deliver_at: Option<String>,
     /// Why it was not accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
@@ -341,9 +361,10 @@ pub struct ProducerAck {
     /// Number of recipients skipped because their inbox was full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
-    /// When a delayed message is due, in milliseconds of cluster time.
+    /// When a delayed message is due, in RFC 3339.
+    #[schema(format = DateTime)]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub deliver_at_ms: Option<u64>,
+    pub deliver_at: Option<String>,
 }
 
 #[cfg(test)]
@@ -373,6 +394,8 @@ mod tests {
             r#"{"to": "bob", "payload_base64": "?"}"#,
             r#"{"to": "no name", "payload": "x"}"#,
             r#"{"to": "bob", "payload": 1}"#,
+            r#"{"to": "bob", "payload": "x", "deliver_at": "2030-01-01"}"#,
+            r#"{"to": "bob", "payload": "x", "deliver_at": "2030-01-01T00:00:00Z", "delay_ms": 1}"#,
             r#"{"to": "bob", "payload": "x", "more": 1}"#,
         ] {
             assert_eq!(message(error).unwrap_err().status, 400, "{error}");

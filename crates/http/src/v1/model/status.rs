@@ -32,7 +32,7 @@ pub struct Status {
     pub applied_index: u64,
     /// Index covered by the last checkpoint.
     pub checkpoint_index: u64,
-    /// Cluster time in milliseconds.
+    /// Elapsed time: milliseconds since the cluster's first entry, including outages.
     pub time: u64,
     /// Number of registered clients.
     pub clients: u64,
@@ -81,6 +81,8 @@ pub struct Server {
     pub reachable: bool,
     /// How many log entries it is behind. Known only to the leader.
     pub lag: Option<u64>,
+    /// Milliseconds by which its wall clock is ahead of the cluster's; negative if behind. Known only to the leader.
+    pub clock_skew_ms: Option<i64>,
     /// Whether it is drained.
     pub drained: bool,
     /// Why it is unreachable, if known.
@@ -125,6 +127,7 @@ impl Status {
                 voter: row.voter,
                 reachable: row.reachable,
                 lag: row.lag,
+                clock_skew_ms: row.clock_skew_ms,
                 drained: row.drained,
                 problem: row.problem,
                 sent_bytes: link.map_or(0, |bytes| bytes.sent()),

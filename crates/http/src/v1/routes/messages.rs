@@ -162,12 +162,12 @@ pub(super) async fn send_batch(
     let outcome = |(outcome, outgoing): (Result<Placement, RequestError>, &OutgoingMessage)| match outcome
         .map(PublishAck::from)
     {
-        Ok(PublishAck { offset, inboxes, full, deliver_at_ms, .. }) => {
-            PartOutcome { offset, inboxes: Some(inboxes), full, deliver_at_ms, problem: None }
+        Ok(PublishAck { offset, inboxes, full, deliver_at, .. }) => {
+            PartOutcome { offset, inboxes: Some(inboxes), full, deliver_at, problem: None }
         }
         Err(failure) => {
             let problem = Some(send_problem(failure, &outgoing.to));
-            PartOutcome { offset: None, inboxes: None, full: None, deliver_at_ms: None, problem }
+            PartOutcome { offset: None, inboxes: None, full: None, deliver_at: None, problem }
         }
     };
     let outcomes = outcomes.into_iter().zip(&sends).map(outcome).collect();
@@ -291,8 +291,8 @@ pub(super) async fn put(
     outgoing.options.receipt = receipt;
     let sent = session.send((producer, sequence, confirmed), &outgoing).await;
     let sent = sent.map(PublishAck::from).map_err(|failure| send_problem(failure, &outgoing.to));
-    let PublishAck { offset, inboxes, full, deliver_at_ms, .. } = sent?;
-    let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, full, deliver_at_ms };
+    let PublishAck { offset, inboxes, full, deliver_at, .. } = sent?;
+    let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, full, deliver_at };
     Ok(Reply::json(StatusCode::OK, &ack))
 }
 
