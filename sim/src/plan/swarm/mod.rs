@@ -18,7 +18,7 @@ use crate::rng::{SeededRng, seeded_rng};
 /// The share of plans that leave the servers' timeouts at their defaults.
 const DEFAULT_TIMEOUTS_SHARE: f64 = 1.0 / 3.0;
 /// The default maximum election timeout, by which the faults of such plans are timed.
-const DEFAULT_ELECTION_TIMEOUT_MS: u64 = 2000;
+const DEFAULT_ELECTION_TIMEOUT_MS: u64 = 1500;
 /// How much longer clients may wait in such plans, because a silent leader is replaced later.
 const DEFAULT_TIMEOUTS_EXTENSION_MS: u64 = 5000;
 

@@ -1,0 +1,84 @@
+"""Network namespaces joined by a router in this process, which delays and drops IP packets.
+
+Each host has a TUN device as its only link, so the hosts run the kernel's real TCP and cannot reach anything else.
+Faults need neither netem nor a firewall.
+"""
+
+import collections
+import contextlib
+import ctypes
+import fcntl
+import os
+import select
+import socket
+import struct
+import subprocess
+import threading
+import time
+
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+TCP_SYN, TCP_ACK = 0x02, 0x10
+
+# `source` and `destination` are host names, `port` is the destination port, and `size` includes the headers.
+Packet = collections.namedtuple("Packet", "source destination port is_syn size")
+
+
+class Network:
+    """Creates one namespace per host, and moves the calling thread into the last. `stack` undoes both.
+
+    `drops` is a list of predicates on a `Packet`. `delay` is the one-way latency in seconds.
+    """
+
+    def __init__(self, stack, hosts, delay=0.0):
+        self.ips = {host: f"10.94.0.{number}" for number, host in enumerate(hosts, 1)}
+        self.drops, self._delay, self._devices = [], delay, {}
+        original = stack.enter_context(open("/proc/thread-self/ns/net"))
+        stack.callback(enter, original)
+        for host, ip in self.ips.items():
+            subprocess.run(["ip", "netns", "add", namespace(host)], check=True)
+            stack.callback(subprocess.run, ["ip", "netns", "delete", namespace(host)])
+            with open(f"/run/netns/{namespace(host)}") as created:
+                enter(created)
+            self._devices[host] = os.open("/dev/net/tun", os.O_RDWR)
+            stack.callback(os.close, self._devices[host])
+            fcntl.ioctl(self._devices[host], TUNSETIFF, struct.pack("16sH22x", b"eth0", IFF_TUN | IFF_NO_PI))
+            commands = f"address add {ip}/24 dev eth0\nlink set eth0 up\nlink set lo up\n"
+            subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)
+        stop = threading.Event()
+        router = threading.Thread(target=self._route, args=[stop])
+        router.start()
+        stack.callback(router.join)
+        stack.callback(stop.set)
+
+    def _route(self, stop):
+        hosts = {socket.inet_aton(ip): host for host, ip in self.ips.items()}
+        in_flight = collections.deque()
+        while not stop.is_set():
+            timeout = max(0, in_flight[0][0] - time.monotonic()) if in_flight else 0.1
+            for device in select.select(self._devices.values(), [], [], timeout)[0]:
+                data = os.read(device, 65536)
+                packet = parse(data, hosts)
+                if packet and not any(drops(packet) for drops in self.drops):
+                    in_flight.append((time.monotonic() + self._delay, self._devices[packet.destination], data))
+            while in_flight and in_flight[0][0] <= time.monotonic():
+                _, device, data = in_flight.popleft()
+                with contextlib.suppress(OSError):
+                    os.write(device, data)
+
+
+def parse(data, hosts):
+    """Returns the `Packet` for a TCP segment between two of `hosts`, and `None` for anything else."""
+    source, destination = hosts.get(data[12:16]), hosts.get(data[16:20])
+    if data[0] >> 4 != 4 or data[9] != socket.IPPROTO_TCP or not source or not destination:
+        return None
+    port, flags = struct.unpack_from("!2xH9xB", data, (data[0] & 0xF) * 4)
+    return Packet(source, destination, port, flags & (TCP_SYN | TCP_ACK) == TCP_SYN, len(data))
+
+
+def namespace(host):
+    return f"restante-test-{os.getpid()}-{host}"
+
+
+def enter(namespace_file):
+    if ctypes.CDLL(None, use_errno=True).setns(namespace_file.fileno(), 0) != 0:
+        raise OSError(ctypes.get_errno(), f"cannot enter the network namespace {namespace_file.name}")
