@@ -264,6 +264,7 @@ impl Session {
                         content_bytes: content.len() as u32,
                         topic: None,
                         receipt: None,
+                        ttl_ms: None,
                     };
                     consumer.backlog.borrow_mut().push((Id(inbox.id), Epoch(inbox.epoch), delivery, content));
                     consumer.notify.notify_one();

@@ -136,7 +136,7 @@ fn deliveries_and_acks(bencher: Bencher<'_, '_>) {
         for frame in &frames {
             fixture.session.received(NOW, frame);
             while fixture.session.poll_output().is_some() {}
-            while let Next::Delivery(delivery) = fixture.session.next_delivery(fixture.key) {
+            while let Next::Delivery(delivery) = fixture.session.next_delivery(NOW, fixture.key) {
                 fixture.session.ack_up_to(fixture.key, delivery.offset);
                 fixture.done += 1;
             }
@@ -160,6 +160,7 @@ fn deliver(before: u64, registration: Id, epoch: Epoch, contents: &Bytes) -> Fra
         content_bytes: (contents.len() as u64 / IN_FLIGHT) as u32,
         topic: None,
         receipt: None,
+        ttl_ms: None,
     };
     let deliveries = (1..=IN_FLIGHT).map(delivery).collect();
     reply(&Reply::Deliver { registration, epoch, deliveries }, contents)

@@ -104,6 +104,7 @@ fn put_deliveries(bencher: Bencher<'_, '_>) {
                 content_bytes: 257,
                 topic: None,
                 receipt: None,
+                ttl_ms: None,
             };
             let deliveries = (1..=512).map(delivery).collect();
             let reply = Reply::Deliver { registration: Id(1 << 16), epoch: Epoch(1), deliveries };

@@ -53,12 +53,12 @@ fn inbox_has_one_consumer_and_fences_the_previous_one() {
 }
 
 /// A stream of server-sent events.
-struct Events {
+pub(super) struct Events {
     lines: std::io::Lines<BufReader<TcpStream>>,
 }
 
 impl Events {
-    fn open(address: &str, target: &str) -> Self {
+    pub(super) fn open(address: &str, target: &str) -> Self {
         Self::open_after(address, target, "")
     }
 
@@ -75,7 +75,7 @@ impl Events {
     }
 
     /// Returns the next event named `wanted`, or `None` at the end of the stream.
-    fn next(&mut self, wanted: &str) -> Option<Value> {
+    pub(super) fn next(&mut self, wanted: &str) -> Option<Value> {
         loop {
             let line = self.lines.next()?.ok()?;
             if line == format!("event: {wanted}") {
@@ -162,9 +162,9 @@ fn watcher_sees_deregistration_and_all_of_the_next_inbox() {
     assert_eq!(expect_status(&call(&address, "GET", &behind, None), 409)["code"], "registration_ended");
 }
 
-type Socket = WebSocket<tungstenite::stream::MaybeTlsStream<TcpStream>>;
+pub(super) type Socket = WebSocket<tungstenite::stream::MaybeTlsStream<TcpStream>>;
 
-fn socket(address: &str, target: &str) -> Socket {
+pub(super) fn socket(address: &str, target: &str) -> Socket {
     let (socket, response) = tungstenite::connect(format!("ws://{address}/v1{target}")).expect("a WebSocket");
     assert_eq!(response.status(), 101);
     if let tungstenite::stream::MaybeTlsStream::Plain(stream) = socket.get_ref() {
@@ -175,7 +175,7 @@ fn socket(address: &str, target: &str) -> Socket {
 
 /// Returns the next frame of type `wanted`, or `None` once the socket is closed.
 #[track_caller]
-fn next_frame(socket: &mut Socket, wanted: &str) -> Option<Value> {
+pub(super) fn next_frame(socket: &mut Socket, wanted: &str) -> Option<Value> {
     loop {
         let message = match socket.read() {
             Ok(message) => message,

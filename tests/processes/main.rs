@@ -16,6 +16,7 @@ mod data_directory;
 mod disk_faults;
 mod examples;
 mod failover;
+mod features;
 mod full_disk;
 mod http_api;
 mod http_inbox;

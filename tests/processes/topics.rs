@@ -200,13 +200,17 @@ async fn request_gets_one_reply_or_times_out() {
     // The first request times out, though not before its publish ack. Its late reply must not answer the second
     // request.
     let short = Duration::from_secs(2);
-    let asked = requester.request(&name("bob"), "first", short).await;
-    assert_eq!(asked.map(drop), Err(RequestError::NoReply { timeout: short }));
     let mut inbox = client.consume(&name("bob"), 10).await.unwrap();
+    let (asked, mut first) = tokio::join!(requester.request("bob", "first", short), take(&mut inbox, 1));
+    assert_eq!(asked.map(drop), Err(RequestError::NoReply { timeout: short }));
     let producer = client.open_producer(&name("bob")).await.unwrap();
+    let mut first = Some(first.remove(0));
     let answers = async {
         for answer in ["late", "in time"] {
-            let request = take(&mut inbox, 1).await.remove(0);
+            let request = match first.take() {
+                Some(first) => first,
+                None => take(&mut inbox, 1).await.remove(0),
+            };
             let to = request.reply_to().expect("it asks for a reply");
             producer.send(&to, request.reply(answer)).await.unwrap().await.unwrap();
             inbox.ack_up_to(request.offset);
@@ -243,8 +247,6 @@ fn http_request_gets_one_reply_and_removes_its_reply_inbox() {
     assert_eq!(request(r#"["bob", "alice"]"#, 60).status, 409);
     let late = request(r#""bob""#, 0);
     assert!(late.status == 504 && late.text.contains("no_reply"), "{late:?}");
-    // Consume the request that timed out.
-    assert!(cluster.run(&["consume", "bob", "--count", "1"]).ok().contains("mirror"));
     let mut answers = cluster.restante(&["reply", "bob", "--exec", "cat", "--count", "1"]);
     let answering = std::thread::spawn(move || run(&mut answers));
     let reply = request(r#""bob""#, 60);

@@ -67,6 +67,7 @@ pub use api::pipeline::{EventBatch, Pipeline, Replier, SubmitError};
 pub use api::request_reply::{ReplyInbox, RequestOutcome, request_headers};
 pub use api::send::{Outcomes, Placement, ReceiptEntry};
 pub use api::session::Session;
+pub use api::streams::OnlineGuard;
 pub use api::supervisor::Supervisor;
 pub use backup::export::BackupReader;
 pub use cluster::admin::AdminRequest;

@@ -10,7 +10,7 @@ use crate::error::Error;
 use restante_proto::command::{Headers, encode_content};
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryReceipt, SendOptions};
-use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence};
+use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
 
 /// A message to send: a payload with optional headers, TTL and delay.
 ///
@@ -39,6 +39,12 @@ impl Message {
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers.push((name.into(), value.into()));
         self
+    }
+
+    /// Sets a header, removing any others of that name.
+    pub(super) fn replace_header(mut self, name: &str, value: impl Into<String>) -> Self {
+        self.headers.retain(|(known, _)| known != name);
+        self.header(name, value)
     }
 
     /// Sets the time to live, counted in milliseconds from when the message is stored. An expired message is not
@@ -70,7 +76,13 @@ impl Message {
         self
     }
 
-    /// The TTL, delay and delivery instant.
+    /// Makes the message expire at this elapsed time of the cluster at the latest.
+    pub(super) fn deadline(mut self, deadline: Time) -> Self {
+        self.options.deadline = Some(deadline);
+        self
+    }
+
+    /// The TTL, delay, delivery instant and deadline.
     pub(super) fn options(&self) -> SendOptions {
         self.options
     }
@@ -183,6 +195,8 @@ pub struct Delivery {
     pub timestamp: SystemTime,
     /// Whether an earlier consumer may have received this message.
     pub redelivered: bool,
+    /// The time that was left until the message expires when it was received, if it has a TTL or is a request.
+    pub ttl: Option<Duration>,
     /// The topic the message was published to, if any.
     pub topic: Option<Name>,
     /// Set if this is a delivery receipt instead of a message. Receipts go to the sender's inbox when the producer

@@ -399,6 +399,13 @@ pub enum Reply {
         /// Whether more results follow.
         more: bool,
     },
+    /// Reply to [`super::command::Command::ReadClock`].
+    Clock {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The cluster's elapsed time at some point between the request and this reply.
+        time: Time,
+    },
 }
 
 /// A change in a client's presence.
@@ -500,6 +507,8 @@ pub struct Delivery {
     pub topic: Option<Name>,
     /// Set if this is a delivery receipt instead of an ordinary message. A receipt has no content.
     pub receipt: Option<DeliveryReceipt>,
+    /// Milliseconds left until the message expires, if it has a TTL or a deadline.
+    pub ttl_ms: Option<u64>,
 }
 
 /// A client in [`Reply::Clients`].
@@ -511,7 +520,8 @@ pub struct ClientInfo {
     pub registration: RegistrationId,
     /// The assigned server: where the client is, or was last, attached.
     pub server: Name,
-    /// Whether a consumer is attached on a server that is not known to be down.
+    /// Whether its consumer holds a connection (a native session, a WebSocket or an event stream) to a server that is
+    /// not known to be down.
     pub online: bool,
     /// Elapsed time of the client's last attach, detach, send or ack.
     pub last_seen: Time,
@@ -519,6 +529,6 @@ pub struct ClientInfo {
     pub backlog: u64,
     /// Size of the pending messages, in bytes.
     pub backlog_bytes: u64,
-    /// Number of open producers.
+    /// Number of producers that the client has open. Those that servers open on its behalf are not counted.
     pub producers: u32,
 }

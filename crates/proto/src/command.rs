@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame;
 use super::sharing::{ClientUpdate, SendOptions, Target};
-use super::types::{BadName, Epoch, Name, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
-use crate::limits;
+use super::types::{Epoch, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
 
 /// Frame kind of a command.
 pub const KIND: u8 = 1;
@@ -183,6 +182,8 @@ pub enum Command<'a> {
         expected: Epoch,
         /// Maximum number of unacked messages that the consumer is shown.
         prefetch: u32,
+        /// The server that holds the consumer's stream, if it attaches over one. See [`Self::StreamOpened`].
+        stream: Option<&'a str>,
     },
     /// Acks for a sessionless consumer, or on an inbox without a consumer. Unlike [`Self::Ack`], it has a reply: the
     /// new ack floor or an error. Proposed by servers for sessionless clients.
@@ -259,6 +260,23 @@ pub enum Command<'a> {
         #[serde(borrow)]
         change: ClientUpdate<'a>,
     },
+    /// Reports that a sessionless consumer reads over a stream (a WebSocket or server-sent events), which puts its
+    /// client online until [`Self::ConsumerLost`]. Proposed by servers; has no reply. Ignored unless a sessionless
+    /// consumer is attached at `epoch`.
+    StreamOpened {
+        /// The inbox.
+        registration: RegistrationId,
+        /// The consumer's epoch.
+        epoch: Epoch,
+        /// The server that holds the stream.
+        server: &'a str,
+    },
+    /// Asks for the elapsed time of the entry that carries it, from which a client computes a
+    /// [`SendOptions::deadline`]. It goes through the log because only the leader knows the time.
+    ReadClock {
+        /// Identifies the request.
+        request_id: RequestId,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -291,6 +309,7 @@ impl<'a> Command<'a> {
             | Command::AttachSessionless { request_id, .. }
             | Command::AckSessionless { request_id, .. }
             | Command::SetDrained { request_id, .. }
+            | Command::ReadClock { request_id }
             | Command::CreateTopic { request_id, .. }
             | Command::DeleteTopic { request_id, .. }
             | Command::UpdateClient { request_id, .. } => Some(*request_id),
@@ -303,6 +322,7 @@ impl<'a> Command<'a> {
             | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
+            | Command::StreamOpened { .. }
             | Command::ReassignClients { .. } => None,
         }
     }
@@ -317,24 +337,6 @@ pub const REPLY_TO: &str = "reply-to";
 pub const CORRELATION_ID: &str = "correlation-id";
 /// Header that holds how long the requester waits for a reply, in milliseconds.
 pub const DEADLINE_MS: &str = "deadline-ms";
-/// Separates the requester's name from the random suffix in the name of a reply client.
-const REPLY_INFIX: &str = ".replies-";
-
-/// Builds the name of a temporary client that receives replies for `from`.
-///
-/// # Errors
-/// Never fails in practice, because `from` is valid and is truncated to fit.
-pub fn reply_name(from: &Name, random: u64) -> Result<Name, BadName> {
-    let suffix = format!("{REPLY_INFIX}{random:016x}");
-    let prefix: String = from.chars().take(limits::NAME_BYTES_MAX - suffix.len()).collect();
-    Name::new(&format!("{prefix}{suffix}"))
-}
-
-/// Whether `name` has the form that [`reply_name`] produces.
-pub fn is_reply_name(name: &str) -> bool {
-    let random = name.rsplit_once(REPLY_INFIX).map(|(_, random)| random);
-    random.is_some_and(|random| random.len() == 16 && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
-}
 
 /// Encodes a message's content: `headers (postcard) | payload`.
 pub fn encode_content(headers: &Headers, payload: &[u8]) -> Bytes {

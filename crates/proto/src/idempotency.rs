@@ -2,15 +2,16 @@
 //!
 //! A keyed send is sequence 1 of a producer whose request id is derived from the key. Producers are replicated, so a
 //! retry at any server gets the original outcome. These request ids share a prefix, by which the state machine limits
-//! the keys of a sender to part of its producer quota.
+//! the keys of a sender.
 
 use std::ops::RangeInclusive;
 
 use crate::RequestId;
+use crate::internal::INTERNAL_REQUEST_ID_MIN;
 
 const HASH_MASK: RequestId = (1 << 80) - 1;
-/// `key_id` in ASCII. A random request id has this prefix with a probability of 2^-48.
-const PREFIX: RequestId = 0x6b65_795f_6964 << 80;
+/// Keys have the lower half of the request ids of internal producers.
+const PREFIX: RequestId = INTERNAL_REQUEST_ID_MIN;
 
 /// The request ids that open the producers of idempotency keys.
 pub const KEY_REQUEST_IDS: RangeInclusive<RequestId> = PREFIX..=PREFIX | HASH_MASK;

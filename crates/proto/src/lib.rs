@@ -18,6 +18,7 @@ pub mod client;
 pub mod command;
 pub mod frame;
 pub mod idempotency;
+pub mod internal;
 pub mod limits;
 pub mod peer;
 pub mod records;

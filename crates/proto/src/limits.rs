@@ -61,6 +61,10 @@ pub const TOPIC_LEVELS_MAX: usize = 12;
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
 /// Maximum number of delayed messages per sender that are not due yet.
 pub const SCHEDULED_MAX: u32 = 16_384;
+/// Maximum number of reply inboxes in the cluster. They do not count against the client quota.
+pub const REPLY_INBOXES_MAX: u64 = 65_536;
+/// Maximum number of reply inboxes per requester name: one per open requester or waiting HTTP request.
+pub const REPLY_INBOXES_PER_CLIENT_MAX: u64 = 4096;
 /// Maximum number of delivery receipts resent for one request. The client asks again for the rest.
 pub const RECEIPTS_RESENT_MAX: usize = 4096;
 /// Maximum number of acked messages that an inbox may retain.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::limits;
 
 use super::time::Timestamp;
-use super::types::{Name, ProducerId, Sequence};
+use super::types::{Name, ProducerId, Sequence, Time};
 
 /// The recipients of a [`super::command::Command::SendWithOptions`], borrowed from its frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,8 +83,8 @@ impl From<Vec<Name>> for Recipients {
 
 /// Per-message options.
 ///
-/// Encoded as a flags byte (1 = receipt, 2 = delay, 4 = scheduled), `ttl_ms`, and then `delay_ms` and `deliver_at` if
-/// their flags are set.
+/// Encoded as a flags byte (1 = receipt, 2 = delay, 4 = scheduled, 8 = deadline), `ttl_ms`, and then `delay_ms`,
+/// `deliver_at` and `deadline` if their flags are set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SendOptions {
     /// Request a delivery receipt. See [`DeliveryOutcome`].
@@ -95,19 +95,23 @@ pub struct SendOptions {
     pub delay_ms: u64,
     /// The instant at which the message enters the inboxes; at once if it has passed. Excludes `delay_ms`.
     pub deliver_at: Option<Timestamp>,
+    /// The elapsed time at which the message expires at the latest, however late it is stored or due.
+    pub deadline: Option<Time>,
 }
 
 const RECEIPT_FLAG: u8 = 1;
 const DELAY_FLAG: u8 = 2;
 const SCHEDULED_FLAG: u8 = 4;
+const DEADLINE_FLAG: u8 = 8;
 
 impl Serialize for SendOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (is_delayed, is_scheduled) = (self.delay_ms > 0, self.deliver_at.is_some());
         let flags = (u8::from(self.receipt) * RECEIPT_FLAG)
             | (u8::from(is_delayed) * DELAY_FLAG)
-            | (u8::from(is_scheduled) * SCHEDULED_FLAG);
-        let mut fields = serializer.serialize_tuple(2 + usize::from(is_delayed) + usize::from(is_scheduled))?;
+            | (u8::from(is_scheduled) * SCHEDULED_FLAG)
+            | (u8::from(self.deadline.is_some()) * DEADLINE_FLAG);
+        let mut fields = serializer.serialize_tuple(2 + (flags & !RECEIPT_FLAG).count_ones() as usize)?;
         fields.serialize_element(&flags)?;
         fields.serialize_element(&self.ttl_ms)?;
         if is_delayed {
@@ -115,6 +119,9 @@ impl Serialize for SendOptions {
         }
         if let Some(instant) = &self.deliver_at {
             fields.serialize_element(instant)?;
+        }
+        if let Some(deadline) = &self.deadline {
+            fields.serialize_element(deadline)?;
         }
         fields.end()
     }
@@ -127,7 +134,7 @@ impl<'de> Deserialize<'de> for SendOptions {
             type Value = SendOptions;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("flags, a TTL, and an optional delay or instant")
+                f.write_str("flags, a TTL, and an optional delay, instant and deadline")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<SendOptions, A::Error> {
@@ -142,14 +149,20 @@ impl<'de> Deserialize<'de> for SendOptions {
                     0 => None,
                     _ => Some(fields.next_element()?.ok_or_else(|| missing(3))?),
                 };
+                let deadline = match flags & DEADLINE_FLAG {
+                    0 => None,
+                    _ => Some(fields.next_element()?.ok_or_else(|| missing(4))?),
+                };
                 // Accept only the canonical encoding, because deduplication compares the encoded bytes.
-                if flags > RECEIPT_FLAG | DELAY_FLAG | SCHEDULED_FLAG || (flags & DELAY_FLAG > 0) != (delay_ms > 0) {
+                if flags > RECEIPT_FLAG | DELAY_FLAG | SCHEDULED_FLAG | DEADLINE_FLAG
+                    || (flags & DELAY_FLAG > 0) != (delay_ms > 0)
+                {
                     return Err(de::Error::custom("invalid send option flags"));
                 }
-                Ok(SendOptions { receipt: flags & RECEIPT_FLAG > 0, ttl_ms, delay_ms, deliver_at })
+                Ok(SendOptions { receipt: flags & RECEIPT_FLAG > 0, ttl_ms, delay_ms, deliver_at, deadline })
             }
         }
-        deserializer.deserialize_tuple(4, Fields)
+        deserializer.deserialize_tuple(5, Fields)
     }
 }
 
@@ -330,13 +343,14 @@ mod tests {
         for options in [
             plain,
             SendOptions::default(),
+            SendOptions { deadline: Some(Time(9)), delay_ms: 7, ..plain },
             SendOptions { delay_ms: 7, ..plain },
             SendOptions { delay_ms: u64::MAX, ..SendOptions::default() },
             SendOptions { deliver_at: Some(Timestamp(0)), ..plain },
         ] {
             assert_eq!(postcard::from_bytes::<SendOptions>(&bytes(options)), Ok(options));
         }
-        for bad in [&[8u8, 0][..], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
+        for bad in [&[16u8, 0][..], &[8, 0], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
             assert!(postcard::from_bytes::<SendOptions>(bad).is_err(), "{bad:?}");
         }
         let outcome = DeliveryOutcome { acked: 1, ended: 2, expired: 300, dropped: 0 };

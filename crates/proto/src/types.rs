@@ -454,6 +454,15 @@ pub enum ErrorCode {
     /// The log entry has used up its fan-out budget. Retry the send.
     #[error("too many fan-out messages are in progress; retry the send")]
     Busy,
+    /// The requester's or the cluster's limit of reply inboxes is reached.
+    #[error("the limit of {limit} open requesters and waiting requests is reached; close some, or retry later")]
+    TooManyRequesters {
+        /// The limit that was reached.
+        limit: u64,
+    },
+    /// The name has the form of a reply inbox's name, which clients cannot have.
+    #[error("names that end in .replies- and 16 hexadecimal digits are reserved; choose another name")]
+    ReservedName,
 }
 
 /// The source of batches: one boot of one server. Its batches are numbered from 1.

@@ -148,6 +148,9 @@ impl StateMachine {
             Command::ConsumerLost { registration, epoch, server } => {
                 self.consumer_lost(registration, epoch, server, emit)
             }
+            Command::StreamOpened { registration, epoch, server } => {
+                self.stream_opened(registration, epoch, server, emit)
+            }
             Command::Confirm { producer, confirmed } => {
                 if let Some(key) = self.producers.key(producer) {
                     self.touch_producer(key);

@@ -4,6 +4,7 @@ use restante_proto::client::{PresenceEvent, SendFailure};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
+    Time,
 };
 
 /// Something that happened while an entry was applied. Effects are emitted in order.
@@ -190,6 +191,8 @@ pub enum Response {
     },
     /// The server was drained or undrained as requested.
     ServerDrained,
+    /// The elapsed time of the entry.
+    Clock(Time),
     /// The command succeeded and has no result.
     Done,
     /// The command was rejected.

@@ -209,7 +209,9 @@ impl StateMachine {
         let wants_receipt = send.options.receipt;
         let due = self.due(send);
         let visible_at = due.unwrap_or(Deadline::elapsed(self.time));
-        let expires_at = (send.options.ttl_ms > 0).then(|| visible_at.plus_ms(send.options.ttl_ms));
+        let end_of_ttl = (send.options.ttl_ms > 0).then(|| visible_at.plus_ms(send.options.ttl_ms));
+        let deadlines = [send.options.deadline.map(Deadline::elapsed), end_of_ttl];
+        let expires_at = deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(self.stamp()));
         let due = due.map(|due| due.to_utc(self.stamp()));
         let has_extra = wants_receipt || topic.is_some() || expires_at.is_some() || due.is_some();
         let sender = self.registry.get_mut(owner);

@@ -17,6 +17,8 @@ pub(super) struct Consumer {
     pub prefetch: u32,
     /// The server that holds the consumer's session; `None` for a sessionless consumer.
     pub server: Option<Name>,
+    /// The server that holds a sessionless consumer's WebSocket or event stream, while it has one.
+    pub stream: Option<Name>,
 }
 
 /// One registration's pending messages and its consumer.
@@ -228,24 +230,36 @@ impl Inbox {
         self.consumer.as_ref().is_some_and(|consumer| consumer.connected)
     }
 
-    /// The server that holds the consumer's session, if it is connected.
-    pub fn session_server(&self) -> Option<&Name> {
-        self.consumer.as_ref().filter(|consumer| consumer.connected)?.server.as_ref()
+    /// The server that holds the consumer's session or stream, if it has one. Its client is then online.
+    pub fn connected_server(&self) -> Option<&Name> {
+        let consumer = self.consumer.as_ref().filter(|consumer| consumer.connected)?;
+        consumer.server.as_ref().or(consumer.stream.as_ref())
     }
 
-    /// Marks the consumer as disconnected.
-    pub fn lose_consumer(&mut self) {
+    /// Records that the consumer's connection is gone, and returns whether it was a session. A sessionless consumer
+    /// stays attached, because it can go on through any server.
+    pub fn lose_connection(&mut self) -> bool {
+        if self.consumer.as_mut().is_none_or(|consumer| consumer.stream.take().is_some()) {
+            return false;
+        }
         self.record_possibly_seen();
         if let Some(consumer) = &mut self.consumer {
             consumer.connected = false;
         }
+        true
     }
 
-    /// Marks the consumer as connected through `server`. Returns the previous server if it differs.
-    pub fn reconnect_consumer(&mut self, server: Option<Name>) -> Option<Name> {
+    /// Records that a sessionless consumer has a stream on `server`. Returns `false` if there is no such consumer.
+    pub fn open_stream(&mut self, server: Name) -> bool {
+        let consumer = self.consumer.as_mut().filter(|consumer| consumer.server.is_none());
+        consumer.map(|consumer| consumer.stream = Some(server)).is_some()
+    }
+
+    /// Marks the consumer as connected like `retry`. Returns the previous server of its session if that differs.
+    pub fn reconnect_consumer(&mut self, retry: Consumer) -> Option<Name> {
         let consumer = self.consumer.as_mut()?;
-        consumer.connected = true;
-        if consumer.server == server { None } else { std::mem::replace(&mut consumer.server, server) }
+        (consumer.connected, consumer.stream) = (true, retry.stream);
+        if consumer.server == retry.server { None } else { std::mem::replace(&mut consumer.server, retry.server) }
     }
 
     fn record_possibly_seen(&mut self) {
@@ -291,7 +305,7 @@ mod tests {
     }
 
     fn consumer(prefetch: u32) -> Consumer {
-        Consumer { request_id: 7, connected: true, prefetch, server: None }
+        Consumer { request_id: 7, connected: true, prefetch, server: None, stream: None }
     }
 
     #[test]

@@ -285,9 +285,10 @@ impl Loader {
         }
         let consumer = match record.consumer {
             None => None,
-            Some(ConsumerRecord { request_id, prefetch, connected: present, server }) => {
+            Some(ConsumerRecord { request_id, prefetch, connected: present, server, stream }) => {
                 let server = server.map(|server| self.name(server)).transpose()?;
-                Some(Consumer { request_id, prefetch, connected: present, server })
+                let stream = stream.map(|server| self.name(server)).transpose()?;
+                Some(Consumer { request_id, prefetch, connected: present, server, stream })
             }
         };
         let inbox = Inbox::restored(

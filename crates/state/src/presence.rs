@@ -16,12 +16,12 @@ pub(super) struct Presence {
 
 impl Client {
     pub fn presence(&self) -> Presence {
-        Presence { server: self.current_server().clone(), online: self.inbox.session_server().is_some() }
+        Presence { server: self.current_server().clone(), online: self.inbox.connected_server().is_some() }
     }
 
-    /// The server of the client's connected session, or else its assigned server.
+    /// The server of the client's connected consumer, or else its assigned server.
     pub fn current_server(&self) -> &Name {
-        self.inbox.session_server().unwrap_or(&self.assigned_server)
+        self.inbox.connected_server().unwrap_or(&self.assigned_server)
     }
 
     /// The client as shown in listings.
@@ -30,11 +30,11 @@ impl Client {
             name: self.name.clone(),
             registration: self.id,
             server: self.current_server().clone(),
-            online: self.inbox.session_server().is_some(),
+            online: self.inbox.connected_server().is_some(),
             last_seen: self.last_seen,
             backlog: self.inbox.backlog(),
             backlog_bytes: self.inbox.backlog_bytes(),
-            producers: self.producers.len() as u32,
+            producers: self.own_producers() as u32,
         }
     }
 }
@@ -56,7 +56,9 @@ impl StateMachine {
     }
 
     pub(super) fn emit_presence(&self, key: u32, change: PresenceChange, emit: EffectSink<'_>) {
-        let client = self.registry.get(key).info();
-        emit(Effect::Presence(Box::new(PresenceEvent { index: self.applied, change, client })));
+        let client = self.registry.get(key);
+        if !client.is_reply_inbox() {
+            emit(Effect::Presence(Box::new(PresenceEvent { index: self.applied, change, client: client.info() })));
+        }
     }
 }

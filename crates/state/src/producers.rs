@@ -8,6 +8,7 @@ use slab::Slab;
 
 use super::serialize::at_or_after;
 use restante_proto::client::SendFailure;
+use restante_proto::internal::is_internal_request_id;
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, Unreached};
 use restante_proto::{
@@ -141,6 +142,11 @@ impl Producer {
         }
     }
 
+    /// Whether a server opened the producer on its owner's behalf.
+    pub fn is_internal(&self) -> bool {
+        is_internal_request_id(self.request_id)
+    }
+
     /// The last consumed sequence.
     pub fn last(&self) -> u64 {
         self.confirmed + self.outcomes.len() as u64
@@ -215,11 +221,17 @@ pub(super) struct Producers {
     /// Producers ordered by `last_checked`. Sends do not update this index; an active producer is refiled when it
     /// reaches the front.
     due: BTreeSet<(Time, ProducerId)>,
+    /// How many of the producers are internal.
+    internal: u64,
 }
 
 impl Producers {
     pub fn len(&self) -> u64 {
         self.producers.len() as u64
+    }
+
+    pub fn internal(&self) -> u64 {
+        self.internal
     }
 
     pub fn key(&self, id: ProducerId) -> Option<u32> {
@@ -250,6 +262,7 @@ impl Producers {
 
     pub fn insert(&mut self, producer: Producer) -> u32 {
         let (id, checked) = (producer.id, producer.last_checked);
+        self.internal += u64::from(producer.is_internal());
         let key = self.producers.insert(producer) as u32;
         let existing = self.by_id.insert(id, key);
         assert!(existing.is_none(), "ids are never reused");
@@ -259,6 +272,7 @@ impl Producers {
 
     pub fn remove(&mut self, key: u32) -> Producer {
         let producer = self.producers.remove(key as usize);
+        self.internal -= u64::from(producer.is_internal());
         self.by_id.remove(&producer.id);
         self.due.remove(&(producer.last_checked, producer.id));
         producer

@@ -50,6 +50,8 @@ pub struct ProducerView {
     pub confirmed: Sequence,
     /// Elapsed time of the last use.
     pub last_used: Time,
+    /// Whether a server opened it on the sender's behalf.
+    pub is_internal: bool,
 }
 
 /// The consumer side of an inbox.
@@ -61,6 +63,8 @@ pub struct ConsumerView {
     pub kind: ConsumerKind,
     /// Whether the consumer is attached. A detached consumer may still ack what it received.
     pub attached: bool,
+    /// Whether the consumer has a session or a stream on `server`.
+    pub online: bool,
     /// The server that the client is, or was last, attached on.
     pub server: Name,
     /// The ack floor.
@@ -97,6 +101,8 @@ pub struct PendingMessage {
     pub wants_receipt: bool,
     /// When the message entered the inbox: at acceptance, or at the end of its delay.
     pub visible_since: Timestamp,
+    /// The elapsed time at which the message expires. The broker derives `delivery.ttl_ms` from it.
+    pub expires_at: Option<Time>,
 }
 
 /// The location of a message's content.
@@ -202,9 +208,14 @@ impl StateMachine {
             .min()
     }
 
-    /// The current registration of `name`.
+    /// The registration of the client or reply inbox called `name`.
+    pub fn inbox_of(&self, name: &str) -> Option<RegistrationId> {
+        self.registry.key_of(name).map(|key| self.registry.get(key).id)
+    }
+
+    /// The current registration of the client `name`.
     pub fn registration(&self, name: &str) -> Option<RegistrationView> {
-        let client = self.registry.get(self.registry.key_of(name)?);
+        let client = self.registry.get(self.registry.client_key_of(name)?);
         Some(RegistrationView {
             registration: client.id,
             name: client.name.clone(),
@@ -226,6 +237,7 @@ impl StateMachine {
             last: Sequence(producer.last()),
             confirmed: Sequence(producer.confirmed),
             last_used: producer.last_used,
+            is_internal: producer.is_internal(),
         })
     }
 
@@ -246,6 +258,7 @@ impl StateMachine {
                 Some(_) => ConsumerKind::Sessionless,
             },
             attached: inbox.is_attached(),
+            online: inbox.connected_server().is_some(),
             server: client.current_server().clone(),
             acked: inbox.ack_floor(),
             end: Offset(inbox.end()),
@@ -292,7 +305,7 @@ impl StateMachine {
         max_messages: usize,
         max_bytes: usize,
     ) -> Option<(RegistrationId, Vec<PendingMessage>, bool)> {
-        let client = self.registry.get(self.registry.key_of(name)?);
+        let client = self.registry.get(self.registry.client_key_of(name)?);
         let mut bytes = 0usize;
         let mut found = Vec::new();
         for (offset, retained) in client.config.iter().flat_map(|config| config.retained.messages.range(from.0..)) {
@@ -310,7 +323,7 @@ impl StateMachine {
 
     /// An inbox's settings and its number of retained messages, or `None` if `name` is not registered.
     pub fn inbox_settings_of(&self, name: &str) -> Option<(InboxSettings, u64)> {
-        let client = self.registry.get(self.registry.key_of(name)?);
+        let client = self.registry.get(self.registry.client_key_of(name)?);
         let existing = client.config.as_ref();
         Some(existing.map(|config| (config.settings, config.retained.messages.len() as u64)).unwrap_or_default())
     }
@@ -328,6 +341,7 @@ impl StateMachine {
             content_bytes: message.content_bytes,
             topic: message.topic().cloned(),
             receipt: message.receipt(),
+            ttl_ms: None,
         };
         let content = self.messages.content(message).map_or(Content::Stored(message.id), Content::Memory);
         PendingMessage {
@@ -335,6 +349,7 @@ impl StateMachine {
             content,
             wants_receipt: message.wants_receipt(),
             visible_since: message.visible_since(),
+            expires_at: message.expires_at().map(|deadline| deadline.to_elapsed(self.stamp())),
         }
     }
 
@@ -351,6 +366,18 @@ impl StateMachine {
         (infos, clients.next().is_some())
     }
 
+    /// The client `name`, as [`Self::list_clients`] shows it.
+    pub fn client(&self, name: &str) -> Option<ClientInfo> {
+        self.registry.client_key_of(name).map(|key| self.registry.get(key).info())
+    }
+
+    /// Like [`Self::list_clients`], for the reply inboxes.
+    pub fn list_reply_inboxes(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
+        let mut inboxes = self.registry.reply_inboxes_after(after);
+        let infos = inboxes.by_ref().take(limit).map(Client::info).collect();
+        (infos, inboxes.next().is_some())
+    }
+
     /// The consumers attached on `server` with their epochs, among up to `limit` of its clients after `after`. Also
     /// returns the cursor for the next page, if there may be one.
     pub fn consumers_at(
@@ -362,7 +389,7 @@ impl StateMachine {
         let clients: Vec<_> = self.registry.assigned_to_after(server, after).take(limit).collect();
         let attached = |id: &RegistrationId| {
             let inbox = &self.registry.find(*id)?.inbox;
-            inbox.session_server().filter(|at| &***at == server).map(|_| (*id, inbox.epoch()))
+            inbox.connected_server().filter(|at| &***at == server).map(|_| (*id, inbox.epoch()))
         };
         (clients.iter().filter_map(attached).collect(), clients.last().copied().filter(|_| clients.len() == limit))
     }
@@ -396,7 +423,7 @@ impl StateMachine {
 
     /// A client's revision, its topics in name order, and its filters. Returns `None` if `name` is not registered.
     pub fn subscriptions(&self, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
-        let client = self.registry.get(self.registry.key_of(name)?);
+        let client = self.registry.get(self.registry.client_key_of(name)?);
         let Some(config) = &client.config else { return Some((client.id.0, Vec::new(), Vec::new())) };
         let topics = config.topics.iter().filter_map(|id| self.topics.get(*id));
         let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
@@ -423,10 +450,23 @@ impl StateMachine {
         self.registry.assigned_servers()
     }
 
-    /// Counts over the whole state.
+    /// The counts to show to users: [`Self::totals`] without reply inboxes, their backlog and internal producers. Takes
+    /// time proportional to the number of reply inboxes.
+    pub fn visible_totals(&self) -> Totals {
+        let mut totals = self.totals();
+        totals.clients = self.registry.len();
+        totals.producers -= self.producers.internal();
+        for Client { inbox, .. } in self.registry.reply_inboxes_after(None) {
+            totals.backlog -= inbox.backlog();
+            totals.backlog_bytes -= inbox.backlog_bytes();
+        }
+        totals
+    }
+
+    /// Counts over the whole state, including internal objects.
     pub fn totals(&self) -> Totals {
         Totals {
-            clients: self.registry.len(),
+            clients: self.registry.len() + self.registry.reply_inbox_count(),
             producers: self.producers.len(),
             backlog: self.backlog,
             backlog_bytes: self.backlog_bytes,
@@ -452,7 +492,7 @@ impl StateMachine {
         const RECORD_BYTES: u64 = 200;
         // Retained and delayed messages have no slot, while fanned-out messages have several.
         let messages = self.messages.count().max(self.backlog);
-        let records = self.registry.len() + self.producers.len() + messages + self.topics.len();
+        let records = self.totals().clients + self.producers.len() + messages + self.topics.len();
         self.messages.content_bytes() + records * RECORD_BYTES
     }
 

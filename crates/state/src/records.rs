@@ -178,6 +178,7 @@ pub(super) struct ConsumerRecord<'a> {
     pub prefetch: u32,
     pub connected: bool,
     pub server: Option<&'a str>,
+    pub stream: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize)]

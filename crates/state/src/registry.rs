@@ -1,4 +1,7 @@
 //! Registered clients, indexed by id, name and assigned server.
+//!
+//! A reply inbox is stored like a client, but is in none of the listings or counts of clients. See
+//! [`restante_proto::internal`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,6 +13,7 @@ use super::inbox::Inbox;
 use super::retention::RetainedMessage;
 use super::serialize::at_or_after;
 use super::topics::ClientConfig;
+use restante_proto::internal::{INTERNAL_REQUEST_ID_MIN, is_reply_name, requester_of};
 use restante_proto::{Name, RegistrationId, RequestId, Time};
 
 /// A registered client.
@@ -35,6 +39,20 @@ pub(super) struct Client {
 }
 
 impl Client {
+    pub fn is_reply_inbox(&self) -> bool {
+        is_reply_name(&self.name)
+    }
+
+    /// Number of producers that the client opened itself.
+    pub fn own_producers(&self) -> usize {
+        self.producers.len() - self.internal_producers()
+    }
+
+    /// Number of producers that servers opened on the client's behalf.
+    pub fn internal_producers(&self) -> usize {
+        self.producers.range(INTERNAL_REQUEST_ID_MIN..).count()
+    }
+
     /// The retained message at `offset`.
     pub fn retained(&self, offset: u64) -> Option<&RetainedMessage> {
         self.config.as_ref()?.retained.messages.get(&offset)
@@ -47,23 +65,47 @@ pub(super) struct Registry {
     clients: Slab<Client>,
     by_id: FxHashMap<RegistrationId, u32>,
     by_name: FxHashMap<Name, u32>,
-    /// For listings. Sends use `by_name`, which is much faster with many clients.
+    /// The clients, for listings. Sends use `by_name`, which is much faster with many clients.
     sorted: BTreeMap<Name, u32>,
+    reply_inboxes: BTreeMap<Name, u32>,
+    /// Number of reply inboxes of each requester that has any.
+    requesters: BTreeMap<Box<str>, u64>,
     /// The clients assigned to each server.
     by_server: BTreeMap<Name, BTreeSet<RegistrationId>>,
 }
 
 impl Registry {
+    /// Number of clients, without reply inboxes.
     pub fn len(&self) -> u64 {
-        self.clients.len() as u64
+        self.sorted.len() as u64
+    }
+
+    pub fn reply_inbox_count(&self) -> u64 {
+        self.reply_inboxes.len() as u64
+    }
+
+    pub fn reply_inbox_count_of(&self, requester: &str) -> u64 {
+        self.requesters.get(requester).copied().unwrap_or(0)
+    }
+
+    /// The reply inboxes after `name`, in name order.
+    pub fn reply_inboxes_after(&self, name: Option<&Name>) -> impl Iterator<Item = &Client> {
+        let after = name.map_or(Bound::Unbounded, Bound::Excluded);
+        self.reply_inboxes.range::<Name, _>((after, Bound::Unbounded)).map(|(_, key)| self.get(*key))
     }
 
     pub fn key(&self, id: RegistrationId) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
+    /// Looks up a client or a reply inbox.
     pub fn key_of(&self, name: &str) -> Option<u32> {
         self.by_name.get(name).copied()
+    }
+
+    /// Looks up a client, for operations that do not apply to reply inboxes.
+    pub fn client_key_of(&self, name: &str) -> Option<u32> {
+        self.key_of(name).filter(|_| !is_reply_name(name))
     }
 
     pub fn get(&self, key: u32) -> &Client {
@@ -111,7 +153,13 @@ impl Registry {
         let existing = self.by_id.insert(id, key);
         assert!(existing.is_none(), "ids are never reused");
         self.by_name.insert(name.clone(), key);
-        let existing = self.sorted.insert(name, key);
+        let existing = match requester_of(&name) {
+            Some(requester) => {
+                *self.requesters.entry(requester.into()).or_default() += 1;
+                self.reply_inboxes.insert(name, key)
+            }
+            None => self.sorted.insert(name, key),
+        };
         assert!(existing.is_none(), "a name has one registration");
         key
     }
@@ -122,6 +170,15 @@ impl Registry {
         self.by_id.remove(&client.id);
         self.by_name.remove(&client.name);
         self.sorted.remove(&client.name);
+        self.reply_inboxes.remove(&client.name);
+        if let Some(requester) = requester_of(&client.name)
+            && let Some(count) = self.requesters.get_mut(requester)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.requesters.remove(requester);
+            }
+        }
         self.remove_from_server_index(&client.assigned_server, client.id);
         client
     }
@@ -157,13 +214,18 @@ impl Registry {
         self.by_server.get(server).into_iter().flat_map(move |clients| clients.range(later)).copied()
     }
 
-    /// The `limit` oldest registrations with their keys, in order. Reads at most `limit` clients per server.
+    /// The `limit` oldest clients with their keys, in order. Reads at most `limit` clients per server, plus the reply
+    /// inboxes among them.
     pub fn oldest(&self, limit: usize) -> Vec<(RegistrationId, u32)> {
-        let first = self.by_server.values().flat_map(|clients| clients.iter().take(limit));
-        let mut oldest: Vec<RegistrationId> = first.copied().collect();
+        let client = |id: &RegistrationId| {
+            let key = self.key(*id)?;
+            (self.reply_inboxes.is_empty() || !self.get(key).is_reply_inbox()).then_some((*id, key))
+        };
+        let first = self.by_server.values().flat_map(|clients| clients.iter().filter_map(client).take(limit));
+        let mut oldest: Vec<_> = first.collect();
         oldest.sort_unstable();
         oldest.truncate(limit);
-        oldest.into_iter().filter_map(|id| Some((id, self.key(id)?))).collect()
+        oldest
     }
 
     /// Whether the server index lists the client under its assigned server.

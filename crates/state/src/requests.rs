@@ -11,6 +11,7 @@ use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
 use restante_proto::idempotency::{KEY_REQUEST_IDS, keys_max};
+use restante_proto::internal::{is_internal_request_id, requester_of};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time};
 
@@ -33,8 +34,8 @@ impl StateMachine {
             Command::AssignServer { name, server, instead_of, .. } => {
                 self.assign_server(name, server, instead_of, emit)
             }
-            Command::AttachSessionless { request_id, name, registration, expected, prefetch } => {
-                self.attach_sessionless(request_id, name, registration, expected, prefetch, emit)
+            Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => {
+                self.attach_sessionless(request_id, name, registration, expected, prefetch, stream, emit)
             }
             Command::AckSessionless { name, registration, epoch, up_to, ranges, .. } => {
                 self.ack_sessionless(name, registration, epoch, up_to, &ranges, emit)
@@ -42,6 +43,7 @@ impl StateMachine {
             Command::SetDrained { request_id, server, drained } => {
                 self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)
             }
+            Command::ReadClock { .. } => Ok(Response::Clock(self.time)),
             Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic),
             Command::DeleteTopic { topic, .. } => self.delete_topic(topic),
             Command::UpdateClient { request_id, name, expected, change } => {
@@ -55,6 +57,7 @@ impl StateMachine {
             | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
+            | Command::StreamOpened { .. }
             | Command::ReassignClients { .. } => return,
         };
         let response = response.unwrap_or_else(Response::Rejected);
@@ -79,10 +82,7 @@ impl StateMachine {
                 Err(ErrorCode::AlreadyRegistered { registration })
             };
         }
-        let quota = self.quotas.clients;
-        if self.registry.len() >= quota {
-            return Err(ErrorCode::TooManyClients { quota });
-        }
+        self.check_registration_limit(&name)?;
         let client = Client {
             id: context.id,
             name,
@@ -99,6 +99,23 @@ impl StateMachine {
         self.touch_client(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
         Ok(Response::Registered { registration: context.id })
+    }
+
+    /// Checks that one more client or reply inbox fits. Each kind has its own limit, so neither crowds out the other.
+    fn check_registration_limit(&self, name: &str) -> Result<(), ErrorCode> {
+        let Some(requester) = requester_of(name) else {
+            let quota = self.quotas.clients;
+            return if self.registry.len() < quota { Ok(()) } else { Err(ErrorCode::TooManyClients { quota }) };
+        };
+        for (count, limit) in [
+            (self.registry.reply_inbox_count_of(requester), limits::REPLY_INBOXES_PER_CLIENT_MAX),
+            (self.registry.reply_inbox_count(), limits::REPLY_INBOXES_MAX),
+        ] {
+            if count >= limit {
+                return Err(ErrorCode::TooManyRequesters { limit });
+            }
+        }
+        Ok(())
     }
 
     fn deregister(
@@ -150,7 +167,7 @@ impl StateMachine {
         name: &str,
         emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
-        let owner = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let owner = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get_mut(owner);
         let registration = client.id;
         if let Some(producer) = client.producers.get(&request_id) {
@@ -161,7 +178,12 @@ impl StateMachine {
         }
         let client = self.registry.get_mut(owner);
         let quota = self.quotas.producers_per_client;
-        if client.producers.len() as u64 >= u64::from(quota) {
+        // Internal producers are counted apart. Their limit has a floor, because every server needs some of its own.
+        let (open, quota) = match is_internal_request_id(request_id) {
+            true => (client.internal_producers(), quota.max(limits::PRODUCERS_PER_CLIENT_DEFAULT)),
+            false => (client.own_producers(), quota),
+        };
+        if open as u64 >= u64::from(quota) {
             return Err(ErrorCode::TooManyProducers { quota });
         }
         let key = self.producers.insert(Producer::new(context.id, owner, registration, request_id, self.time));
@@ -206,7 +228,7 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
         let server = checked_name(server)?;
-        let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()) };
+        let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()), stream: None };
         let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
         let (key, response) = self.attach(consumer, name, resumes, expected, resumes.is_some(), emit)?;
         self.registry.assign_server(key, server);
@@ -214,6 +236,7 @@ impl StateMachine {
         Ok(response)
     }
 
+    #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
     fn attach_sessionless(
         &mut self,
         request_id: RequestId,
@@ -221,13 +244,38 @@ impl StateMachine {
         registration: Option<RegistrationId>,
         expected: Epoch,
         prefetch: u32,
+        stream: Option<&str>,
         emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
-        let consumer = Consumer { request_id, prefetch, connected: true, server: None };
-        let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
-        let (key, response) = self.attach(consumer, name, registration, expected, false, emit)?;
-        before.into_iter().for_each(|before| self.emit_presence_changes(key, before, emit));
+        let stream = stream.map(checked_name).transpose()?;
+        let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let before = self.registry.get(key).presence();
+        let consumer = Consumer { request_id, prefetch, connected: true, server: None, stream: stream.clone() };
+        let (_, response) = self.attach(consumer, name, registration, expected, false, emit)?;
+        if let Some(server) = stream {
+            self.registry.assign_server(key, server);
+        }
+        self.emit_presence_changes(key, before, emit);
         Ok(response)
+    }
+
+    /// Puts the client of a sessionless consumer online at the server that holds its stream.
+    pub(super) fn stream_opened(
+        &mut self,
+        registration: RegistrationId,
+        epoch: Epoch,
+        server: &str,
+        emit: EffectSink<'_>,
+    ) {
+        let (Some(key), Ok(server)) = (self.registry.key(registration), Name::new(server)) else { return };
+        let client = self.registry.get_mut(key);
+        let before = client.presence();
+        if client.inbox.epoch() == epoch && client.inbox.open_stream(server.clone()) {
+            client.last_seen = self.time;
+            self.registry.assign_server(key, server);
+            self.touch_client(key);
+            self.emit_presence_changes(key, before, emit);
+        }
     }
 
     /// Attaches a consumer to the inbox of `name`, which must have `registration` if one is given. Returns the client's
@@ -252,7 +300,7 @@ impl StateMachine {
         let is_retry = client.inbox.consumer().is_some_and(|existing| existing.request_id == consumer.request_id);
         if is_retry {
             // A retry may arrive through another server, even after the first one has reported the consumer lost.
-            if let Some(before) = client.inbox.reconnect_consumer(consumer.server) {
+            if let Some(before) = client.inbox.reconnect_consumer(consumer) {
                 emit(Effect::ConsumerLost { registration: id, epoch: current, server: before });
             }
         } else {
@@ -304,20 +352,20 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
         let server = checked_name(server)?;
-        let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get(key);
         let registration = client.id;
-        let current = client.inbox.session_server().unwrap_or(&client.assigned_server);
+        let current = client.inbox.connected_server().unwrap_or(&client.assigned_server);
         if instead_of.is_some_and(|expected| expected != &**current) && *current != server {
             return Err(ErrorCode::ServerMismatch { server: current.clone() });
         }
         let before = client.presence();
         if let Some(down) = instead_of {
-            self.lose_session(key, down, emit);
+            self.lose_connection(key, down, emit);
         }
-        // A connected consumer stays assigned to its session's server. Otherwise reassignment would miss it when that
-        // server fails.
-        if self.registry.get(key).inbox.session_server().is_none() {
+        // A connected consumer stays assigned to its connection's server. Otherwise reassignment would miss it when
+        // that server fails.
+        if self.registry.get(key).inbox.connected_server().is_none() {
             self.registry.assign_server(key, server);
         }
         self.touch_client(key);
@@ -325,17 +373,18 @@ impl StateMachine {
         Ok(Response::ServerAssigned { registration })
     }
 
-    /// Marks a client's consumer as disconnected if its session is on `server`. Returns whether it was.
-    fn lose_session(&mut self, key: u32, server: &str, emit: EffectSink<'_>) -> bool {
+    /// Marks a client's consumer as disconnected if its connection is on `server`. Returns whether it was.
+    fn lose_connection(&mut self, key: u32, server: &str, emit: EffectSink<'_>) -> bool {
         let time = self.time;
         let client = self.registry.get_mut(key);
-        let Some(server) = client.inbox.session_server().filter(|context| &***context == server).cloned() else {
+        let Some(server) = client.inbox.connected_server().filter(|context| &***context == server).cloned() else {
             return false;
         };
-        client.inbox.lose_consumer();
         // The client was online until now, even if it was idle.
         client.last_seen = time;
-        emit(Effect::ConsumerLost { registration: client.id, epoch: client.inbox.epoch(), server });
+        if client.inbox.lose_connection() {
+            emit(Effect::ConsumerLost { registration: client.id, epoch: client.inbox.epoch(), server });
+        }
         true
     }
 
@@ -352,7 +401,7 @@ impl StateMachine {
         for registration in self.registry.assigned_to(from, REASSIGNED_CLIENTS_MAX) {
             let Some(key) = self.registry.key(registration) else { continue };
             let before = self.registry.get(key).presence();
-            self.lose_session(key, from, emit);
+            self.lose_connection(key, from, emit);
             let index = (registration.0 ^ registration.index()) % servers.len() as u64;
             self.registry.assign_server(key, servers[index as usize].clone());
             self.touch_client(key);
@@ -392,7 +441,7 @@ impl StateMachine {
     ) {
         let Some(key) = self.registry.key(registration) else { return };
         let before = self.registry.get(key).presence();
-        if self.registry.get(key).inbox.epoch() == epoch && self.lose_session(key, server, emit) {
+        if self.registry.get(key).inbox.epoch() == epoch && self.lose_connection(key, server, emit) {
             self.touch_client(key);
             self.emit_presence_changes(key, before, emit);
         }

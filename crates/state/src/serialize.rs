@@ -143,6 +143,7 @@ pub(super) fn inbox(client: &Client, to: &mut impl Records) {
             prefetch: consumer.prefetch,
             connected: consumer.connected,
             server: consumer.server.as_deref(),
+            stream: consumer.stream.as_deref(),
         }),
         redelivered_up_to: inbox.redelivered_up_to(),
         possibly_seen_up_to: inbox.possibly_seen_up_to(),

@@ -52,7 +52,7 @@ impl StateMachine {
         expected: u64,
         change: ClientUpdate<'_>,
     ) -> Result<Response, ErrorCode> {
-        let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         self.touch_client(key);
         let client = self.registry.get_mut(key);
         let initial_revision = client.id.0;

@@ -199,8 +199,10 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
 fn sessionless(u: &mut Unstructured<'_>) -> Result<Operation> {
     let small = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=3u8)?.into()) };
     let named = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=4u8)?.into()) };
-    Ok(match u.int_in_range(0..=3)? {
+    Ok(match u.int_in_range(0..=4)? {
+        4 => Operation::StreamOpened { client: small(u)?, epoch: u.int_in_range(-1..=1)?, server: named(u)? },
         0 => Operation::AttachSessionless {
+            stream: if bool::arbitrary(u)? { Some(named(u)?) } else { None },
             request_id: u.int_in_range(0..=3u8)?.into(),
             name: named(u)?,
             registration: if u.ratio(1, 4)? { Some(small(u)?) } else { None },

@@ -174,7 +174,12 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         sequence: Sequence(sequence),
         confirmed: Sequence(sequence / 3),
         to,
-        options: SendOptions { receipt, ttl_ms: sequence % 2 * 50, delay_ms: sequence / 10 * 1000, deliver_at: None },
+        options: SendOptions {
+            receipt,
+            ttl_ms: sequence % 2 * 50,
+            delay_ms: sequence / 10 * 1000,
+            ..SendOptions::default()
+        },
     };
     let update_client = |name, registration: Id, request_id, change| Command::UpdateClient {
         request_id,

@@ -172,6 +172,7 @@ impl ArbitraryReply {
                     content_bytes: (content_bytes % 4).into(),
                     topic: None,
                     receipt: None,
+                    ttl_ms: None,
                 });
                 let deliveries: Vec<_> = deliveries.collect();
                 if content_bytes < 200 {

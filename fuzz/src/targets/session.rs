@@ -253,7 +253,7 @@ impl Run {
             Step::Take(n) => {
                 let Some(key) = pick(&self.consumers, n) else { return };
                 let mut taken = 0;
-                while let Next::Delivery(delivery) = self.session.next_delivery(key) {
+                while let Next::Delivery(delivery) = self.session.next_delivery(now, key) {
                     taken += 1;
                     let before = self.last_delivered.insert(key, delivery.offset.0);
                     assert!(before.is_none_or(|before| before < delivery.offset.0), "message delivered twice");
@@ -380,6 +380,8 @@ impl Run {
             | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
+            | Command::StreamOpened { .. }
+            | Command::ReadClock { .. }
             | Command::AddServer { .. }
             | Command::RemoveServer { .. }
             | Command::AssignServer { .. }

@@ -295,6 +295,7 @@ impl Run {
                         confirmed,
                         to,
                         options: SendOptions {
+                            deadline: None,
                             receipt,
                             ttl_ms: ttl.into(),
                             delay_ms: if target < 192 { u64::from(target / 4) } else { 0 },

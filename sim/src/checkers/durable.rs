@@ -12,12 +12,18 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let names = NameHistory::read(history);
     let mut accepted = BTreeMap::new();
     let mut delivered = BTreeSet::new();
+    let mut with_time_to_arrive = BTreeSet::new();
     for entry in &history.entries {
         match &entry.observation {
             Observation::Accepted { send, offset } => drop(accepted.entry(send).or_insert((entry, Some(*offset)))),
+            Observation::Exchange(Exchange::Requested { send, http: false, .. }) if history.is_in_service(entry.at) => {
+                with_time_to_arrive.insert(send);
+            }
             // A request that timed out waiting for its reply had a publish ack, but the library does not expose the
-            // offset.
-            Observation::Exchange(Exchange::TimedOut { send }) => drop(accepted.entry(send).or_insert((entry, None))),
+            // offset. It may expire undelivered, except in a service stage, where its deadline leaves enough time.
+            Observation::Exchange(Exchange::TimedOut { send }) if with_time_to_arrive.contains(send) => {
+                accepted.entry(send).or_insert((entry, None));
+            }
             Observation::Delivered { send: Some(send), .. } => drop(delivered.insert(send)),
             _ => {}
         }

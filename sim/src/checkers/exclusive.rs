@@ -153,7 +153,13 @@ mod tests {
         let (send, to) = (key(2), Recipients::Broadcast);
         let posted =
             Observation::FanoutInvoked { send: send.clone(), to, digest: 2, receipt: false, ttl_ms: 0, delayed: false };
-        let asked = Observation::Exchange(Exchange::Requested { send, to: "client2".into(), digest: 2, http: false });
+        let asked = Observation::Exchange(Exchange::Requested {
+            send,
+            to: "client2".into(),
+            digest: 2,
+            http: false,
+            timeout: std::time::Duration::from_secs(1),
+        });
         for sent in [invoked(2), posted, asked] {
             let history = two_consumers(vec![sent, delivered(1, 2, 2), ended(1)]);
             assert!(check(&history)[0].contains("sent after a newer attachment"));

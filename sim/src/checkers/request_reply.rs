@@ -2,7 +2,7 @@
 //!
 //! * Deduplicated: a requester receives a reply at most once, however often it was sent.
 //! * Honest: a reply belongs to its request, comes from the client that was asked and is unchanged. A reply inbox is
-//!   reported missing or full only if it is.
+//!   reported missing or full only if it is. A request is not delivered after its deadline.
 //! * Available: an accepted reply arrives in time while a quorum is reachable.
 //!
 //! The request itself is checked like any other send.
@@ -13,17 +13,18 @@ use std::time::Duration;
 use super::Guarantee;
 use super::names::NameHistory;
 use crate::history::{Entry, Exchange, History, Observation, RejectReason, SendKey};
-use crate::plan::{Mix, Plan};
+use crate::plan::{Fault, Mix, Plan};
 
-/// Whether `name` is a reply inbox created by the client library.
-pub(super) fn is_reply_inbox(name: &str) -> bool {
-    name.contains(".replies-")
-}
+/// How long after its deadline a request may still be delivered, which allows for clocks that differ slightly.
+const DEADLINE_SLACK: Duration = Duration::from_millis(500);
 
 struct Request<'a> {
     to: &'a str,
     /// The requester has stopped waiting, or may have.
     finished: bool,
+    timeout: Duration,
+    /// The latest time at which its deadline passes, once that is known.
+    deadline: Option<Duration>,
 }
 
 struct Reply<'a> {
@@ -41,6 +42,11 @@ struct Check<'a> {
     names: NameHistory<'a>,
     requests: BTreeMap<&'a SendKey, Request<'a>>,
     replies: BTreeMap<&'a SendKey, Reply<'a>>,
+    /// When each send was invoked.
+    invoked: BTreeMap<&'a SendKey, Duration>,
+    /// For each attachment, a time before which its server cannot have sent the next delivery. Unlike the time of
+    /// arrival, it does not depend on how long the network or a paused client held a delivery back.
+    served_after: BTreeMap<u64, Duration>,
     found: Vec<(Guarantee, String)>,
 }
 
@@ -50,7 +56,8 @@ pub(super) fn check(history: &History, plan: &Plan, guarantee: Guarantee) -> Vec
         return Vec::new();
     }
     let (names, requests, replies) = (NameHistory::read(history), BTreeMap::new(), BTreeMap::new());
-    let mut check = Check { plan, history, names, requests, replies, found: Vec::new() };
+    let (invoked, served_after) = (BTreeMap::new(), BTreeMap::new());
+    let mut check = Check { plan, history, names, requests, replies, invoked, served_after, found: Vec::new() };
     for (order, entry) in history.entries.iter().enumerate() {
         check.read(order, entry);
     }
@@ -67,17 +74,32 @@ impl<'a> Check<'a> {
         let seen = match &entry.observation {
             Observation::Exchange(seen) => seen,
             Observation::Rejected { send, .. } | Observation::Unknown { send } => return self.end(send),
+            Observation::Invoked { send, .. } => {
+                self.invoked.insert(send, entry.at);
+                return;
+            }
+            Observation::Attaching { session, .. } => {
+                self.served_after.insert(*session, entry.at);
+                return;
+            }
+            Observation::Delivered { session, send: Some(send), .. } => return self.verify_delivery(*session, send),
             _ => return,
         };
         match seen {
-            Exchange::Requested { send, to, http, .. } => {
-                self.requests.insert(send, Request { to, finished: *http });
+            Exchange::Requested { send, to, http, timeout, .. } => {
+                // Over HTTP the wait starts when the server reads the request, which may be much later.
+                let deadline = (!http).then(|| entry.at + *timeout);
+                self.requests.insert(send, Request { to, finished: *http, timeout: *timeout, deadline });
+                self.invoked.insert(send, entry.at);
             }
             Exchange::Replied { send, from, reply, digest } => {
                 self.end(send);
                 self.verify_reply(send, from, reply.as_ref(), *digest);
             }
             Exchange::TimedOut { send } => {
+                if let Some(request) = self.requests.get_mut(send) {
+                    request.deadline.get_or_insert(entry.at + request.timeout);
+                }
                 self.end(send);
                 self.verify_timeout(send, entry);
             }
@@ -99,6 +121,24 @@ impl<'a> Check<'a> {
     fn end(&mut self, send: &SendKey) {
         if let Some(request) = self.requests.get_mut(send) {
             request.finished = true;
+        }
+    }
+
+    /// Checks that a request was not sent to a consumer after its deadline.
+    fn verify_delivery(&mut self, session: u64, send: &SendKey) {
+        let served_after = self.served_after.entry(session).or_default();
+        *served_after = (*served_after).max(self.invoked.get(send).copied().unwrap_or_default());
+        let served_after = *served_after;
+        let Some(deadline) = self.requests.get(send).and_then(|request| request.deadline) else { return };
+        // Deadlines follow the servers' clocks, so they are only as good as those.
+        let has_wrong_clocks = self.plan.faults.iter().any(|interval| matches!(interval.fault, Fault::Clock(_)));
+        if served_after > deadline + DEADLINE_SLACK && !has_wrong_clocks {
+            let (deadline, served) = (deadline.as_secs_f64(), served_after.as_secs_f64());
+            let text = format!(
+                "request {send} had its deadline at {deadline:.3} s, but was sent to attachment {session} after \
+                 {served:.3} s"
+            );
+            self.report(Guarantee::Honest, text);
         }
     }
 
@@ -221,6 +261,7 @@ mod tests {
             to: "client2".into(),
             digest: sequence,
             http: false,
+            timeout: Duration::from_secs(1),
         })
     }
 
@@ -261,6 +302,22 @@ mod tests {
         };
         assert_violation(with(|from, _| *from = "client3".into()), Guarantee::Honest, "sent to client2, but received");
         assert_violation(with(|_, digest| *digest = 9), Guarantee::Honest, "different payload");
+    }
+
+    #[test]
+    fn request_is_not_delivered_after_its_deadline() {
+        let broken = |ops: Vec<(u64, Observation)>| {
+            let (times, ops): (Vec<u64>, Vec<Observation>) = ops.into_iter().unzip();
+            let mut history = complete(ops);
+            history.entries.iter_mut().zip(times).for_each(|(entry, at)| entry.at = Duration::from_secs(at));
+            check(&history, &PLAN.parse().unwrap(), Guarantee::Honest).len()
+        };
+        assert_eq!(broken(vec![(0, asked(1)), (2, attaching(1)), (2, delivered(1, 1, 1))]), 1);
+        assert_eq!(broken(vec![(0, asked(1)), (1, attaching(1)), (9, delivered(1, 1, 1))]), 0, "a slow network");
+        // The request was stored late, behind a message that was sent after its deadline.
+        let late =
+            [(0, attaching(1)), (0, asked(1)), (2, invoked(2)), (2, delivered(1, 1, 2)), (2, delivered(1, 2, 1))];
+        assert_eq!(broken(late.to_vec()), 1);
     }
 
     #[test]
@@ -324,8 +381,11 @@ mod tests {
         let broken = |guarantee: Guarantee, ops: Vec<Observation>| guarantee.check(&complete(ops), &plan).len();
         let there =
             |ops: &[Observation]| [vec![registering(), registered(), attaching(1), attached(1)], ops.to_vec()].concat();
-        // An accepted request must be delivered. A request with an unknown outcome need not be.
-        assert_eq!(broken(Guarantee::Durable, there(&[asked(1), not_replied(1)])), 1);
+        // An accepted request must be delivered if it has the time. A request with an unknown outcome need not be.
+        let mut undelivered = complete(there(&[asked(1), not_replied(1)]));
+        assert_eq!(Guarantee::Durable.check(&undelivered, &plan).len(), 0);
+        undelivered.stages.push((Duration::ZERO, Stage::Service));
+        assert_eq!(Guarantee::Durable.check(&undelivered, &plan).len(), 1);
         assert_eq!(broken(Guarantee::Durable, there(&[asked(1), delivered(1, 1, 1), not_replied(1)])), 0);
         assert_eq!(broken(Guarantee::Durable, there(&[asked(1), Observation::Unknown { send: key(1) }])), 0);
         let rejected = Observation::Rejected { send: key(1), reason: RejectReason::InboxFull };

@@ -1,5 +1,7 @@
 //! Journal entries for request/reply.
 
+use std::time::Duration;
+
 use super::{RejectReason, SendKey};
 
 /// What the requester or the responder saw. A rejected request, or one with an unknown outcome, is recorded like any
@@ -16,6 +18,8 @@ pub enum Exchange {
         digest: u64,
         /// Whether it went over HTTP, where the server removes the reply inbox before it responds.
         http: bool,
+        /// How long the requester waits for the reply.
+        timeout: Duration,
     },
     /// The requester received a reply.
     Replied {

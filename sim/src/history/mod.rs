@@ -334,6 +334,20 @@ pub enum Observation {
         /// The listed clients.
         clients: Vec<ListedClient>,
     },
+    /// A client list, requested after all faults had ended, showed these clients as offline.
+    ListedOffline {
+        /// The request that this answers.
+        request: u64,
+        /// The names of the offline clients.
+        names: Vec<String>,
+    },
+    /// The consumer heard from its server over a WebSocket after all faults had ended.
+    Streaming {
+        /// Identifies the attachment.
+        session: u64,
+        /// The inbox name.
+        inbox: String,
+    },
     /// The client received a presence event.
     Presence {
         /// Identifies the presence subscription; unique in a run.
@@ -416,6 +430,8 @@ impl Observation {
             Self::CallFinished { .. } => "client.waited",
             Self::Listing { .. } => "client.asking",
             Self::Listed { .. } => "client.listed",
+            Self::ListedOffline { .. } => "client.listed_offline",
+            Self::Streaming { .. } => "client.streaming",
             Self::Presence { .. } => "client.came",
             Self::ServerStatus { .. } => "client.told",
             Self::SavingBackup { .. } => "client.saving",
@@ -481,6 +497,11 @@ pub struct History {
 }
 
 impl History {
+    /// Whether the run was in a service stage at the time `at`.
+    pub fn is_in_service(&self, at: Duration) -> bool {
+        self.stages.iter().rfind(|(started, _)| *started <= at).is_some_and(|(_, stage)| stage.is_service())
+    }
+
     /// Inboxes whose owners requested drop-oldest, so that they may lose accepted messages.
     pub fn lossy_inboxes(&self) -> BTreeSet<&str> {
         let observations = self.entries.iter().map(|entry| &entry.observation);
@@ -493,11 +514,12 @@ impl History {
         drops.collect()
     }
 
-    /// Sends with a TTL, which may leave an inbox without being acked.
+    /// Requests and sends with a TTL, which may leave an inbox without being acked.
     pub fn sends_with_ttl(&self) -> BTreeSet<&SendKey> {
         let observations = self.entries.iter().map(|entry| &entry.observation);
         let expire = observations.filter_map(|observation| match observation {
-            Observation::FanoutInvoked { send, ttl_ms: 1.., .. } => Some(send),
+            Observation::FanoutInvoked { send, ttl_ms: 1.., .. }
+            | Observation::Exchange(Exchange::Requested { send, .. }) => Some(send),
             _ => None,
         });
         expire.collect()

@@ -130,7 +130,7 @@ impl Progress {
                 let excused = self.pending_deregistrations.get(to).is_some_and(|pending| !pending.is_empty());
                 self.undelivered.insert(send.clone(), Sent { to: to.clone(), excused });
             }
-            Observation::Accepted { send, .. } | Observation::Exchange(Exchange::TimedOut { send }) => {
+            Observation::Accepted { send, .. } => {
                 self.open.remove(&(entry.process.clone(), send.clone()));
                 if self.undelivered.get(send).is_some_and(|sent| !sent.excused) {
                     self.accepted.insert(send.clone());
@@ -178,6 +178,7 @@ impl Progress {
             | Observation::Unknown { send }
             | Observation::Exchange(
                 Exchange::Replied { send, .. }
+                | Exchange::TimedOut { send }
                 | Exchange::ReplyAccepted { reply: send }
                 | Exchange::ReplyRejected { reply: send, .. }
                 | Exchange::ReplyUnknown { reply: send },

@@ -91,6 +91,10 @@ fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
         Observation::CallStarted { what, .. } => (Kind::Detail, format!("starts a call: {what}"), None),
         Observation::CallFinished { .. } => (Kind::Detail, "the call returns".to_owned(), None),
         Observation::Listing { .. } => (Kind::Client, "requests the client list".to_owned(), None),
+        Observation::ListedOffline { names, .. } => {
+            (Kind::Client, format!("gets the client list; offline are: {}", names.join(", ")), None)
+        }
+        Observation::Streaming { inbox, .. } => (Kind::Client, format!("holds a WebSocket to {inbox}"), None),
         Observation::Presence { name, how, .. } => {
             (Kind::Client, format!("gets a presence event for {name}: {how:?}"), None)
         }

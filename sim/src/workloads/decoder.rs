@@ -122,6 +122,10 @@ impl FrameInterpreter {
             Command::ConsumerLost { registration, epoch, server } => {
                 format!("Consumer of {} lost at {server}, epoch {epoch}", self.owner(registration))
             }
+            Command::StreamOpened { registration, epoch, server } => {
+                format!("Consumer of {} streams from {server}, epoch {epoch}", self.owner(registration))
+            }
+            Command::ReadClock { .. } => "Read the clock".to_owned(),
             Command::Join { server, .. } => format!("Join a new replica of {server}"),
             Command::AddServer { server, address, .. } => format!("Add server {server} at {address}"),
             Command::RemoveServer { server, .. } => format!("Remove server {server}"),
@@ -228,6 +232,7 @@ impl FrameInterpreter {
             Reply::Subscribers { subscribers: members, .. } => client(format!("{} subscribers", members.len())),
             Reply::Retained { messages, .. } => client(format!("{} retained messages", messages.len())),
             Reply::Inbox { settings, retained: kept, .. } => client(format!("{settings:?}, {kept} retained")),
+            Reply::Clock { time, .. } => client(format!("Elapsed time {time} ms")),
             Reply::Peeked { messages, .. } => client(format!("{} peeked messages", messages.len())),
             Reply::Presence { up_to, events: Some(events), .. } => {
                 client(format!("{} presence events up to entry {up_to}", events.len()))

@@ -364,9 +364,8 @@ impl FanoutWorkload {
                 let second = if random.random_bool(0.1) { 0 } else { first + random.random_range(0..2usize) };
                 Target::Clients(vec![some(first), some(second)])
             }
-            // Reply inboxes and the read-your-writes inbox do not ack broadcasts, so the delivery receipt would never
-            // arrive.
-            4 if self.ctx.plan.mix.request_reply + self.ctx.plan.mix.read_your_writes == 0 => Target::Broadcast,
+            // The read-your-writes inbox does not ack broadcasts, so the delivery receipt would never arrive.
+            4 if self.ctx.plan.mix.read_your_writes == 0 => Target::Broadcast,
             _ => Target::Topic((*TOPICS.choose(random).unwrap_or(&TOPICS[0])).to_owned()),
         }
     }

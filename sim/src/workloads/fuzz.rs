@@ -292,7 +292,8 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
             // Up to a second in the past, or two in the future.
             let ahead_ms = Some(some(0.2)).filter(|millis| *millis > 0 && delay_ms == 0);
             let deliver_at = ahead_ms.map(|millis| restante_proto::Timestamp(runtime::unix_millis() + millis - 1000));
-            let options = SendOptions { receipt, ttl_ms, delay_ms, deliver_at };
+            let deadline = random.random_bool(0.1).then(|| restante_proto::Time(random.random_range(0..30_000)));
+            let options = SendOptions { receipt, ttl_ms, delay_ms, deliver_at, deadline };
             Command::SendWithOptions { producer, sequence: Sequence(sequence), confirmed, to, options }
         }
         11 | 12 => {

@@ -216,7 +216,9 @@ impl HttpConsumer {
         // Unacked messages may have filled the prefetch, and then a long wait would return nothing.
         let max_wait = if self.all_acked { POLL_WAIT } else { Duration::from_millis(200) };
         let wait = leaves.map_or(max_wait, |moment| moment.saturating_duration_since(runtime::now()).min(max_wait));
-        if self.events.is_some() || self.profile.consumes_v1 && self.http.ctx.rng.random_bool(0.1) {
+        // Opening and closing a stream changes presence, which writes to the log, so it stops when the faults end.
+        let may_stream = self.profile.consumes_v1 && !self.http.ctx.stages.have_reached(Stage::Core);
+        if self.events.is_some() || may_stream && self.http.ctx.rng.random_bool(0.1) {
             return self.next_event(wait).await;
         }
         let (registration, epoch, after) = (self.registration, self.epoch, self.last_offset);

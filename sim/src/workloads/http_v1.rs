@@ -158,14 +158,14 @@ impl HttpSender {
         let sender = self.profile.name.to_string();
         let send = self.next_unsequenced();
         let (to, text, digest) = self.message(&send);
-        let asked = Exchange::Requested { send: send.clone(), to: to.clone(), digest, http: true };
-        self.http.write(Observation::Exchange(asked));
         let seconds = self.http.ctx.rng.random_range(0..=8);
+        let timeout = Duration::from_secs(seconds);
+        let asked = Exchange::Requested { send: send.clone(), to: to.clone(), digest, http: true, timeout };
+        self.http.write(Observation::Exchange(asked));
         let (target, body) =
             (format!("/v1/requests?wait={seconds}"), json!({ "from": sender, "to": to, "payload": text }));
         let stages = self.http.ctx.stages.clone();
-        let response =
-            self.http.request("POST", &target, Some(&body), SINGLE_ATTEMPT_TIMEOUT + Duration::from_secs(seconds));
+        let response = self.http.request("POST", &target, Some(&body), SINGLE_ATTEMPT_TIMEOUT + timeout);
         let answer = match select(Box::pin(response), Box::pin(stages.reached(Stage::Core))).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => None,

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use restante_client::Client;
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
 use super::address;
-use super::client::{IdleTracker, Profile, SERVICE_STAGES, backoff_or_fail, fork_context, sleep_in_faults};
+use super::client::{IdleTracker, Profile, SERVICE_STAGES, fork_context, sleep_in_faults};
 use super::http::{HttpClient, REQUEST_TIMEOUT, Response};
 use super::sse::EventSource;
 use crate::scenario::{ClientContext, Stage};
@@ -22,7 +21,7 @@ use crate::scenario::{ClientContext, Stage};
 const SUFFIX: &str = ".page";
 /// Number of actions during the fault stage.
 const STEP_COUNT: u32 = 30;
-/// Minimum time that a server gets to close a pooled producer.
+/// Minimum time that a server gets to close a temporary producer.
 const MIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -31,12 +30,7 @@ pub(super) fn is_viewed_inbox(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }
 
-pub(super) async fn run(
-    mut ctx: ClientContext,
-    client: Client,
-    profile: Arc<Profile>,
-    idle: Arc<IdleTracker>,
-) -> Result<(), String> {
+pub(super) async fn run(mut ctx: ClientContext, profile: Arc<Profile>, idle: Arc<IdleTracker>) -> Result<(), String> {
     let stages = ctx.stages.clone();
     let http = HttpClient::new(fork_context(&mut ctx));
     let mut viewer = InboxViewer { http, name: format!("{}{SUFFIX}", profile.name), last_seen: None, events: None };
@@ -57,7 +51,7 @@ pub(super) async fn run(
     for (healing, service) in SERVICE_STAGES {
         idle.wait_for_service(&stages, healing, service).await;
         if service == Stage::Service {
-            viewer.check_no_producer_leak(&client).await?;
+            viewer.check_no_producer_leak().await?;
         }
         idle.mark_idle(service);
     }
@@ -146,28 +140,25 @@ impl InboxViewer {
         answer["registration"].as_u64()
     }
 
-    /// Checks that the server closes the producer it opened for a batch request. No other workload sends under this
-    /// name.
-    async fn check_no_producer_leak(&mut self, client: &Client) -> Result<(), String> {
-        let before = open_producers(client, &self.name).await?;
-        let Some((200, _)) = self.write().await else { return Ok(()) };
+    /// Checks that the server closes the producer that it opens for one request. Such a producer is internal, so this
+    /// shows only in a delivery receipt, which enters the sender's inbox once the producer is closed.
+    async fn check_no_producer_leak(&mut self) -> Result<(), String> {
+        let body = json!({ "from": self.name, "to": self.name, "payload": "expires at once", "ttl_ms": 1 });
+        let sent = self.http.request("POST", "/v1/messages?receipt=delivered", Some(&body), REQUEST_TIMEOUT).await;
+        let Some((201, ack)) = sent else { return Ok(()) };
         let until = runtime::now() + Duration::from(self.http.ctx.plan.service_timeout).max(MIN_CLOSE_TIMEOUT);
+        let mut after = ack["offset"].clone();
         while runtime::now() < until {
-            if open_producers(client, &self.name).await? <= before {
+            let target = format!("/v1/clients/{}/inbox?after={after}", self.name);
+            let (status, page) = self.http.request_with_retry("GET", &target, &Value::Null).await;
+            let messages = page["messages"].as_array().map_or(&[][..], Vec::as_slice);
+            // A late deregistration closes the producer too.
+            if status != 200 || messages.iter().any(|message| message["receipt"]["producer"] == ack["producer"]) {
                 return Ok(());
             }
+            after = messages.last().map_or(after, |last| last["offset"].clone());
             runtime::sleep(POLL_INTERVAL).await;
         }
         Err(format!("a producer of {} is still open after the request that opened it has finished", self.name))
-    }
-}
-
-/// Returns the number of open producers of `name`.
-async fn open_producers(client: &Client, name: &str) -> Result<u32, String> {
-    loop {
-        match client.clients().await {
-            Ok(rows) => return Ok(rows.iter().find(|row| row.name.as_str() == name).map_or(0, |row| row.producers)),
-            Err(error) => backoff_or_fail("listing clients", error).await?,
-        }
     }
 }

@@ -79,7 +79,7 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
         tasks.push(boxed(queries::run(fork_context(&mut ctx), client.clone(), idle.clone())));
     }
     if profile.views_inbox {
-        tasks.push(boxed(inbox_viewer::run(fork_context(&mut ctx), client.clone(), profile.clone(), idle.clone())));
+        tasks.push(boxed(inbox_viewer::run(fork_context(&mut ctx), profile.clone(), idle.clone())));
     }
     if profile.checks_health {
         tasks.push(boxed(health::run(fork_context(&mut ctx), profile.clone(), idle.clone())));

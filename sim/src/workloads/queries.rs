@@ -100,11 +100,15 @@ impl Watcher {
             // The initial listing may still be running. It is slow with high latency and one client per page, so each
             // attempt waits longer.
             while self.next_change(ctx, QUIET_PERIOD * attempt * attempt).await? {}
+            let request = ctx.journal.next_request();
+            ctx.journal.write(&ctx.process, Observation::Listing { request });
             match client.clients().await {
                 Ok(rows) => {
                     let actual: BTreeMap<_, _> =
                         rows.iter().map(|row| (row.registration.0, presence_of(row))).collect();
                     if actual == self.expected {
+                        let names = rows.iter().filter(|row| !row.online).map(|row| row.name.to_string()).collect();
+                        ctx.journal.write(&ctx.process, Observation::ListedOffline { request, names });
                         return Ok(());
                     }
                     let expected_of = |id| self.expected.get(id).filter(|entry| actual.get(id) != Some(entry));

@@ -99,7 +99,8 @@ impl RequesterWorkload {
         let producer = SendKey::UNSEQUENCED_BASE + self.ctx.journal.next_producer();
         let send = SendKey { sender: self.profile.name.to_string(), producer, sequence: 1 };
         let (payload, digest) = send.payload(self.ctx.rng.random_range(self.ctx.plan.payload.clone()) as usize);
-        self.profile.write(Observation::Exchange(Exchange::Requested { send: send.clone(), to, digest, http: false }));
+        let requested = Exchange::Requested { send: send.clone(), to, digest, http: false, timeout: deadline };
+        self.profile.write(Observation::Exchange(requested));
         // Cancel the wait when the faults end, so that the cluster can become idle.
         let stages = self.ctx.stages.clone();
         let cancelled = async {

@@ -113,7 +113,7 @@ impl SocketConsumer {
     async fn listen(&mut self, leaves: Option<Instant>, replaced: bool) -> Result<Exit, String> {
         let stages = self.sender.http.ctx.stages.clone();
         let mut leaving = std::pin::pin!(until_leaving(&stages, leaves));
-        let mut missed_pings = 0;
+        let (mut missed_pings, mut is_recorded) = (0, false);
         loop {
             let receiving = Box::pin(runtime::timeout(PING_INTERVAL, self.socket.receive()));
             let received = match select(leaving.as_mut(), receiving).await {
@@ -130,6 +130,10 @@ impl SocketConsumer {
                     if let Some(exit) = self.take(&frame, replaced)? {
                         return Ok(exit);
                     }
+                }
+                Ok(Ok(Incoming::Heartbeat)) if !is_recorded && stages.current() == Stage::Service => {
+                    is_recorded = true;
+                    self.write(Observation::Streaming { session: self.session, inbox: self.profile.name.to_string() });
                 }
                 Ok(Ok(Incoming::Heartbeat)) => {}
                 Ok(Ok(Incoming::Closed) | Err(_)) => {

@@ -22,7 +22,7 @@ const MAX_SEEDS_PER_PLAN: u64 = 60;
 /// Probes that no plan hits, each with the reason.
 const UNREACHABLE_PROBES: &[(&str, &str)] = &[
     ("ClusterRestored", "restores are checked outside the run, where probes are not counted"),
-    ("AbandonedReplyInboxRemoved", "needs a day of elapsed time"),
+    ("AbandonedReplyInboxRemoved", "needs an hour of elapsed time"),
     ("HttpBatchRemainderResent", "needs more inboxes than one entry may reach"),
 ];
 

@@ -87,6 +87,7 @@ fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
         Command::CreateTopic { topic, .. } | Command::DeleteTopic { topic, .. } => {
             (Action::Configure, Resource::Topic(topic))
         }
+        Command::ReadClock { .. } => (Action::Read, Resource::Cluster),
         // Clients change the server list through `AdminRequest`, which checks the quorum before it proposes.
         Command::AddServer { .. }
         | Command::RemoveServer { .. }
@@ -95,6 +96,7 @@ fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
         | Command::SetQuotas(_)
         | Command::Tick
         | Command::ConsumerLost { .. }
+        | Command::StreamOpened { .. }
         | Command::ReassignClients { .. } => (Action::Internal, Resource::Cluster),
     }
 }

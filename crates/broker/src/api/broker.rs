@@ -112,7 +112,7 @@ impl Broker {
             ..Usage::default()
         };
         if let Some(node) = server.process.node() {
-            usage.totals = node.replica.store.state_machine.lock().totals();
+            usage.totals = node.replica.store.state_machine.lock().visible_totals();
             let registry = node.registry.lock();
             usage.pending_bytes = registry.batcher.bytes();
             usage.requests = registry.sessionless.requests;

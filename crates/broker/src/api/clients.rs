@@ -2,9 +2,10 @@
 
 use restante_proto::client::ClientInfo;
 use restante_proto::command::Command;
+use restante_proto::internal::is_reply_name;
 use restante_proto::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
-use restante_state::{ConsumerKind, RegistrationView};
+use restante_state::RegistrationView;
 
 use crate::api::access::{Operation, Resource};
 use crate::api::error::RequestError;
@@ -42,6 +43,7 @@ impl Session {
         name: &Name,
         assigned_server: Option<&Name>,
     ) -> Result<(ClientInfo, bool), RequestError> {
+        check_not_reserved(name)?;
         let at = match assigned_server {
             Some(assigned_server) => self.resolve_server(&ServerSelector::Server(assigned_server.clone())).await?.name,
             None => self.node.replica.me.name.clone(),
@@ -72,19 +74,8 @@ impl Session {
 
     /// Looks up a client.
     pub async fn client(&self, name: &Name) -> Result<ClientInfo, RequestError> {
-        let view = self.registration(name).await?;
-        let consumer = self.state().consumer(view.registration);
-        let online = consumer.is_some_and(|consumer| consumer.attached && consumer.kind == ConsumerKind::Session);
-        Ok(ClientInfo {
-            name: view.name,
-            registration: view.registration,
-            server: view.server,
-            online,
-            last_seen: view.last_seen,
-            backlog: view.backlog,
-            backlog_bytes: view.backlog_bytes,
-            producers: 0,
-        })
+        self.read_barrier(Resource::Client(name)).await?;
+        self.state().client(name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 
     /// Lists up to `limit` clients after the name `after`, and whether more follow. With `local` the read barrier is
@@ -105,6 +96,7 @@ impl Session {
 
     /// Registers `name` on the selected server, or reassigns it there if it is already registered.
     pub async fn register(&self, name: &Name, assigned: &ServerSelector) -> Result<ServerAddress, RequestError> {
+        check_not_reserved(name)?;
         let assigned = self.resolve_server(assigned).await?;
         for _ in 0..MAX_ATTEMPTS {
             let request_id = new_request_id();
@@ -198,4 +190,9 @@ impl Session {
         self.read_barrier(Resource::Client(name)).await?;
         self.state().registration(name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
+}
+
+/// Rejects the name of a reply inbox, because a client with that name would be invisible.
+fn check_not_reserved(name: &Name) -> Result<(), RequestError> {
+    if is_reply_name(name) { Err(RequestError::Rejected(ErrorCode::ReservedName)) } else { Ok(()) }
 }

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::Command;
+use restante_proto::internal::is_internal_request_id;
 use restante_proto::sharing::Target;
 use restante_proto::{ErrorCode, Id, ProducerId, RequestId, Sequence};
 use restante_runtime as runtime;
@@ -54,6 +55,7 @@ fn check_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<Command<'a>
         Command::AssignServer { .. } | Command::AttachSessionless { .. } | Command::AckSessionless { .. } => {
             Err(not_for_clients())
         }
+        Command::OpenProducer { request_id, .. } if is_internal_request_id(request_id) => Err(not_for_clients()),
         command => Ok(command),
     }
 }
@@ -303,6 +305,7 @@ mod tests {
         assert!(error_for(attach("b")).is_some());
         for command in [
             Command::Tick,
+            Command::OpenProducer { request_id: RequestId::MAX, name: "bob" },
             Command::RemoveServer { request_id: 1, server: "b" },
             Command::AssignServer { request_id: 1, name: "bob", server: "b", instead_of: None },
         ] {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
+use restante_proto::internal::is_reply_name;
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
@@ -14,6 +15,7 @@ use crate::api::access::Resource;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::delivery::contents::load_contents;
+use crate::delivery::expiry::withhold_expired;
 use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
@@ -79,11 +81,19 @@ impl Drop for Watch<'_> {
 }
 
 impl Session {
-    /// Reads a page of an inbox. The read is linearizable.
+    /// Reads a page of a client's inbox. The read is linearizable.
     pub async fn peek(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
+        if is_reply_name(name) {
+            return Err(RequestError::Rejected(ErrorCode::NotRegistered));
+        }
+        self.peek_any(name, options).await
+    }
+
+    /// Like [`Self::peek`], but also reads reply inboxes.
+    pub(crate) async fn peek_any(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
         let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
         self.read_barrier(Resource::Client(name)).await?;
-        let known = self.state().registration(name).map(|view| view.registration);
+        let known = self.state().inbox_of(name);
         let registration = match (known, options.registration) {
             (Some(known), None) => known,
             (Some(known), Some(page)) if known == page => known,
@@ -98,6 +108,14 @@ impl Session {
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
             let (page, mut pending) = self.read_page(registration, options)?;
+            let now = self.node.replica.clock.recent_time().max(self.state().time());
+            // An empty page would hide the live messages behind an expired one, so wait for its removal.
+            if withhold_expired(&mut pending, now)
+                && pending.is_empty()
+                && self.with_deadline(changed.as_mut()).await.is_ok()
+            {
+                continue;
+            }
             let remaining = deadline.saturating_duration_since(runtime::now());
             let timed_out = remaining.is_zero() || self.node.registry.lock().unavailable.is_some();
             if pending.is_empty() && !timed_out {
@@ -212,11 +230,23 @@ impl Session {
         epoch: Option<Epoch>,
         prefetch: u32,
     ) -> Result<Attachment, RequestError> {
+        self.attach_with(name, request_id, (registration, epoch), prefetch, None).await
+    }
+
+    /// Like [`Self::attach`], for a consumer that has a stream on the server `stream` if one is given.
+    pub(crate) async fn attach_with(
+        &self,
+        name: &Name,
+        request_id: RequestId,
+        (registration, epoch): (Option<RegistrationId>, Option<Epoch>),
+        prefetch: u32,
+        stream: Option<&str>,
+    ) -> Result<Attachment, RequestError> {
         let expected = match epoch {
             Some(epoch) => epoch,
             None => self.registration(name).await?.epoch,
         };
-        let command = Command::AttachSessionless { request_id, name, registration, expected, prefetch };
+        let command = Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream };
         match self.propose(request_id, &command).await? {
             Response::Attached { registration, epoch, acked } => Ok(Attachment { registration, epoch, acked }),
             _ => Err(RequestError::Unknown),
@@ -268,11 +298,10 @@ impl Session {
         }
         let request_id = new_request_id();
         let command = Command::AckSessionless { request_id, name, registration, epoch, up_to, ranges };
-        // Acks by an attached consumer are counted on the server where it attached.
         let before = self.state().consumer(registration);
         match self.propose(request_id, &command).await? {
             Response::Acked { up_to, .. } => {
-                if let Some(before) = before.filter(|before| before.kind == ConsumerKind::None) {
+                if let Some(before) = before {
                     self.metrics().acked.inc_by(up_to.0.saturating_sub(before.acked.0));
                 }
                 Ok(up_to)

@@ -16,6 +16,7 @@ pub(crate) mod presence;
 pub(crate) mod request_reply;
 pub(crate) mod send;
 pub(crate) mod session;
+pub(crate) mod streams;
 pub(crate) mod supervisor;
 pub(crate) mod topics;
 pub(crate) mod validate;

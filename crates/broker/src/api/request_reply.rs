@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::{CORRELATION_ID, Command, DEADLINE_MS, Headers, REPLY_TO, decode_content};
-use restante_proto::{Name, Offset};
+use restante_proto::{Name, Offset, Time};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
@@ -60,7 +60,8 @@ pub enum RequestOutcome {
 }
 
 impl Session {
-    /// Registers the reply inbox and sends `message`, which must carry [`request_headers`].
+    /// Registers the reply inbox and sends `message`, which must carry [`request_headers`]. The message expires at
+    /// `deadline`.
     ///
     /// # Errors
     /// The request was not sent, or its outcome is unknown ([`RequestError::Unknown`]).
@@ -69,10 +70,18 @@ impl Session {
         from: &Name,
         reply_to: &'a Name,
         message: &OutgoingMessage,
+        deadline: Instant,
     ) -> Result<ReplyInbox<'a>, RequestError> {
         let inbox = ReplyInbox { session: self, name: reply_to };
-        self.ensure_registered(reply_to, None).await?;
-        self.send_pooled(from, message).await?;
+        let (request_id, server) = (new_request_id(), &self.node.replica.me.name);
+        let registered = self.propose(request_id, &Command::Register { request_id, name: reply_to, server }).await;
+        // Whatever became of the reply inbox, the request has not been sent.
+        registered.map_err(|error| if error == RequestError::Unknown { RequestError::Busy } else { error })?;
+        // The registration was just applied, so the state's time is current.
+        let left_ms = deadline.saturating_duration_since(runtime::now()).as_millis() as u64;
+        let mut message = message.clone();
+        message.options.deadline = Some(Time(self.state().time().0.saturating_add(left_ms)));
+        self.send_pooled(from, &message).await?;
         Ok(inbox)
     }
 }
@@ -87,7 +96,7 @@ impl ReplyInbox<'_> {
             // Renew the session on each pass: unrelated messages can wake this loop after the request timeout has
             // expired.
             let Ok(session) = self.session.renew() else { return RequestOutcome::Interrupted };
-            let page = match session.peek(self.name, PeekOptions { after, wait, ..PeekOptions::default() }).await {
+            let page = match session.peek_any(self.name, PeekOptions { after, wait, ..PeekOptions::default() }).await {
                 Ok(page) => page,
                 Err(RequestError::Unavailable(_) | RequestError::Busy) if !wait.is_zero() => continue,
                 Err(RequestError::Unavailable(_) | RequestError::Busy) => return RequestOutcome::NoReply,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::idempotency::{key_request_id, keys_max};
+use restante_proto::internal::internal_request_id;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Timestamp, limits,
@@ -67,7 +68,7 @@ pub(crate) fn placement_of(result: SendResult) -> Result<Placement, RequestError
 }
 
 /// A producer that lives for one request. Dropping it closes the producer, even one that only opens afterwards.
-/// Otherwise failed requests would use up the sender's producer quota until the idle timeout.
+/// Otherwise failed requests would use up the sender's limit of internal producers until the idle timeout.
 struct TempProducer<'a> {
     session: &'a Session,
     /// The sender and request id of the open command, unless it was rejected.
@@ -81,7 +82,7 @@ impl<'a> TempProducer<'a> {
     }
 
     async fn open(&mut self, sender: &Name) -> Result<ProducerId, RequestError> {
-        let request_id = new_request_id();
+        let request_id = internal_request_id(new_request_id());
         self.opening = Some((sender.clone(), request_id));
         let opened = self.session.open_producer(sender, request_id).await;
         if opened.as_ref().is_err_and(|failure| *failure != RequestError::Unknown) {
@@ -124,8 +125,8 @@ impl Session {
             let applied = self.node.registry.applied.notified();
             let mut applied = std::pin::pin!(applied);
             applied.as_mut().enable();
-            let sent =
-                self.node.registry.send_pooled(sender, message, max_in_flight, [new_request_id(), new_request_id()]);
+            let request_ids = [internal_request_id(new_request_id()), new_request_id()];
+            let sent = self.node.registry.send_pooled(sender, message, max_in_flight, request_ids);
             match sent {
                 PooledSend::Full => {
                     self.metrics().hit(Limit::HttpProducers);
@@ -177,12 +178,31 @@ impl Session {
 
     /// Closes a producer permanently.
     pub async fn close_producer(&self, producer: ProducerId) -> Result<(), RequestError> {
+        self.check_not_internal(producer)?;
         let request_id = new_request_id();
         self.propose(request_id, &Command::CloseProducer { request_id, producer }).await.map(drop)
     }
 
+    /// Treats an internal producer as closed. Its id appears in the messages that it sent, and a caller that used or
+    /// closed it would disturb the server's sequence numbers or end an idempotency key's window.
+    fn check_not_internal(&self, producer: ProducerId) -> Result<(), RequestError> {
+        match self.state().producer(producer) {
+            Some(known) if known.is_internal => Err(RequestError::Producer(SendFailure::ProducerClosed)),
+            _ => Ok(()),
+        }
+    }
+
     /// Sends with an explicit producer and sequence number. A retry returns the original outcome.
     pub async fn send(
+        &self,
+        (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
+        message: &OutgoingMessage,
+    ) -> Result<Placement, RequestError> {
+        self.check_not_internal(producer)?;
+        self.send_on((producer, sequence, confirmed), message).await
+    }
+
+    async fn send_on(
         &self,
         (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
         message: &OutgoingMessage,
@@ -217,14 +237,14 @@ impl Session {
     ) -> Result<(ProducerId, Placement), RequestError> {
         let mut temp = TempProducer::new(self);
         let producer = temp.open(sender).await?;
-        let placed = self.send((producer, Sequence(1), Sequence(0)), message).await?;
+        let placed = self.send_on((producer, Sequence(1), Sequence(0)), message).await?;
         Ok((producer, placed))
     }
 
     /// Looks up an open producer.
     pub async fn producer(&self, producer: ProducerId) -> Result<ProducerView, RequestError> {
         self.read_barrier(Resource::Producer(producer)).await?;
-        let known = self.state().producer(producer);
+        let known = self.state().producer(producer).filter(|known| !known.is_internal);
         known.ok_or(RequestError::Producer(SendFailure::ProducerClosed))
     }
 
@@ -312,6 +332,7 @@ impl Session {
     ) -> Result<Vec<ReceiptEntry>, RequestError> {
         let deadline = runtime::now() + wait.min(limits::HTTP_WAIT_MAX);
         self.read_barrier(Resource::Producer(producer)).await?;
+        self.check_not_internal(producer)?;
         if collected > 0 {
             // If this command is lost, the next poll repeats it.
             self.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });

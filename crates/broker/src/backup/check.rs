@@ -47,7 +47,7 @@ pub fn check(file: &dyn File) -> Result<Contents, InvalidBackup> {
         let reason = "the header's log index is older than the records".to_owned();
         return Err(InvalidBackup::Damaged { at: 0, why: reason });
     }
-    Ok(Contents { summary, totals: state.totals(), state_digest: state.digest() })
+    Ok(Contents { summary, totals: state.visible_totals(), state_digest: state.digest() })
 }
 
 struct Records<'a, 'b> {

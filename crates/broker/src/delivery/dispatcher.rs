@@ -35,7 +35,7 @@ impl Dispatcher {
         let (mut pulled, drained) = {
             let state = self.replica.store.state_machine.lock();
             let mut registry = self.registry.lock();
-            (pull(&state, &mut registry, id), registry.drain(id))
+            (pull(&state, &mut registry, id, self.replica.clock.recent_time()), registry.drain(id))
         };
         self.replica.metrics.record_deliveries(&mut pulled.stats, self.replica.clock.recent_utc());
         for fetch in pulled.fetches {

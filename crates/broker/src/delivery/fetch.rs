@@ -12,6 +12,7 @@ use restante_runtime::Probe;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::delivery::contents::{read_contents, report_read_error};
+use crate::delivery::expiry::withhold_expired;
 use crate::delivery::pull::{Fetch, Need, queue_frame};
 use crate::metrics::DeliveryStats;
 use crate::registry::SessionRegistry;
@@ -65,7 +66,7 @@ async fn complete(replica: Arc<Replica>, registry: Arc<SessionRegistry>, fetch: 
     let _slot = read_slots.acquire().await;
     let first = messages.first().map_or(Offset(1), |first| first.delivery.offset);
     let checkpoint = replica.store.checkpoint.clone();
-    let read = runtime::blocking(move || {
+    let mut read = runtime::blocking(move || {
         // `None` if a message was removed and a newer checkpoint no longer has it.
         let contents: Option<Vec<Bytes>> = read_contents(&checkpoint, &messages)?.into_iter().collect();
         io::Result::Ok(contents.map(|contents| (messages, contents)))
@@ -80,6 +81,10 @@ async fn complete(replica: Arc<Replica>, registry: Arc<SessionRegistry>, fetch: 
     let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return };
     consumer.fetching = false;
     runtime::probe(Probe::PayloadsLoaded);
+    let now = replica.clock.recent_time();
+    if let Ok(loaded) = &mut read {
+        loaded.take_if(|(messages, _)| withhold_expired(messages, now));
+    }
     match read {
         // A message that expired or was evicted meanwhile must not be delivered after its withdrawal notice.
         Ok(Some((messages, contents)))

@@ -9,5 +9,6 @@
 
 pub(crate) mod contents;
 pub(crate) mod dispatcher;
+pub(crate) mod expiry;
 pub(crate) mod fetch;
 pub(crate) mod pull;

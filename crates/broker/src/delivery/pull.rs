@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use restante_proto::client::Reply;
-use restante_proto::{Epoch, Offset, RegistrationId};
+use restante_proto::{Epoch, Offset, RegistrationId, Time};
 use restante_state::{Content, PendingMessage, StateMachine};
 
+use crate::delivery::expiry::withhold_expired;
 use crate::metrics::DeliveryStats;
 use crate::pool::Holder;
 use crate::registry::consumers::LocalConsumer;
@@ -47,11 +48,12 @@ enum Step {
     Fetch(Fetch),
 }
 
-/// Fills a session's outbox from its ready consumers. Consumers that do not get their turn stay ready.
-pub(crate) fn pull(state: &StateMachine, registry: &mut RegistryState, id: SessionId) -> Pulled {
+/// Fills a session's outbox from its ready consumers. Consumers that do not get their turn stay ready. `now` is a
+/// lower bound on elapsed time.
+pub(crate) fn pull(state: &StateMachine, registry: &mut RegistryState, id: SessionId, now: Time) -> Pulled {
     let mut pulled = Pulled::default();
     while let Some(registration) = registry.next_ready(id) {
-        while let Some(step) = next_frame(state, registry, registration, &mut pulled.stats) {
+        while let Some(step) = next_frame(state, registry, registration, now, &mut pulled.stats) {
             match step {
                 Step::Queued => {}
                 Step::Fetch(fetch) => {
@@ -76,6 +78,7 @@ fn next_frame(
     state: &StateMachine,
     registry: &mut RegistryState,
     registration: RegistrationId,
+    now: Time,
     stats: &mut DeliveryStats,
 ) -> Option<Step> {
     let sizes = registry.session_limits();
@@ -96,6 +99,7 @@ fn next_frame(
     }
 
     let mut messages = state.backlog(registration, next, credit.min(sizes.frame_messages), sizes.frame_bytes);
+    withhold_expired(&mut messages, now.max(state.time()));
     let last = messages.last()?.delivery.offset;
     // Only a frame with a single message can exceed the frame size.
     let bytes = messages.first()?.delivery.content_bytes as usize;
@@ -152,7 +156,7 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
-    use restante_proto::{ClusterId, Id, Name, Origin, Sequence, Time, limits};
+    use restante_proto::{ClusterId, Id, Name, Origin, Sequence, limits};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
@@ -182,14 +186,14 @@ mod tests {
         let outboxes = registry.lock().outbox_pool.clone();
         let half = || outboxes.try_acquire(&Holder::default(), limits::OUTBOXES_BYTES_MAX / 2);
         let (granted, _rest) = (half(), half());
-        let pulled = pull(&state_machine, &mut registry.lock(), session);
+        let pulled = pull(&state_machine, &mut registry.lock(), session, Time(0));
         assert!(matches!(pulled.fetches[..], [Fetch { need: Need::Capacity(_, 101), .. }]));
         {
             let mut registry = registry.lock();
             let consumer = registry.consumers.get_mut(&inbox).unwrap();
             (consumer.fetching, consumer.reserved) = (false, granted);
             registry.mark_ready(inbox);
-            assert!(pull(&state_machine, &mut registry, session).fetches.is_empty());
+            assert!(pull(&state_machine, &mut registry, session, Time(0)).fetches.is_empty());
         }
         let sent = registry.lock().drain(session);
         assert_eq!(sent.events.last().unwrap().contents, [vec![0; 101]]);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_proto::client::ClientInfo;
-use restante_proto::command::{Command, is_reply_name};
+use restante_proto::command::Command;
 use restante_proto::{Name, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -14,9 +14,9 @@ use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
 /// A reply inbox that has been idle for this long is assumed to belong to a dead process.
-const REPLY_INBOX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+const REPLY_INBOX_TTL: Duration = Duration::from_secs(60 * 60);
 
-/// How often the leader scans one page of clients.
+/// How often the leader scans one page of reply inboxes.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 const SWEEP_PAGE_SIZE: usize = 1000;
@@ -35,7 +35,7 @@ pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<Sess
         if !registry.lock().batcher.is_applied(last_batch) {
             continue;
         }
-        let (clients, more) = replica.store.state_machine.lock().list_clients(after.as_ref(), SWEEP_PAGE_SIZE);
+        let (clients, more) = replica.store.state_machine.lock().list_reply_inboxes(after.as_ref(), SWEEP_PAGE_SIZE);
         for client in clients.iter().filter(|client| is_abandoned(client, now.elapsed)) {
             runtime::probe(Probe::AbandonedReplyInboxRemoved);
             let (request_id, registration) = (new_request_id(), Some(client.registration));
@@ -48,15 +48,13 @@ pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<Sess
 }
 
 fn is_abandoned(client: &ClientInfo, now: Time) -> bool {
-    is_reply_name(&client.name)
-        && !client.online
-        && now.0.saturating_sub(client.last_seen.0) > REPLY_INBOX_TTL.as_millis() as u64
+    !client.online && now.0.saturating_sub(client.last_seen.0) > REPLY_INBOX_TTL.as_millis() as u64
 }
 
 #[cfg(test)]
 mod tests {
     use restante_proto::Id;
-    use restante_proto::command::reply_name;
+    use restante_proto::internal::reply_name;
 
     use super::*;
 
@@ -78,6 +76,5 @@ mod tests {
         assert!(is_abandoned(&client(&reply_to, false), late));
         assert!(!is_abandoned(&client(&reply_to, false), soon));
         assert!(!is_abandoned(&client(&reply_to, true), late));
-        assert!(!is_abandoned(&client(&bob, false), late));
     }
 }

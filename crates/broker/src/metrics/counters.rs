@@ -1,7 +1,7 @@
 //! Derives message counters from the effects of applied entries.
 //!
-//! Every server applies every entry, but counts only the sends it received and the acks of its own consumers. Summing
-//! over servers gives the cluster's totals.
+//! Every server applies every entry, but counts only the sends it received and the acks of its own sessions. Summing
+//! over servers gives the cluster's totals. A sessionless ack is counted by the request that makes it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,8 +24,17 @@ pub struct Counters {
     duplicates: AtomicU64,
     rejected: AtomicU64,
     acked: AtomicU64,
-    /// The ack floor of each consumer attached to this server.
-    consumers: Mutex<FxHashMap<RegistrationId, Offset>>,
+    /// How much the most recent ack added to `acked`.
+    last_acked: AtomicU64,
+    /// The consumers attached through this server.
+    consumers: Mutex<FxHashMap<RegistrationId, AckProgress>>,
+}
+
+#[derive(Debug)]
+struct AckProgress {
+    ack_floor: Offset,
+    /// Expired and dropped messages above `ack_floor`. The floor will pass them, but they were not acked.
+    withdrawn: u64,
 }
 
 impl Counters {
@@ -37,6 +46,7 @@ impl Counters {
             duplicates: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
             acked: AtomicU64::new(0),
+            last_acked: AtomicU64::new(0),
             consumers: Mutex::default(),
         }
     }
@@ -46,13 +56,28 @@ impl Counters {
         match effect {
             Effect::Sent { origin, duplicate: true, .. } if *origin == self.origin => add(&self.duplicates, 1),
             Effect::Sent { origin, result, .. } if *origin == self.origin => self.sent(metrics, result),
+            // The preceding `Effect::Acked` was sessionless, so take it back.
+            Effect::Responded { response: Response::Acked { .. }, .. } => {
+                let acked = self.acked.load(Ordering::Relaxed).saturating_sub(self.last_acked.load(Ordering::Relaxed));
+                self.acked.store(acked, Ordering::Relaxed);
+            }
             Effect::Responded { origin, response: answer, .. } if *origin == self.origin => {
                 self.answered(metrics, answer)
             }
             Effect::Acked { registration, up_to, .. } => {
+                let acked = self.consumers.lock().get_mut(registration).map_or(0, |known| {
+                    let passed = up_to.0.saturating_sub(known.ack_floor.0);
+                    let withdrawn = known.withdrawn.min(passed);
+                    *known =
+                        AckProgress { ack_floor: known.ack_floor.max(*up_to), withdrawn: known.withdrawn - withdrawn };
+                    passed - withdrawn
+                });
+                add(&self.acked, acked);
+                self.last_acked.store(acked, Ordering::Relaxed);
+            }
+            Effect::Withdrawn { registration, .. } => {
                 if let Some(known) = self.consumers.lock().get_mut(registration) {
-                    add(&self.acked, up_to.0.saturating_sub(known.0));
-                    *known = (*known).max(*up_to);
+                    known.withdrawn += 1;
                 }
             }
             Effect::Fenced { registration, .. } | Effect::ConsumerLost { registration, .. } => {
@@ -95,7 +120,7 @@ impl Counters {
     fn answered(&self, metrics: &Metrics, answer: &Response) {
         match answer {
             Response::Attached { registration, acked, .. } => {
-                self.consumers.lock().insert(*registration, *acked);
+                self.consumers.lock().insert(*registration, AckProgress { ack_floor: *acked, withdrawn: 0 });
             }
             Response::Rejected(reason) => {
                 if let Some(limit) = limit_of(reason) {
@@ -132,6 +157,7 @@ impl Counters {
 fn limit_of(reason: &ErrorCode) -> Option<Limit> {
     Some(match reason {
         ErrorCode::TooManyClients { .. } => Limit::Clients,
+        ErrorCode::TooManyRequesters { .. } => Limit::Requesters,
         ErrorCode::TooManyProducers { .. } => Limit::Producers,
         ErrorCode::TooManyServers { .. } => Limit::Servers,
         ErrorCode::TooManyBackups { .. } => Limit::Backups,
@@ -205,6 +231,24 @@ mod tests {
         counters.effect(&metrics, &acked(6, 100));
         counters.effect(&metrics, &Effect::Fenced { registration: Id(5), epoch: Epoch(1), by: None });
         counters.effect(&metrics, &acked(5, 20));
+        counters.applied(&metrics);
+        assert_eq!(metrics.acked.get(), 2);
+    }
+
+    #[test]
+    fn withdrawn_messages_and_sessionless_acks_are_not_counted() {
+        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+        let (registration, epoch) = (Id(5), Epoch(1));
+        let responded = |response| Effect::Responded { origin: LOCAL, request_id: 1, response };
+        for effect in [
+            responded(Response::Attached { registration, epoch, acked: Offset(0) }),
+            Effect::Withdrawn { registration, offset: Offset(1), dropped: false },
+            Effect::Acked { registration, epoch, up_to: Offset(3) },
+            Effect::Acked { registration, epoch, up_to: Offset(9) },
+            responded(Response::Acked { registration, epoch, up_to: Offset(9) }),
+        ] {
+            counters.effect(&metrics, &effect);
+        }
         counters.applied(&metrics);
         assert_eq!(metrics.acked.get(), 2);
     }

@@ -19,6 +19,8 @@ pub enum Limit {
     Producers,
     /// Registered clients. A hit rejects a registration.
     Clients,
+    /// Reply inboxes, per requester or in total. A hit rejects a request or a new requester.
+    Requesters,
     /// Servers in the cluster. A hit rejects a new server.
     Servers,
     /// Concurrent backups. A hit rejects a backup.
@@ -53,7 +55,7 @@ pub enum Limit {
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Connections,
         Self::Pending,
         Self::Outbox,
@@ -61,6 +63,7 @@ impl Limit {
         Self::ProducerMaxInFlight,
         Self::Producers,
         Self::Clients,
+        Self::Requesters,
         Self::Servers,
         Self::Backups,
         Self::Disk,
@@ -88,6 +91,7 @@ impl Limit {
             Self::ProducerMaxInFlight => "producer_max_in_flight",
             Self::Producers => "producers_per_client",
             Self::Clients => "clients",
+            Self::Requesters => "requesters",
             Self::Servers => "servers",
             Self::Backups => "backups",
             Self::Disk => "disk_reserve",

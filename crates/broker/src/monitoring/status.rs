@@ -224,7 +224,7 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     let (totals, applied_index) = {
         let state = replica.store.state_machine.lock();
         let (applied, _) = replica.store.applied();
-        (state.totals(), applied.map_or(0, |id| id.index))
+        (state.visible_totals(), applied.map_or(0, |id| id.index))
     };
     Status {
         server: replica.me.name.clone(),

@@ -19,7 +19,7 @@ impl SessionRegistry {
             ("routes", registry.producers.len()),
             ("closed_producers", registry.closed.len()),
             ("waiters", registry.waiters.len() + registry.sessionless.abandoned.len()),
-            ("consumers", registry.consumers.len()),
+            ("consumers", registry.consumers.len() + registry.streams.len()),
             ("barriers", registry.barriers.len()),
             ("sends", registry.sessionless.pending_sends()),
             ("watched", registry.sessionless.watched()),
@@ -41,18 +41,17 @@ impl SessionRegistry {
         self.lock().sessionless.producers.ids().map(|id| id.0).collect()
     }
 
-    /// Reports as lost those of `attached` that have no session here, and returns whether there were any. `last` works
+    /// Reports as lost those of `attached` that have no connection here, and returns whether there were any. `last` works
     /// as in [`Self::propose_unless_pending`].
     pub fn detach_stale_consumers(&self, last: &mut u64, attached: &[(RegistrationId, Epoch)]) -> bool {
         let mut registry = self.lock();
-        let RegistryState { consumers, batcher, server_name: server, .. } = &mut *registry;
-        if !batcher.is_applied(*last) {
+        if !registry.batcher.is_applied(*last) {
             return false;
         }
-        let mut found = false;
-        for (registration, epoch) in attached {
-            if !consumers.contains_key(registration) {
-                *last = batcher.push(&Command::ConsumerLost { registration: *registration, epoch: *epoch, server });
+        let (mut found, server) = (false, &registry.server_name.clone());
+        for &(registration, epoch) in attached {
+            if !registry.is_connected(registration) {
+                *last = registry.batcher.push(&Command::ConsumerLost { registration, epoch, server });
                 found = true;
             }
         }
@@ -65,12 +64,13 @@ impl SessionRegistry {
 }
 
 impl RegistryState {
-    /// Counts clients that are online in the state, at this server or an unknown one, but have no session here.
+    /// Counts clients that are online in the state, at this server or an unknown one, but have no connection here.
     fn stale_consumers(&self, state: &StateMachine) -> usize {
-        let (clients, _) = state.list_clients(None, usize::MAX);
+        let (mut clients, _) = state.list_clients(None, usize::MAX);
+        clients.extend(state.list_reply_inboxes(None, usize::MAX).0);
         let is_stale = |client: &&ClientInfo| {
             let is_elsewhere = client.server != self.server_name && state.server(&client.server).is_some();
-            client.online && !is_elsewhere && !self.consumers.contains_key(&client.registration)
+            client.online && !is_elsewhere && !self.is_connected(client.registration)
         };
         clients.iter().filter(is_stale).count()
     }

@@ -1,6 +1,6 @@
 //! Routes the effects of applied entries to waiting sessions.
 
-use restante_proto::client::{Reply, SendFailure};
+use restante_proto::client::{PresenceChange, Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Offset, ProducerId, RequestId, SendOutcome, Sequence};
 use restante_state::{BatchOutcome, Effect, Response, StateMachine};
@@ -100,7 +100,12 @@ impl RegistryState {
                     self.reply(id, Reply::DeliveryReceipt { producer, receipt_index: index, sequence, outcome });
                 }
             }
-            Effect::Presence(event) => self.journal.record(event),
+            Effect::Presence(event) => {
+                self.journal.record(event);
+                if event.change == PresenceChange::Offline {
+                    self.on_offline(event.client.registration);
+                }
+            }
             Effect::Skipped { origin, reason } => {
                 // Commands are validated before they are forwarded, so this is a bug.
                 tracing::error!(?origin, reason, "skipped a malformed command");
@@ -207,6 +212,7 @@ impl RegistryState {
                 Reply::Attached { request_id, registration: *registration, epoch: *epoch, acked: *acked }
             }
             Response::Detached => Reply::Detached { request_id },
+            Response::Clock(time) => Reply::Clock { request_id, time: *time },
             Response::Done => Reply::Done { request_id },
             // Only servers propose the commands that have these answers.
             Response::Joined { .. }
@@ -235,6 +241,7 @@ impl RegistryState {
         }
         self.barriers.clear();
         self.consumers.clear();
+        self.report_all_streams();
 
         self.redirect_sessions(&ErrorCode::NoLeader);
         self.wake();

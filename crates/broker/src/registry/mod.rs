@@ -20,6 +20,7 @@ pub(crate) mod producer_pool;
 pub(crate) mod routes;
 pub(crate) mod send_window;
 pub(crate) mod sessionless;
+pub(crate) mod streams;
 pub(crate) mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,7 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
 use restante_proto::command::Command;
-use restante_proto::{ClusterId, ErrorCode, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress};
+use restante_proto::{ClusterId, Epoch, ErrorCode, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress};
 use restante_state::Response;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
@@ -83,6 +84,8 @@ pub(crate) struct RegistryState {
     waiters: FxHashMap<RequestId, Waiter>,
     /// Consumers attached through this server's sessions.
     pub consumers: BTreeMap<RegistrationId, LocalConsumer>,
+    /// Number of open WebSockets and event streams of each sessionless consumer.
+    streams: BTreeMap<(RegistrationId, Epoch), usize>,
     barriers: Vec<(u64, oneshot::Sender<()>)>,
     /// Waiters that belong to sessionless requests.
     pub sessionless: SessionlessWaiters,
@@ -137,6 +140,7 @@ impl SessionRegistry {
             closed: BTreeSet::new(),
             waiters: FxHashMap::default(),
             consumers: BTreeMap::new(),
+            streams: BTreeMap::new(),
 
             barriers: Vec::new(),
             sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),

@@ -34,8 +34,17 @@ impl ClusterClock {
     /// UTC by the last applied stamp and the monotonic time since. For latency metrics: it ignores the local wall
     /// clock, but is behind after a restart until an entry is applied.
     pub fn recent_utc(&self) -> Timestamp {
+        self.recent().utc
+    }
+
+    /// A lower bound on elapsed time, derived like [`Self::recent_utc`].
+    pub fn recent_time(&self) -> Time {
+        self.recent().elapsed
+    }
+
+    fn recent(&self) -> Stamp {
         let applied = self.local.applied();
-        applied.stamp.utc.plus_ms(self.local.uptime_ms(runtime::now()).saturating_sub(applied.at_ms))
+        applied.stamp.plus_ms(self.local.uptime_ms(runtime::now()).saturating_sub(applied.at_ms))
     }
 }
 

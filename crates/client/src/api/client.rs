@@ -12,6 +12,7 @@ use crate::message::Registration;
 use crate::session::{Query, Response, Session};
 use crate::settings::ClientSettings;
 use restante_proto::client::ClientInfo;
+use restante_proto::internal::is_reply_name;
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
@@ -118,8 +119,15 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] with `AlreadyRegistered` if the name is taken, or a timeout.
     pub async fn register(&self, name: &str) -> Result<Registration, Error> {
-        let name = Name::new(name)?;
-        match self.request(|session, now, token| session.register(now, &name, token)).await? {
+        if is_reply_name(name) {
+            return Err(ErrorCode::ReservedName.into());
+        }
+        self.register_any(&Name::new(name)?).await
+    }
+
+    /// Registers a client or a reply inbox.
+    pub(super) async fn register_any(&self, name: &Name) -> Result<Registration, Error> {
+        match self.request(|session, now, token| session.register(now, name, token)).await? {
             Response::Registered(registration) => Ok(registration),
             other => unexpected(&other),
         }

@@ -13,7 +13,8 @@ use crate::connection::shared::Shared;
 use crate::error::Error;
 use crate::message::{AckTarget, Acker, Delivery};
 use crate::session::{Next, Response, Session, Token};
-use restante_proto::{Name, Offset, RegistrationId, limits};
+use restante_proto::internal::is_reply_name;
+use restante_proto::{ErrorCode, Name, Offset, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -111,7 +112,14 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidPrefetch`], [`Error::Rejected`] if the name is not registered, or a timeout.
     pub async fn consume(&self, name: &str, prefetch: u32) -> Result<Consumer, Error> {
-        let name = Name::new(name)?;
+        if is_reply_name(name) {
+            return Err(ErrorCode::NotRegistered.into());
+        }
+        self.consume_any(Name::new(name)?, prefetch).await
+    }
+
+    /// Attaches to the inbox of a client or to a reply inbox.
+    pub(super) async fn consume_any(&self, name: Name, prefetch: u32) -> Result<Consumer, Error> {
         if prefetch == 0 || prefetch > limits::PREFETCH_MAX {
             return Err(Error::InvalidPrefetch { requested: prefetch });
         }
@@ -143,7 +151,8 @@ impl Consumer {
         self.attachment.shared.with(|state, _| state.session.has_ended(self.attachment.key))
     }
 
-    /// Returns the next message, or `None` once the consumer has ended. Cancel safe.
+    /// Returns the next message, or `None` once the consumer has ended. Cancel safe. A message that expires while it
+    /// waits in the prefetch is not returned.
     ///
     /// If the consumer ends abnormally, one error such as [`Error::Fenced`] or [`Error::RegistrationEnded`] precedes
     /// `None`.
@@ -152,8 +161,8 @@ impl Consumer {
     }
 
     fn poll_delivery(&self, context: &mut Context<'_>) -> Poll<Option<Result<Delivery, Error>>> {
-        let next = self.attachment.shared.with(|state, _| {
-            let next = state.session.next_delivery(self.attachment.key);
+        let next = self.attachment.shared.with(|state, now| {
+            let next = state.session.next_delivery(now, self.attachment.key);
             if let Next::Pending = next {
                 state.wait_for_arrival(self.attachment.key, context.waker());
             }

@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod client;
+mod cluster_clock;
 mod consumer;
 mod inbox;
 mod presence;

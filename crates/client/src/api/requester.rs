@@ -1,20 +1,21 @@
 //! Request/reply on top of ordinary messages.
 //!
 //! A [`Requester`] registers a private inbox for replies, so it does not interfere with the sender's own consumer. Each
-//! request carries the [`REPLY_TO`], [`CORRELATION_ID`] and [`DEADLINE_MS`] headers.
+//! request carries the [`REPLY_TO`], [`CORRELATION_ID`] and [`DEADLINE_MS`] headers, and expires at its deadline.
 
 use std::time::Duration;
 
 use rand::Rng;
 
 use super::client::Client;
+use super::cluster_clock::ClusterClock;
 use super::consumer::Consumer;
 use super::producer::Producer;
 use crate::error::{AbortReason, Error, SendError};
 use crate::message::{Delivery, Message, Registration};
-use restante_proto::Name;
-use restante_proto::command::reply_name;
 pub use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};
+use restante_proto::internal::reply_name;
+use restante_proto::{Name, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
@@ -30,7 +31,7 @@ pub enum RequestError {
     #[error(transparent)]
     Send(#[from] SendError),
     /// The request was stored, but no reply arrived before the deadline.
-    #[error("no reply within {timeout:?}; the request was stored and may still be answered")]
+    #[error("no reply within {timeout:?}; the request was stored, and a responder may have received it")]
     NoReply {
         /// The time allowed for the reply.
         timeout: Duration,
@@ -43,7 +44,7 @@ pub enum RequestError {
 /// Sends requests on behalf of a client, one at a time.
 ///
 /// Opening a requester takes several replicated writes, so reuse it, and open one per concurrent request. If it is
-/// dropped without [`Requester::close`], its reply inbox stays registered for a day.
+/// dropped without [`Requester::close`], its reply inbox stays registered for an hour.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -62,24 +63,28 @@ pub struct Requester {
     producer: Producer,
     replies: Registration,
     consumer: Consumer,
+    clock: ClusterClock,
     requests_sent: u64,
 }
 
 impl Requester {
     /// Opens a producer for `from` and registers a reply inbox whose name starts with `from`.
     ///
-    /// [`Requester::close`] deregisters the reply inbox. Otherwise the cluster does so after a day without a consumer.
+    /// [`Requester::close`] deregisters the reply inbox. Otherwise the cluster does so after an hour without a consumer.
     ///
     /// # Errors
     /// [`Error::Rejected`] if `from` is not registered, or a timeout.
     pub async fn open(client: &Client, from: &str) -> Result<Self, Error> {
-        let producer = client.open_producer(from).await?;
-        let replies = client.register(&reply_name(producer.name(), runtime::rng().next_u64())?).await?;
-        let consumer = client.consume(&replies.name, REPLY_PREFETCH).await?;
-        Ok(Self { client: client.clone(), producer, replies, consumer, requests_sent: 0 })
+        let (producer, clock) = futures::join!(client.open_producer(from), ClusterClock::read(client));
+        let (producer, clock) = (producer?, clock?);
+        let replies = client.register_any(&reply_name(producer.name(), runtime::rng().next_u64())?).await?;
+        let consumer = client.consume_any(replies.name.clone(), REPLY_PREFETCH).await?;
+        Ok(Self { client: client.clone(), producer, replies, consumer, clock, requests_sent: 0 })
     }
 
     /// Sends a request and waits up to `deadline` for its reply. Late replies to earlier requests are discarded.
+    ///
+    /// The request expires when the wait ends, however late it is stored, and no responder receives it after that.
     ///
     /// # Errors
     /// [`RequestError::Send`] if the request is rejected or has no publish ack by the deadline,
@@ -92,13 +97,17 @@ impl Requester {
     ) -> Result<Delivery, RequestError> {
         let timeout = deadline;
         let deadline = self.prepare(timeout).await?;
+        // `Instant` cannot hold every `Duration`, so the wait is added in the cluster's time.
+        let wait_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
+        let expires_at = Time(self.clock.time_at(runtime::now()).0.saturating_add(wait_ms));
         self.requests_sent += 1;
         let id = self.requests_sent.to_string();
         let message = message
             .into()
-            .header(REPLY_TO, self.replies.name.to_string())
-            .header(CORRELATION_ID, &id)
-            .header(DEADLINE_MS, deadline.as_millis().to_string());
+            .deadline(expires_at)
+            .replace_header(REPLY_TO, self.replies.name.to_string())
+            .replace_header(CORRELATION_ID, &id)
+            .replace_header(DEADLINE_MS, deadline.as_millis().to_string());
         let Self { producer, consumer, .. } = self;
         let mut accepted = false;
         let exchange = async {
@@ -124,9 +133,9 @@ impl Requester {
         })
     }
 
-    /// Replaces the producer or reply inbox if necessary, and returns the remaining time.
+    /// Renews the producer, reply inbox or clock reading if necessary, and returns the remaining time.
     async fn prepare(&mut self, deadline: Duration) -> Result<Duration, RequestError> {
-        if !self.producer.is_lost() && !self.consumer.has_ended() {
+        if !self.producer.is_lost() && !self.consumer.has_ended() && !self.clock.is_stale() {
             return Ok(deadline);
         }
         let started = runtime::now();
@@ -140,13 +149,16 @@ impl Requester {
         Ok(deadline.saturating_sub(runtime::now().saturating_duration_since(started)))
     }
 
-    /// Replaces a producer that was closed with an unknown send outcome, or a reply inbox that expired after a day
+    /// Replaces a producer that was closed with an unknown send outcome, or a reply inbox that expired after an hour
     /// offline. Without a reply inbox, requests would be processed but their replies rejected.
     async fn renew(&mut self) -> Result<(), Error> {
         if self.consumer.has_ended() {
             *self = retry_on_timeout(|| Self::open(&self.client, self.producer.name())).await?;
-        } else {
+        } else if self.producer.is_lost() {
             self.producer = retry_on_timeout(|| self.client.open_producer(self.producer.name())).await?;
+        }
+        if self.clock.is_stale() {
+            self.clock.update(retry_on_timeout(|| ClusterClock::read(&self.client)).await?);
         }
         Ok(())
     }
@@ -213,7 +225,7 @@ impl Delivery {
     /// ```
     pub fn reply(&self, message: impl Into<Message>) -> Message {
         match self.header(CORRELATION_ID) {
-            Some(id) => message.into().header(CORRELATION_ID, id),
+            Some(id) => message.into().replace_header(CORRELATION_ID, id),
             None => message.into(),
         }
     }

@@ -48,8 +48,9 @@ pub(super) struct ConsumerState {
     pub(super) attempts: u32,
     /// The consumer is attached on the current connection.
     pub(super) live: bool,
-    /// Messages the application has not taken yet. Bounded by the prefetch.
-    pub(super) queue: VecDeque<Delivery>,
+    /// Messages the application has not taken yet. Bounded by the prefetch. Each has the session time at which it
+    /// arrived, from which its `ttl` counts.
+    pub(super) queue: VecDeque<(Duration, Delivery)>,
     /// The highest offset received. Deliveries at or below it are duplicates.
     pub(super) delivered: u64,
     /// The highest offset the application has taken.

@@ -177,6 +177,7 @@ impl Session {
     /// Queues delivered messages for the application, skipping duplicates.
     pub(super) fn on_deliver(
         &mut self,
+        now: Duration,
         registration: RegistrationId,
         epoch: Epoch,
         deliveries: Vec<client::Delivery>,
@@ -206,7 +207,7 @@ impl Session {
             }
             consumer.delivered = last;
             if consumer.state == State::Attached && consumer.closing.is_none() {
-                consumer.queue.push_back(unpack(delivery, content));
+                consumer.queue.push_back((now, unpack(delivery, content)));
             }
         }
         if consumer.queue.len() > before {
@@ -220,17 +221,32 @@ impl Session {
         if let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) {
             let queue = &mut self.consumers.all[key].queue;
             // The queue is sorted by offset and may hold thousands of messages.
-            if let Ok(index) = queue.binary_search_by_key(&offset, |delivery| delivery.offset) {
+            if let Ok(index) = queue.binary_search_by_key(&offset, |(_, delivery)| delivery.offset) {
                 queue.remove(index);
+                // An expired message at the front was holding back the next one.
+                if index == 0 && !queue.is_empty() {
+                    self.outputs.push_back(Output::Arrived(key));
+                }
             }
         }
     }
 
     /// Takes the consumer's next message for the application.
-    pub fn next_delivery(&mut self, key: usize) -> Next {
+    ///
+    /// An expired message holds back the queue until the server withdraws it. Skipping it would let a cumulative ack
+    /// overtake the expiry if this clock runs fast, and the sender's delivery receipt would then report an ack.
+    pub fn next_delivery(&mut self, now: Duration, key: usize) -> Next {
         let Some(consumer) = self.consumers.all.get_mut(key) else { return Next::Ended(None) };
+        let time_left = |(arrived, delivery): &(Duration, Delivery)| {
+            delivery.ttl.map(|ttl| ttl.saturating_sub(now.saturating_sub(*arrived)))
+        };
+        let ttl = consumer.queue.front().and_then(time_left);
+        if ttl == Some(Duration::ZERO) {
+            return Next::Pending;
+        }
         match consumer.queue.pop_front() {
-            Some(delivery) => {
+            Some((_, mut delivery)) => {
+                delivery.ttl = ttl;
                 consumer.taken = delivery.offset.0;
                 Next::Delivery(delivery)
             }
@@ -512,6 +528,7 @@ fn unpack(delivery: client::Delivery, content: Bytes) -> Delivery {
         sequence: delivery.sequence,
         timestamp: delivery.timestamp.into(),
         redelivered: delivery.redelivered,
+        ttl: delivery.ttl_ms.map(Duration::from_millis),
         topic: delivery.topic,
         receipt: delivery.receipt,
         headers,

@@ -87,6 +87,7 @@ pub enum Response {
         more: bool,
     },
     Status(Box<Status>),
+    Clock(restante_proto::Time),
     Topics {
         topics: Vec<TopicInfo>,
         more: bool,
@@ -256,7 +257,7 @@ impl Session {
                 self.on_attached(request_id, registration, epoch, acked)?;
             }
             Reply::Deliver { registration, epoch, deliveries } => {
-                self.on_deliver(registration, epoch, deliveries, contents)?;
+                self.on_deliver(now, registration, epoch, deliveries, contents)?;
             }
             Reply::Acked { registration, epoch, up_to } => self.on_acked(registration, epoch, up_to),
             Reply::Withdrawn { registration, epoch, offset } => self.on_withdrawn(registration, epoch, offset),
@@ -270,6 +271,9 @@ impl Session {
             }
             Reply::Status { request_id, status } => {
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::Status(_)), Response::Status(status))?;
+            }
+            Reply::Clock { request_id, time } => {
+                self.respond_to(request_id, |kind| matches!(kind, RequestKind::ReadClock), Response::Clock(time))?;
             }
             Reply::Done { request_id } => {
                 self.take_done(request_id, |kind| matches!(kind, RequestKind::Admin(_) | RequestKind::Topic(_)))?
@@ -517,6 +521,11 @@ impl Session {
         token: Token,
     ) {
         self.request(now, RequestKind::Deregister { name: name.clone(), registration: exactly }, token);
+    }
+
+    /// Reads the cluster's elapsed time. Completes with [`Response::Clock`].
+    pub fn read_clock(&mut self, now: Duration, token: Token) {
+        self.request(now, RequestKind::ReadClock, token);
     }
 
     pub fn list_clients(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {

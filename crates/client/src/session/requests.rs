@@ -58,6 +58,7 @@ pub(super) enum RequestKind {
         limit: u32,
     },
     Query(Query),
+    ReadClock,
     Backup,
     /// Rejected by any server other than the one that started the backup.
     ReadBackup {
@@ -149,6 +150,7 @@ impl RequestKind {
             RequestKind::Query(Query::Peek { .. }) => "peeking at an inbox",
             RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
             RequestKind::Query(Query::Presence { .. }) => "polling presence",
+            RequestKind::ReadClock => "reading the cluster's clock",
             RequestKind::Backup => "starting a backup",
             RequestKind::ReadBackup { .. } => "reading a backup",
             RequestKind::Admin(AdminRequest::Add(_)) => "adding a server",
@@ -383,6 +385,7 @@ impl Session {
                 };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
+            RequestKind::ReadClock => Command::ReadClock { request_id }.put(control, &[]),
             RequestKind::Backup => frame::put(control, REQUEST_KIND, &Request::Backup { request_id }, &[]),
             RequestKind::ReadBackup { backup, offset } => {
                 let request = Request::ReadBackup { request_id, backup: *backup, offset: *offset };

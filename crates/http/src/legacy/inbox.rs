@@ -75,6 +75,9 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
         Ok(text) => message["message"] = text.into(),
         Err(_) => message["message_base64"] = STANDARD.encode(&body).into(),
     }
+    if let Some(ttl_ms) = delivery.ttl_ms {
+        message["ttl_ms"] = ttl_ms.into();
+    }
     if let Some(topic) = &delivery.topic {
         message["topic"] = topic.as_str().into();
     }

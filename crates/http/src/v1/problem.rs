@@ -132,6 +132,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::AlreadyRegistered { .. }
             | ErrorCode::ServerMismatch { .. }
             | ErrorCode::TopicExists
+            | ErrorCode::ReservedName
             | ErrorCode::TopicFull { .. }
             | ErrorCode::AddressMismatch { .. }
             | ErrorCode::AddressTaken { .. }
@@ -143,6 +144,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::NoOtherServer { .. }
             | ErrorCode::Malformed(_) => StatusCode::CONFLICT,
             ErrorCode::TooManyClients { .. }
+            | ErrorCode::TooManyRequesters { .. }
             | ErrorCode::TooManyProducers { .. }
             | ErrorCode::TooManyBackups { .. }
             | ErrorCode::TooManyTopics { .. }

@@ -67,7 +67,7 @@ mod replies {
         Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
-        Retained, Inbox, Presence, Peeked,
+        Retained, Inbox, Presence, Peeked, Clock,
     );
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
@@ -82,6 +82,7 @@ mod replies {
             content_bytes,
             topic: None,
             receipt: None,
+            ttl_ms: None,
         }
     }
 
@@ -189,7 +190,7 @@ mod replies {
         let outcome = DeliveryOutcome { acked: 300, ended: 1, expired: 2, dropped: 0 };
         let receipt = Some(DeliveryReceipt { producer, sequence: Sequence(40), outcome });
         let shared = vec![
-            Delivery { topic: Some(name("orders.new.eu")), ..delivery(1, false, 2) },
+            Delivery { topic: Some(name("orders.new.eu")), ttl_ms: Some(300), ..delivery(1, false, 2) },
             Delivery { receipt, ..delivery(2, false, 0) },
         ];
         vec![
@@ -252,6 +253,7 @@ mod replies {
                 Reply::Retained { request_id, registration, messages: vec![delivery(3, true, 2)], more: true },
                 b"\x00x",
             ),
+            ("", Reply::Clock { request_id, time: Time(300) }, b""),
             ("", Reply::Inbox { request_id, registration, settings, retained: 300 }, b""),
             (".events", Reply::Presence { request_id, up_to: 301, events }, b""),
             (".unknown", Reply::Presence { request_id, up_to: 301, events: None }, b""),
@@ -347,7 +349,7 @@ mod error_codes {
         AddressMismatch, AddressTaken, TooManyServers, LastServer, WouldLoseQuorum, CannotLead, DiskRetired,
         AttachedElsewhere, TooManyBackups, BackupAborted, ServerMismatch, AttachedBySession, ServerIsUp, Drained, NoOtherServer,
         DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions, RevisionMismatch,
-        Busy,
+        Busy, TooManyRequesters, ReservedName,
     );
 
     #[test]
@@ -391,6 +393,8 @@ mod error_codes {
             ErrorCode::TooManySubscriptions { limit: 1024 },
             ErrorCode::RevisionMismatch { current: 300 },
             ErrorCode::Busy,
+            ErrorCode::TooManyRequesters { limit: 4096 },
+            ErrorCode::ReservedName,
         ] {
             golden.value(variant(&value), &value);
         }

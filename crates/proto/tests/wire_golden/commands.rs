@@ -10,7 +10,7 @@ use crate::{Golden, ID, REQUEST_ID, variants};
 variants!(Command:
     Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
-        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient,
+        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -31,12 +31,13 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         prefetch: 1024,
     };
     let detach = |delivered| Command::Detach { request_id: REQUEST_ID, registration: ID, epoch: Epoch(3), delivered };
-    let attach_sessionless = |registration| Command::AttachSessionless {
+    let attach_sessionless = |registration, stream| Command::AttachSessionless {
         request_id: REQUEST_ID,
         name: "alice",
         registration,
         expected: Epoch(7),
         prefetch: 9,
+        stream,
     };
     let send = Command::Send { producer: ID, sequence: Sequence(300), confirmed: Sequence(299), to: "bob" };
     let send_with = |to, options| Command::SendWithOptions {
@@ -86,8 +87,8 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             b"",
         ),
         ("", Command::ReassignClients { from: "a", to: vec!["b", "c"], until: Time(2000) }, b""),
-        ("any", attach_sessionless(None), b""),
-        ("one", attach_sessionless(Some(ID)), b""),
+        ("any", attach_sessionless(None, None), b""),
+        ("one", attach_sessionless(Some(ID), Some("a")), b""),
         (
             "",
             Command::AckSessionless {
@@ -116,6 +117,13 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("subscribe-filter", update(ClientUpdate::SubscribeFilter("orders.*.eu")), b""),
         ("set-inbox", update(ClientUpdate::SetInbox(settings)), b""),
         ("unsubscribe-filter", update(ClientUpdate::UnsubscribeFilter("orders.>")), b""),
+        ("", Command::StreamOpened { registration: ID, epoch: Epoch(3), server: "a" }, b""),
+        ("", Command::ReadClock { request_id: REQUEST_ID }, b""),
+        (
+            "deadline",
+            send_with(Target::Client("bob"), SendOptions { deadline: Some(Time(300)), ..delayed }),
+            b"\x00hello",
+        ),
     ]
 }
 

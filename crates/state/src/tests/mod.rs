@@ -1,6 +1,7 @@
 //! Tests of the whole state machine. Each component's own rules are tested in its module.
 
 mod checkpoints;
+mod features;
 mod rules;
 mod sessionless;
 

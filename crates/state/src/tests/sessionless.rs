@@ -4,7 +4,14 @@ use super::*;
 use restante_proto::{ErrorCode, Name};
 
 fn attach_sessionless(request_id: RequestId, expected: u64, prefetch: u32) -> Command<'static> {
-    Command::AttachSessionless { request_id, name: "b", registration: None, expected: Epoch(expected), prefetch }
+    Command::AttachSessionless {
+        request_id,
+        name: "b",
+        registration: None,
+        expected: Epoch(expected),
+        prefetch,
+        stream: None,
+    }
 }
 
 fn ack_sessionless(registration: RegistrationId, epoch: u64, up_to: u64) -> Command<'static> {
@@ -52,6 +59,7 @@ fn sessionless_consumer_is_exclusive() {
         registration: Some(Id(1)),
         expected: Epoch(3),
         prefetch: 1,
+        stream: None,
     };
     assert_eq!(fixture.request(other), Response::Rejected(ErrorCode::RegistrationEnded));
     // No server can report a sessionless consumer as lost.

@@ -110,6 +110,10 @@ impl Model {
         self.clients.iter().map(|client| client.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    fn broadcast_recipients(&self) -> Vec<RegistrationId> {
+        self.visible().map(|client| client.id).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     /// The slots and bytes reserved in an inbox, which overflow cannot drop.
     fn reserved(&self, client: RegistrationId) -> (u64, u64) {
         let retained = self.producers.iter().filter(|s| s.owner == client);
@@ -197,7 +201,7 @@ impl Model {
                     reached = self.topic_recipients(known.id, name);
                 }
             },
-            Target::Broadcast => reached = self.all_clients(),
+            Target::Broadcast => reached = self.broadcast_recipients(),
         }
         if options.receipt {
             let known = self.clients.iter().find(|client| client.id == sender).expect("the owner");
@@ -235,7 +239,13 @@ impl Model {
             acked: false,
             topic: topic.as_ref().map(|(_, name)| name.clone()),
             receipt: None,
-            expires: (options.ttl_ms > 0).then_some(due.plus(options.ttl_ms)),
+            expires: [
+                options.deadline.map(|deadline| Due::Elapsed(deadline.0.min(i64::MAX as u64))),
+                (options.ttl_ms > 0).then(|| due.plus(options.ttl_ms)),
+            ]
+            .into_iter()
+            .flatten()
+            .min_by_key(|expires| expires.left((self.time, self.utc))),
         };
         let is_delayed = wait > 0 && rejected.is_none();
         let mut arrived = Vec::new();
@@ -295,7 +305,7 @@ impl Model {
             let (mut reached, is_named) = match to {
                 DelayedDestination::Clients(clients) => (clients, true),
                 DelayedDestination::Topic(id, name) => (self.topic_recipients(id, &name), false),
-                DelayedDestination::Broadcast => (self.all_clients(), false),
+                DelayedDestination::Broadcast => (self.broadcast_recipients(), false),
             };
             let all = reached.len();
             if is_named {

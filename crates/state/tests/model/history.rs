@@ -80,9 +80,12 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         server,
     });
     let sessionless = prop_oneof![
-        2 => (0u128..4, name(), prop::option::weighted(0.3, 0usize..4), near(), 0u32..4).prop_map(
-            |(request_id, name, registration, epoch, prefetch)| Operation::AttachSessionless { request_id, name, registration, epoch, prefetch }
-        ),
+        2 => (0u128..4, name(), prop::option::weighted(0.3, 0usize..4), near(), 0u32..4, prop::option::of(name()))
+            .prop_map(|(request_id, name, registration, epoch, prefetch, stream)| {
+                Operation::AttachSessionless { request_id, name, registration, epoch, prefetch, stream }
+            }),
+        2 => (0usize..4, near(), name())
+            .prop_map(|(client, epoch, server)| Operation::StreamOpened { client, epoch, server }),
         3 => (0usize..4, prop::option::weighted(0.1, name()), near(), 0i64..4, prop::collection::vec((0i64..3, 0i64..3), 0..2))
             .prop_map(|(client, name, epoch, up_to, ranges)| Operation::AckSessionless {
                 client,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
+use restante_proto::internal::is_reply_name;
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 use restante_proto::{
@@ -43,6 +44,8 @@ pub struct Client {
     pub present: bool,
     /// The server of the consumer's session; `None` for a sessionless consumer.
     pub session_server: Option<String>,
+    /// The server of a sessionless consumer's stream.
+    pub stream: Option<String>,
     /// Every message that ever arrived. Index 0 is offset 1.
     pub messages: Vec<Message>,
     /// Offsets that are flagged as redelivered. `possibly_seen` is added if another process attaches.
@@ -94,14 +97,18 @@ impl Client {
         self.session().unwrap_or(&self.server)
     }
 
+    /// The server of the consumer's session or stream, if the client is online.
     pub fn session(&self) -> Option<&str> {
-        self.session_server.as_deref().filter(|_| self.present)
+        self.session_server.as_deref().filter(|_| self.present).or(self.stream.as_deref())
     }
 
     /// Disconnects the consumer if its session is on `server`.
     pub fn lose(&mut self, server: &str, time: u64, effects: &mut Effects) {
         if self.session() == Some(server) {
             self.last_seen = time;
+            if self.stream.take().is_some() {
+                return;
+            }
             self.record_possibly_seen();
             self.present = false;
             let server = Name::new(server).expect("it was checked");
@@ -203,6 +210,15 @@ impl Model {
         self.clients.iter().find(|client| client.name == name)
     }
 
+    /// The clients that users see: all except reply inboxes.
+    pub fn visible(&self) -> impl Iterator<Item = &Client> {
+        self.clients.iter().filter(|client| !is_reply_name(&client.name))
+    }
+
+    pub fn visible_named(&self, name: &str) -> Option<&Client> {
+        self.visible().find(|client| client.name == name)
+    }
+
     pub fn client(&mut self, id: RegistrationId) -> Option<&mut Client> {
         self.clients.iter_mut().find(|client| client.id == id)
     }
@@ -261,6 +277,17 @@ impl Model {
                 let time = self.time;
                 if let Some(client) = self.client(*registration).filter(|client| client.epoch == epoch.0) {
                     client.lose(server, time, effects);
+                }
+            }
+            Command::StreamOpened { registration, epoch, server } => {
+                let time = self.time;
+                if let Some(client) = self.client(*registration).filter(|client| client.epoch == epoch.0)
+                    && client.consumer.is_some()
+                    && client.session_server.is_none()
+                    && Name::is_valid(server)
+                {
+                    client.server = (*server).to_owned();
+                    (client.stream, client.last_seen) = (Some(client.server.clone()), time);
                 }
             }
             Command::ReassignClients { from, to, until } => {

@@ -3,12 +3,14 @@
 
 use restante_proto::command::Command;
 use restante_proto::idempotency::key_request_id;
+use restante_proto::internal::internal_request_id;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time, Timestamp};
 
 use super::model::Model;
 
-pub const NAMES: [&str; 5] = ["a", "b", "ab", "c", "not a name"];
+/// Names of clients and servers. The fourth is that of a reply inbox.
+pub const NAMES: [&str; 5] = ["a", "b", "ab", "a.replies-0123456789abcdef", "not a name"];
 pub const TOPICS: [&str; 4] = ["x", "x.y", "z.y", "x."];
 const FILTERS: [&str; 5] = ["x.*", ">", "*.y", "x", "x.>.y"];
 const SETTINGS: [InboxSettings; 5] = [
@@ -154,6 +156,12 @@ pub enum Operation {
         registration: Option<usize>,
         epoch: i64,
         prefetch: u32,
+        stream: Option<usize>,
+    },
+    StreamOpened {
+        client: usize,
+        epoch: i64,
+        server: usize,
     },
     AckSessionless {
         client: usize,
@@ -259,7 +267,9 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
                 Delay::For(millis) => (millis, None),
                 Delay::Until(ahead) => (0, Some(Timestamp(plus(model.utc, ahead)))),
             };
-            let options = SendOptions { receipt, ttl_ms: expires, delay_ms, deliver_at };
+            // Some messages with a TTL also have a deadline, which may come before or after it, or have passed.
+            let deadline = (expires % 3 == 1).then(|| Time((model.time + 100).saturating_sub(expires)));
+            let options = SendOptions { receipt, ttl_ms: expires, delay_ms, deliver_at, deadline };
             return Some((Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENTS[content]));
         }
         Operation::Collect { producer, up_to } => {
@@ -300,8 +310,9 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             Command::Deregister { request_id: 3, name: NAMES[name], registration }
         }
         Operation::Open { request_id, name } => {
-            // Odd ids stand for idempotency keys.
+            // Odd ids stand for idempotency keys, and 2 for another internal producer.
             let request_id = if request_id % 2 == 1 { key_request_id(request_id) } else { request_id };
+            let request_id = if request_id == 2 { internal_request_id(request_id) } else { request_id };
             Command::OpenProducer { request_id, name: NAMES[name] }
         }
         Operation::Close { producer } => {
@@ -332,11 +343,22 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let to = to.iter().map(|server| NAMES[*server]).collect();
             Command::ReassignClients { from: NAMES[from], to, until: Time(plus(model.time, later)) }
         }
-        Operation::AttachSessionless { request_id, name, registration, epoch, prefetch } => {
+        Operation::AttachSessionless { request_id, name, registration, epoch, prefetch, stream } => {
             let name = NAMES[name];
             let expected = Epoch(plus(model.named(name).map_or(0, |client| client.epoch), epoch));
             let registration = registration.map(|choice| pick(&seen_ids.registrations, choice));
-            Command::AttachSessionless { request_id, name, registration, expected, prefetch }
+            Command::AttachSessionless {
+                request_id,
+                name,
+                registration,
+                expected,
+                prefetch,
+                stream: stream.map(|server| NAMES[server]),
+            }
+        }
+        Operation::StreamOpened { client, epoch, server } => {
+            let registration = pick(&seen_ids.registrations, client);
+            Command::StreamOpened { registration, epoch: epoch_of(registration, epoch), server: NAMES[server] }
         }
         Operation::AckSessionless { client, name, epoch, up_to, ref ranges } => {
             let registration = pick(&seen_ids.registrations, client);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use restante_proto::command::Command;
 use restante_proto::idempotency::KEY_REQUEST_IDS;
+use restante_proto::internal::{is_internal_request_id, is_reply_name};
 use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, Origin, RegistrationId, RequestId};
@@ -50,7 +51,7 @@ impl Model {
                 effects.push(Effect::Fenced { registration: held, epoch: current, by: Some(Epoch(client.epoch)) });
             }
         }
-        client.last_seen = time;
+        (client.last_seen, client.stream) = (time, None);
         let acked = Offset(client.ack_floor());
         Ok(Response::Attached { registration: held, epoch: Epoch(client.epoch), acked })
     }
@@ -72,7 +73,7 @@ impl Model {
                         return Ok(Response::Registered { registration: known.id });
                     }
                     Some(known) => return Err(ErrorCode::AlreadyRegistered { registration: known.id }),
-                    None if self.clients.len() as u64 >= self.quotas.clients => {
+                    None if !is_reply_name(name) && self.visible().count() as u64 >= self.quotas.clients => {
                         return Err(ErrorCode::TooManyClients { quota: self.quotas.clients });
                     }
                     None => {}
@@ -87,6 +88,7 @@ impl Model {
                     consumer: None,
                     present: false,
                     session_server: None,
+                    stream: None,
                     messages: Vec::new(),
                     redelivered: BTreeSet::new(),
                     possibly_seen: BTreeSet::new(),
@@ -123,12 +125,13 @@ impl Model {
                 Ok(Response::Deregistered)
             }
             Command::OpenProducer { request_id, name } => {
-                let owner = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                let owner = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let open: Vec<_> = self.producers.iter().filter(|s| s.owner == owner).collect();
                 if let Some(known) = open.iter().find(|s| s.request_id == request_id) {
                     return Ok(Response::ProducerOpened { producer: known.id, registration: owner });
                 }
-                let mut count = open.len();
+                let is_internal = is_internal_request_id(request_id);
+                let mut count = open.iter().filter(|s| is_internal_request_id(s.request_id) == is_internal).count();
                 let keys: Vec<_> = open.iter().filter(|s| KEY_REQUEST_IDS.contains(&s.request_id)).collect();
                 let quota = (self.quotas.producers_per_client / 2).max(1);
                 if KEY_REQUEST_IDS.contains(&request_id) && keys.len() >= quota as usize {
@@ -138,8 +141,10 @@ impl Model {
                     self.close(oldest.ok_or(ErrorCode::TooManyProducers { quota })?, effects);
                     count -= 1;
                 }
-                if count as u64 >= u64::from(self.quotas.producers_per_client) {
-                    return Err(ErrorCode::TooManyProducers { quota: self.quotas.producers_per_client });
+                let floor = if is_internal { limits::PRODUCERS_PER_CLIENT_DEFAULT } else { 0 };
+                let quota = self.quotas.producers_per_client.max(floor);
+                if count >= quota as usize {
+                    return Err(ErrorCode::TooManyProducers { quota });
                 }
                 self.producers.push(Producer {
                     id,
@@ -164,8 +169,14 @@ impl Model {
                 self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").server = server.to_owned();
                 Ok(answer)
             }
-            Command::AttachSessionless { request_id, name, registration, expected, prefetch } => {
-                self.attach((request_id, prefetch, None), name, registration, expected, false, effects)
+            Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => {
+                stream.map(name_is_good).transpose()?;
+                let held = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                let answer = self.attach((request_id, prefetch, None), name, registration, expected, false, effects)?;
+                if let (Some(server), Some(client)) = (stream, self.client(held)) {
+                    (client.server, client.stream) = (server.to_owned(), Some(server.to_owned()));
+                }
+                Ok(answer)
             }
             Command::AckSessionless { name, registration, epoch, up_to, ref ranges, .. } => {
                 let client = self.client(registration).filter(|client| client.name == name);
@@ -182,6 +193,7 @@ impl Model {
                 self.settle(&acked, true, effects);
                 Ok(Response::Acked { registration, epoch, up_to })
             }
+            Command::ReadClock { .. } => Ok(Response::Clock(restante_proto::Time(time))),
             Command::CreateTopic { request_id, topic } => {
                 if !is_topic(topic) {
                     return Err(ErrorCode::Malformed(format!(
@@ -205,7 +217,7 @@ impl Model {
                 if self.topics.len() < before { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic) }
             }
             Command::UpdateClient { request_id, name, expected, change } => {
-                let id = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                let id = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.clients.iter_mut().find(|client| client.id == id).expect("it is registered");
                 if client.changed_by == request_id && client.revision > id.0 {
                     return Ok(Response::Done);
@@ -238,7 +250,7 @@ impl Model {
             }
             Command::AssignServer { name, server, instead_of, .. } => {
                 name_is_good(server)?;
-                let registration = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                let registration = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.client(registration).expect("it is registered");
                 let current = client.server().to_owned();
                 if instead_of.is_some_and(|expected| expected != current) && current != server {
@@ -265,7 +277,7 @@ impl Model {
                     None => client.record_possibly_seen(),
                 }
                 client.consumer = None;
-                client.session_server = None;
+                (client.session_server, client.stream) = (None, None);
                 client.present = false;
                 client.last_seen = time;
                 Ok(Response::Detached)

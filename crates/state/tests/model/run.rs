@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{PresenceChange, PresenceEvent};
+use restante_proto::internal::{is_internal_request_id, is_reply_name};
 use restante_proto::{Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
 use restante_state::{
     BatchOutcome, Change, ConsumerKind, Content, Effect, PendingMessage, Response, StateMachine, content_key,
     content_of,
 };
 
-use super::model::{Effects, Message, Model};
+use super::model::{Client, Effects, Message, Model};
 use super::operation::{self, NAMES, Operation, SeenIds, Step, resolve};
 
 /// The state machine and the model, with the log, the checkpoint and any flush in progress.
@@ -211,10 +212,14 @@ impl Run {
 
     fn compare_clients(&self) {
         let (state, model) = (&self.state, &self.model);
-        let mut clients: Vec<_> = model.clients.iter().collect();
+        let mut clients: Vec<_> = model.visible().collect();
         clients.sort_by(|a, b| a.name.cmp(&b.name));
+        let own_producers = || model.producers.iter().filter(|s| !is_internal_request_id(s.request_id));
+        let totals = state.visible_totals();
+        assert_eq!((totals.clients, totals.producers), (clients.len() as u64, own_producers().count() as u64));
+        assert_eq!(totals.backlog, clients.iter().map(|client| client.backlog().len() as u64).sum::<u64>());
         let rows = clients.iter().map(|client| {
-            let producers = model.producers.iter().filter(|s| s.owner == client.id).count() as u32;
+            let producers = own_producers().filter(|s| s.owner == client.id).count() as u32;
             let online = client.session().is_some();
             let backlog = (client.backlog().len() as u64, client.backlog_bytes());
             (client.name.clone(), client.id, client.server().to_owned(), online, client.last_seen, backlog, producers)
@@ -231,7 +236,7 @@ impl Run {
         assert_eq!(present.collect::<BTreeMap<_, _>>(), self.present);
         for name in NAMES {
             let held = state.registration(name);
-            assert_eq!(held.as_ref().map(|r| r.registration), model.named(name).map(|client| client.id));
+            assert_eq!(held.as_ref().map(|r| r.registration), model.visible_named(name).map(|client| client.id));
             if let (Some(held), Some(client)) = (held, model.named(name)) {
                 assert_eq!((held.epoch.0, held.attached), (client.epoch, client.present));
             }
@@ -304,20 +309,11 @@ impl Run {
                 assert_eq!((d.topic.as_deref(), d.receipt), (message.topic.as_deref(), message.receipt));
                 self.compare_content(seen, message);
             }
-            let (registration, seen, more) =
-                state.retained(&client.name, Offset(0), usize::MAX, usize::MAX).expect("the client is registered");
-            assert_eq!((registration, seen.len(), more), (*id, client.retained.len(), false));
-            for (seen, (offset, message, _)) in seen.iter().zip(&client.retained) {
-                assert_eq!((seen.delivery.offset.0, seen.delivery.message), (*offset, message.id));
-                self.compare_content(seen, message);
+            if is_reply_name(&client.name) {
+                assert_eq!(state.inbox_settings_of(&client.name), None);
+            } else {
+                self.compare_settings(client);
             }
-            if let Some((offset, ..)) = client.retained.get(1) {
-                let (_, seen, more) =
-                    state.retained(&client.name, Offset(*offset), 1, 99).expect("the client is registered");
-                assert_eq!((seen[0].delivery.offset.0, more), (*offset, client.retained.len() > 2));
-            }
-            assert_eq!(state.inbox_settings_of(&client.name), Some((client.settings, client.retained.len() as u64)));
-            assert_eq!(state.subscriptions(&client.name).map(|(changes, ..)| changes), Some(client.revision));
             for (from, to) in [(0, 99), (2, 3), (client.ack_floor() + 1, client.messages.len() as u64), (3, 2)] {
                 let expected = backlog.iter().filter(|(p, _)| from <= *p && *p <= to).count() as u64;
                 assert_eq!(state.unacked(*id, Offset(from), Offset(to)), expected);
@@ -337,6 +333,24 @@ impl Run {
                 .collect();
             assert_eq!(some.iter().map(|w| w.delivery.offset.0).collect::<Vec<_>>(), expected);
         }
+    }
+
+    fn compare_settings(&self, client: &Client) {
+        let state = &self.state;
+        let (registration, seen, more) =
+            state.retained(&client.name, Offset(0), usize::MAX, usize::MAX).expect("the client is registered");
+        assert_eq!((registration, seen.len(), more), (client.id, client.retained.len(), false));
+        for (seen, (offset, message, _)) in seen.iter().zip(&client.retained) {
+            assert_eq!((seen.delivery.offset.0, seen.delivery.message), (*offset, message.id));
+            self.compare_content(seen, message);
+        }
+        if let Some((offset, ..)) = client.retained.get(1) {
+            let (_, seen, more) =
+                state.retained(&client.name, Offset(*offset), 1, 99).expect("the client is registered");
+            assert_eq!((seen[0].delivery.offset.0, more), (*offset, client.retained.len() > 2));
+        }
+        assert_eq!(state.inbox_settings_of(&client.name), Some((client.settings, client.retained.len() as u64)));
+        assert_eq!(state.subscriptions(&client.name).map(|(changes, ..)| changes), Some(client.revision));
     }
 
     fn compare_content(&self, seen: &PendingMessage, mail: &Message) {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checkers::names::NameHistory;
-use crate::checkers::request_reply;
 use crate::history::{Exchange, History, ListedClient, Observation, RejectReason, SendKey};
 
 /// A client that was registered throughout a list request must be listed exactly once. A client that was certainly
@@ -41,9 +40,7 @@ pub(super) fn client_lists(history: &History, names: &NameHistory<'_>) -> Vec<St
                 Some(_) => {}
             }
         }
-        // The library registers reply inboxes without a journal record.
-        let is_named = |name: &&&str| !request_reply::is_reply_inbox(name);
-        for name in listed.keys().filter(is_named).filter(|name| names.certainly_unregistered(name, from, order)) {
+        for name in listed.keys().filter(|name| names.certainly_unregistered(name, from, order)) {
             report(format!("contains {name}, which is not registered"));
         }
     }

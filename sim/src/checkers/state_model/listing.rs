@@ -28,7 +28,7 @@ impl PresenceView {
     pub fn difference(&self, model: &Model) -> Option<String> {
         let describe =
             |(server, online): (&str, bool)| format!("{} at {server}", if online { "online" } else { "offline" });
-        for client in &model.clients {
+        for client in model.visible() {
             let actual = (client.server(), client.session().is_some());
             match self.0.get(&client.id.0) {
                 Some((server, online)) if (server.as_str(), *online) == actual => {}
@@ -43,6 +43,6 @@ impl PresenceView {
                 None => return Some(format!("{} is not registered, but it is", client.name)),
             }
         }
-        (self.0.len() != model.clients.len()).then(|| "a deregistered client is still registered".to_owned())
+        (self.0.len() != model.visible().count()).then(|| "a deregistered client or a reply inbox is listed".to_owned())
     }
 }

@@ -21,6 +21,7 @@ const INTERNAL_COMMANDS: &[&str] = &[
     "RemoveServer",
     "SetDrained",
     "SetQuotas",
+    "StreamOpened",
     "Tick",
 ];
 /// A server that is added and removed, but never started.

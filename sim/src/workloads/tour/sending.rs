@@ -1,6 +1,6 @@
 //! Episodes about sending: the fields of a message on every route, keys, producers and delivery receipts.
 
-use futures::future::try_join;
+use futures::future::{Either, select, try_join};
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, definite, delete, exchange, get, post, put, text, verify};
@@ -18,7 +18,7 @@ pub(super) enum Route {
     Batch,
     Producer,
     Socket,
-    /// Does not wait for the reply, and so has no publish ack.
+    /// Does not wait for the reply, and so has no publish ack and expires at once.
     Request,
 }
 
@@ -55,6 +55,22 @@ impl Episode {
             _ => json!({ "problem": response.json }),
         };
         verify(what, &outcome, &expected)
+    }
+
+    /// Like [`Self::send_by`], for a message that must arrive in the empty inbox of `to`. A request is given a minute,
+    /// and its requester leaves once it has arrived.
+    async fn deliver_by(&mut self, route: Route, from: &str, to: &str, mut message: Value, expected: Value) -> Step {
+        if route != Route::Request {
+            self.send_by(route, from, None, message, expected).await?;
+            return self.await_backlog(to, 1).await;
+        }
+        message["from"] = from.into();
+        let call = post("/v1/requests?wait=60", message);
+        let mut requester = Episode::new(fork_context(&mut self.http.ctx));
+        match select(Box::pin(self.await_backlog(to, 1)), Box::pin(requester.call(&call))).await {
+            Either::Left((arrived, _)) => arrived,
+            Either::Right((response, _)) => Err(Stop::Abandoned(format!("{call} returned {}", response?.json))),
+        }
     }
 
     /// Sends a message for each payload from `client` to itself.
@@ -94,7 +110,7 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
     episode.send_by(route, &a, None, late, delayed.clone()).await?;
 
     let typed = json!({ "to": b, "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" } });
-    episode.send_by(route, &a, None, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
+    episode.deliver_by(route, &a, &b, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
     let received = episode.take(&b, json!([{ "from": a, "payload_base64": BINARY.1 }])).await?;
     let own_headers = json!([received["headers"][0], received["headers"][1]]);
     verify("a message's headers", &own_headers, &json!([["content-type", "x/y"], ["colour", "red"]]))?;
@@ -116,8 +132,7 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
 
     episode.send_by(route, &a, None, json!({ "to": b, "payload": "brief", "ttl_ms": 300 }), stored).await?;
     episode.await_backlog(&b, 0).await?;
-    episode.send_by(route, &a, None, json!({ "to": b, "payload": "soon", "delay_ms": 300 }), delayed).await?;
-    episode.await_backlog(&b, 1).await?;
+    episode.deliver_by(route, &a, &b, json!({ "to": b, "payload": "soon", "delay_ms": 300 }), delayed).await?;
     episode.take(&b, json!([{ "payload": "soon" }])).await.map(drop)
 }
 
@@ -194,7 +209,15 @@ pub(super) async fn raw_payloads_and_receipts(episode: &mut Episode) -> Step {
     episode.expect(call, 404, json!({ "code": "no_such_message" })).await?;
     episode.await_backlog(&a, 1).await?;
     let receipt = json!({ "producer": ack["producer"], "sequence": ack["sequence"], "outcome": { "acked": 1 } });
-    episode.take(&a, json!([{ "receipt": receipt }])).await.map(drop)
+    episode.take(&a, json!([{ "receipt": receipt }])).await?;
+
+    for (receipt, sequence) in [(false, Value::Null), (true, json!(1))] {
+        let message = json!({ "to": b, "payload": "text", "receipt": receipt });
+        episode.send_by(Route::Socket, &a, None, message, json!({ "sequence": sequence })).await?;
+    }
+    episode.take(&b, json!([{ "from": a }, { "from": a }])).await?;
+    episode.await_backlog(&a, 1).await?;
+    episode.take(&a, json!([{ "receipt": { "outcome": { "acked": 1 } } }])).await.map(drop)
 }
 
 /// A producer's life: opening, raw sends, confirmations, delivery receipts and closing.

@@ -234,7 +234,7 @@ impl Harness {
     /// Takes all of a consumer's queued messages and returns their offsets.
     fn take(&mut self, consumer: usize) -> Vec<u64> {
         let mut taken = Vec::new();
-        while let Next::Delivery(delivery) = self.session.next_delivery(consumer) {
+        while let Next::Delivery(delivery) = self.session.next_delivery(self.now, consumer) {
             taken.push(delivery.offset.0);
         }
         taken
@@ -253,6 +253,7 @@ fn delivery(offset: u64, content_bytes: u32) -> client::Delivery {
         content_bytes,
         topic: None,
         receipt: None,
+        ttl_ms: None,
     }
 }
 
@@ -296,6 +297,8 @@ fn read(frame: &Frame) -> Sent {
                 | Command::SetQuotas(_)
                 | Command::Tick
                 | Command::ConsumerLost { .. }
+                | Command::StreamOpened { .. }
+                | Command::ReadClock { .. }
                 | Command::AddServer { .. }
                 | Command::RemoveServer { .. }
                 | Command::AssignServer { .. }

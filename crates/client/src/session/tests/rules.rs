@@ -296,7 +296,7 @@ fn detach_reports_taken_offset_and_follows_acks() {
     let consumer = harness.consumer(10);
     harness.deliver(1, 1..=5);
     for _ in 0..3 {
-        assert!(matches!(harness.session.next_delivery(consumer), Next::Delivery(_)));
+        assert!(matches!(harness.session.next_delivery(harness.now, consumer), Next::Delivery(_)));
     }
     harness.session.ack_up_to(consumer, Offset(9));
     let token = harness.token();
@@ -515,4 +515,19 @@ fn message_withdrawn_during_failover_is_dropped_and_frees_prefetch() {
     harness.deliver(2, [2, 3]);
     assert!(harness.session.link.is_up(), "the prefetch was not exceeded");
     assert_eq!(harness.take(consumer), [2, 3]);
+}
+
+#[test]
+fn prefetched_message_is_not_handed_out_after_it_expires() {
+    let mut harness = Harness::up(settings());
+    let consumer = harness.consumer(10);
+    let (registration, epoch) = (Id(2), Epoch(1));
+    let deliveries = vec![client::Delivery { ttl_ms: Some(50), ..delivery(1, 2) }, delivery(2, 2)];
+    harness.reply_with(&Reply::Deliver { registration, epoch, deliveries }, b"\0x\0x");
+    harness.take_outputs();
+    harness.now += Duration::from_millis(50);
+    assert_eq!(harness.take(consumer), [0u64; 0], "only the server may remove it");
+    harness.reply(&Reply::Withdrawn { registration, epoch, offset: Offset(1) });
+    assert!(harness.take_outputs().iter().any(|output| matches!(output, Output::Arrived(_))));
+    assert_eq!(harness.take(consumer), [2]);
 }

@@ -34,7 +34,7 @@ pub struct Client {
     pub registration: u64,
     /// The assigned server: where the client is, or last was, attached.
     pub server: String,
-    /// Whether a native session is consuming its inbox.
+    /// Whether its consumer is connected: by a native session, a WebSocket or an event stream.
     pub online: bool,
     /// When it last attached, detached, sent or acked, in milliseconds of elapsed time.
     pub last_seen: u64,
@@ -111,6 +111,9 @@ pub struct Message {
     pub sequence: u64,
     /// Whether an earlier consumer may have received it.
     pub redelivered: bool,
+    /// Milliseconds left until it expires, if it has a TTL or is a request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
     /// The topic it was published to, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
@@ -136,6 +139,7 @@ impl Message {
             producer: delivery.producer.0,
             sequence: delivery.sequence.0,
             redelivered: delivery.redelivered,
+            ttl_ms: delivery.ttl_ms,
             topic: delivery.topic.as_ref().map(Name::to_string),
             receipt: delivery.receipt.map(DeliveryReceipt::from),
         }

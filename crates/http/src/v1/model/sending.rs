@@ -203,7 +203,7 @@ impl SendRequest {
         if delay_ms > 0 && deliver_at.is_some() {
             return Err(Problem::invalid("`delay_ms` and `deliver_at` exclude each other; use one"));
         }
-        let options = SendOptions { receipt: false, ttl_ms, delay_ms, deliver_at };
+        let options = SendOptions { receipt: false, ttl_ms, delay_ms, deliver_at, deadline: None };
         let payload = match (&self.payload, &self.payload_base64) {
             (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
             (None, Some(base64)) => {

@@ -53,6 +53,7 @@ pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> 
         (status = 201, description = "The client was registered.", body = Client),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`: `server` is not in the cluster.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`reserved_name`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_clients`: the cluster's client quota is reached.", body = Problem, content_type = "application/problem+json"),

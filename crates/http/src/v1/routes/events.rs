@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use restante_broker::metrics::sampler::SampleReader;
-use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError};
+use restante_broker::{Broker, InboxPage, OnlineGuard, PeekOptions, PushPermit, RequestError};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::{Probe, WatchReceiver};
@@ -128,6 +128,8 @@ impl ClusterWatcher {
 /// Events: `inbox` when the inbox's state changes; `message` for each message; `end` with the reason when the stream
 /// ends. Like `GET …/inbox`, it removes nothing. `Last-Event-ID` is the id of the last message received,
 /// `REGISTRATION:OFFSET`. If the name has been registered again since, the new inbox is streamed from its start.
+///
+/// With `consumer`, the client is online while the stream is open.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/events", tag = "inbox", operation_id = "watchInbox",
     params(
@@ -176,6 +178,7 @@ pub(super) async fn inbox(
         page: Some(page),
         last_state: None,
         _buffer_permit: None,
+        _online: options.consumer.map(|consumer| session.open_stream(consumer)),
         ended: false,
         _permit: permit,
     };
@@ -192,6 +195,7 @@ struct InboxWatcher {
     last_state: Option<(Offset, Epoch, ConsumerKind)>,
     /// Covers the previous chunk, which has been written by the time the next one is requested.
     _buffer_permit: BufferPermit,
+    _online: Option<OnlineGuard>,
     ended: bool,
     _permit: PushPermit,
 }

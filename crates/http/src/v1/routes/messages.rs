@@ -65,7 +65,7 @@ pub(super) async fn send(
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
     let key = idempotency_key(&head)?;
-    let receipt = query.choice("receipt", ["accepted", "delivered"])? == Some("delivered");
+    let receipt = wants_receipt(&query)?;
     let (from, mut outgoing) = match raw_content_type(&head)? {
         None => {
             // `from` and `to` are ignored with a JSON &body, but must still be valid.
@@ -79,27 +79,26 @@ pub(super) async fn send(
             (query.required_name("from")?, OutgoingMessage::plain(&query.required_name("to")?, &content))
         }
     };
-    if !receipt {
-        return Ok(Reply::json(StatusCode::CREATED, &send_pooled(&session, &from, key.as_deref(), &outgoing).await?));
-    }
-    if key.is_some() {
-        let detail = "`receipt=delivered` cannot be combined with an `Idempotency-Key`; use a producer instead";
-        return Err(Problem::new(StatusCode::CONFLICT, "receipt_with_key", detail));
-    }
-    outgoing.options.receipt = true;
-    let sent = session.send_with_receipt(&from, &outgoing).await;
-    let (producer, placement) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
-    let ack = PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(placement) };
-    Ok(Reply::json(StatusCode::CREATED, &ack))
+    outgoing.options.receipt = receipt;
+    Ok(Reply::json(StatusCode::CREATED, &send_one(&session, &from, key.as_deref(), &outgoing).await?))
 }
 
 /// Sends through a producer that the server manages for the caller.
-pub(super) async fn send_pooled(
+pub(super) async fn send_one(
     session: &Session,
     from: &Name,
     key: Option<&str>,
     outgoing: &OutgoingMessage,
 ) -> Result<PublishAck, Problem> {
+    if outgoing.options.receipt {
+        if key.is_some() {
+            let detail = "a delivery receipt cannot be combined with an idempotency key; use a producer instead";
+            return Err(Problem::new(StatusCode::CONFLICT, "receipt_with_key", detail));
+        }
+        let sent = session.send_with_receipt(from, outgoing).await;
+        let (producer, placement) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
+        return Ok(PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(placement) });
+    }
     let sent = match key {
         None => session.send_pooled(from, outgoing).await,
         Some(key) => {
@@ -142,8 +141,12 @@ fn send_problem(failure: RequestError, to: &Recipients) -> Problem {
 pub(super) async fn send_batch(
     Extension(broker): Extension<Broker>,
     head: Parts,
+    query: Query,
     Json(batch, _permit): Json<Batch>,
 ) -> Result<Reply, Problem> {
+    if wants_receipt(&query)? {
+        return Err(Problem::invalid("a batch cannot request delivery receipts; use a producer instead"));
+    }
     let session = broker.connect()?;
     let key = idempotency_key(&head)?;
     let from = name("from", &batch.from)?;
@@ -275,7 +278,7 @@ pub(super) async fn put(
         let detail = "`confirmed` must be lower than the sequence being sent";
         return Err(Problem::new(StatusCode::CONFLICT, "confirmed_too_far", detail));
     }
-    let receipt = query.choice("receipt", ["accepted", "delivered"])? == Some("delivered");
+    let receipt = wants_receipt(&query)?;
     let mut outgoing = match raw_content_type(&head)? {
         None => {
             // `to` is ignored with a JSON &body, but must still be valid.
@@ -368,19 +371,27 @@ pub(super) fn request_id(operation: &str, client: &Name, given: Option<&str>) ->
     Ok(xxh3_128(format!("{operation} {client} {given:032x}").as_bytes()))
 }
 
+/// Whether the query asks for a delivery receipt.
+pub(super) fn wants_receipt(query: &Query) -> Result<bool, Problem> {
+    Ok(query.choice("receipt", ["accepted", "delivered"])? == Some("delivered"))
+}
+
 /// Returns the validated `Idempotency-Key` header.
-fn idempotency_key(head: &Parts) -> Result<Option<String>, Problem> {
+pub(super) fn idempotency_key(head: &Parts) -> Result<Option<String>, Problem> {
     let mut given = head.headers.get_all("idempotency-key").iter();
     let Some(value) = given.next() else { return Ok(None) };
-    let allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b':');
-    let bytes = value.as_bytes();
-    let good = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(allowed);
-    match value.to_str() {
-        Ok(text) if good && given.next().is_none() => Ok(Some(text.to_owned())),
-        _ => Err(Problem::invalid(
-            "`Idempotency-Key` must appear once and have 1 to 255 characters from A-Z a-z 0-9 . _ - :",
-        )),
+    if given.next().is_some() {
+        return Err(Problem::invalid("`Idempotency-Key` must appear only once"));
     }
+    checked_key(value.as_bytes()).map(|key| Some(key.to_owned()))
+}
+
+/// Validates an idempotency key.
+pub(super) fn checked_key(bytes: &[u8]) -> Result<&str, Problem> {
+    let allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b':');
+    let is_valid = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(allowed);
+    let key = std::str::from_utf8(bytes).ok().filter(|_| is_valid);
+    key.ok_or_else(|| Problem::invalid("an idempotency key must have 1 to 255 characters from A-Z a-z 0-9 . _ - :"))
 }
 
 /// Returns the content type if the request body is a raw payload, or `None` if it is a JSON message.

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use rand::Rng as _;
 use restante_broker::Broker;
 use restante_broker::{RequestOutcome, request_headers};
-use restante_proto::command::reply_name;
+use restante_proto::internal::reply_name;
 use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
 
+use super::messages::{idempotency_key, wants_receipt};
 use crate::v1::extract::Json;
 use crate::v1::model::{Message, MessageSchema, SendRequest};
 use crate::v1::problem::{Outcome, Problem};
@@ -23,7 +25,8 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Sends a request and waits for its reply. Fails at once if the recipient is not registered.
 ///
 /// The message carries the headers `reply-to`, `correlation-id` and `deadline-ms`. To reply, send a message to the
-/// client named in `reply-to` with the same `correlation-id`, as `restante reply` does.
+/// client named in `reply-to` with the same `correlation-id`, as `restante reply` does. The request expires when the
+/// wait ends, and is not delivered after that.
 #[utoipa::path(
     post, path = "/v1/requests", tag = "messages", operation_id = "request",
     params(("wait" = Option<u32>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60)),
@@ -35,7 +38,7 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
         (status = 409, description = "`inbox_full`; `not_one_client`: `to` must be a single client.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_producers`, `too_many_clients`", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_producers`, `too_many_requesters`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "`no_reply`: the request was sent but not answered in time; `unknown`: it may or may not have \
              been sent.", body = Problem, content_type = "application/problem+json"),
@@ -43,9 +46,14 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 )]
 pub(super) async fn request(
     Extension(broker): Extension<Broker>,
+    head: Parts,
     query: Query,
     Json(message, permit): Json<SendRequest>,
 ) -> Result<Reply, Problem> {
+    // Ignoring the key would make a retry look safe, although it is a second request.
+    if idempotency_key(&head)?.is_some() || wants_receipt(&query)? {
+        return Err(Problem::invalid("a request can have neither an `Idempotency-Key` nor a delivery receipt"));
+    }
     let session = broker.connect()?;
     let from = message.from()?;
     let deadline = match query.integer("wait")? {
@@ -62,7 +70,7 @@ pub(super) async fn request(
             "a request must be addressed to exactly one client",
         ));
     }
-    let sent = session.request(&from, &replies, &outgoing).await;
+    let sent = session.request(&from, &replies, &outgoing, until).await;
     let inbox = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
     // Release the request's buffer budget before the wait, which can be long.
     drop((message, outgoing, permit));
@@ -73,7 +81,7 @@ pub(super) async fn request(
         RequestOutcome::NoReply => format!("no reply within {deadline:?}"),
         RequestOutcome::Interrupted => "the server stopped waiting for the reply".to_owned(),
     };
-    let detail = format!("{cause}; the request was sent and may still be processed");
+    let detail = format!("{cause}; the request was sent, and a responder may have received it");
     let problem = Problem::new(StatusCode::GATEWAY_TIMEOUT, "no_reply", detail);
     Err(Problem { outcome: Outcome::Unknown, ..problem })
 }

@@ -15,7 +15,7 @@ use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
 use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
 use hyper_util::rt::TokioIo;
-use restante_broker::{Broker, InboxPage, PeekOptions, PushPermit, RequestError, Session};
+use restante_broker::{Broker, InboxPage, OnlineGuard, PeekOptions, PushPermit, RequestError, Session};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::events::{peek_again, push_permit};
-use super::messages::send_pooled;
+use super::messages::{checked_key, send_one};
 use crate::transport::budget::MeteredStream;
 use crate::transport::context::Context;
 use crate::v1::extract::{ClientPath, has_few_values};
@@ -55,11 +55,13 @@ pub(super) enum ClientFrame {
         ranges: Vec<Range>,
     },
     /// Sends a message as this client. The response echoes `id`, any JSON value up to 1 KiB. `key` is an idempotency
-    /// key.
+    /// key, and `receipt` requests a delivery receipt.
     Send {
         #[serde(default)]
         id: serde_json::Value,
         key: Option<String>,
+        #[serde(default)]
+        receipt: bool,
         #[serde(flatten)]
         #[schema(value_type = PartSchema)]
         message: Box<SendRequest>,
@@ -99,10 +101,10 @@ pub struct SocketFrames {
 /// The server sends `inbox` when the inbox's state changes, `message` for each message, and `acked`, `sent` or
 /// `problem` in response to the client. The client sends `{"type": "ack", "up_to": 7}` or `{"type": "send", "id": 1,
 /// "to": "bob", "payload": "hello"}`. The response echoes `id`, any JSON value up to 1 KiB. Add an idempotency `key` to
-/// make a send safe to retry.
+/// make a send safe to retry, or `"receipt": true` to get a delivery receipt in the inbox.
 ///
-/// With `attach=true` the connection becomes the inbox's consumer and fences the previous one. It is closed when
-/// another consumer attaches.
+/// With `attach=true` the connection becomes the inbox's consumer and fences the previous one. The client is
+/// online while it is open, and it is closed when another consumer attaches.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/socket", tag = "inbox", operation_id = "openSocket",
     params(
@@ -148,10 +150,11 @@ async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, 
         PeekOptions { after: query.after()?, registration: query.registration()?, ..PeekOptions::default() };
     let session = broker.connect()?;
     let mut guard = DetachGuard { session: &session, consumer: None };
+    let mut online = None;
     if query.flag("attach")? {
         let prefetch = prefetch.map_or(limits::PREFETCH_DEFAULT, |prefetch| prefetch as u32);
-        let request_id = rand::RngExt::random(&mut runtime::rng());
-        let attached = session.attach(name, request_id, None, None, prefetch).await?;
+        let (attached, stream) = session.attach_stream(name, prefetch).await?;
+        online = Some(stream);
         options.consumer = Some((attached.registration, attached.epoch));
         guard.consumer = Some((attached.registration, attached.epoch, attached.acked));
     }
@@ -172,7 +175,7 @@ async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, 
     runtime::probe(restante_runtime::Probe::InboxWebSocketOpened);
     let (broker, name, first) = (broker.clone(), name.clone(), Some(page));
     guard.consumer = None;
-    Ok(Socket { broker, name, options, consumer, first, last_state: None, shutdown, _permit: permit })
+    Ok(Socket { broker, name, options, consumer, first, last_state: None, shutdown, online, _permit: permit })
 }
 
 /// Detaches a consumer whose WebSocket was never established, because the client left or the first peek failed. The
@@ -215,6 +218,8 @@ struct Socket {
     /// The state last reported in an `inbox` frame.
     last_state: Option<(Offset, Epoch, ConsumerKind)>,
     shutdown: WatchReceiver<bool>,
+    /// Set if this connection is the inbox's consumer.
+    online: Option<OnlineGuard>,
     _permit: PushPermit,
 }
 
@@ -242,6 +247,7 @@ impl Socket {
     /// Detaches the consumer, if this connection attached one. Unacked messages will be redelivered.
     async fn detach(self) {
         let Some((registration, epoch)) = self.options.consumer else { return };
+        drop(self.online);
         // A failure is harmless: the next consumer fences this one.
         if let Ok(session) = self.broker.connect() {
             let _ = session.detach(&self.name, registration, epoch, None).await;
@@ -361,10 +367,12 @@ async fn handle_frame(broker: &Broker, name: &Name, consumer: (RegistrationId, E
                 Err(error) => problem(serde_json::Value::Null, error),
             }
         }
-        ClientFrame::Send { id, key, message } => match send(broker, name, key.as_deref(), &message).await {
-            Ok(receipt) => ServerFrame::Sent { id, receipt },
-            Err(error) => problem(id, error),
-        },
+        ClientFrame::Send { id, key, receipt, message } => {
+            match send(broker, name, key.as_deref(), receipt, &message).await {
+                Ok(receipt) => ServerFrame::Sent { id, receipt },
+                Err(error) => problem(id, error),
+            }
+        }
     }
 }
 
@@ -372,9 +380,18 @@ async fn ack(broker: &Broker, name: &Name, body: &AckRequest) -> Result<u64, Pro
     Ok(super::inbox::submit_ack(&broker.connect()?, name, body).await?.0)
 }
 
-async fn send(broker: &Broker, name: &Name, key: Option<&str>, message: &SendRequest) -> Result<PublishAck, Problem> {
+async fn send(
+    broker: &Broker,
+    name: &Name,
+    key: Option<&str>,
+    receipt: bool,
+    message: &SendRequest,
+) -> Result<PublishAck, Problem> {
     message.without_sender()?;
-    send_pooled(&broker.connect()?, name, key, &message.outgoing()?).await
+    let key = key.map(|key| checked_key(key.as_bytes())).transpose()?;
+    let mut outgoing = message.outgoing()?;
+    outgoing.options.receipt = receipt;
+    send_one(&broker.connect()?, name, key, &outgoing).await
 }
 
 async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {

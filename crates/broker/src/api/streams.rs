@@ -1,0 +1,47 @@
+//! Presence for sessionless consumers that hold a stream: a WebSocket or server-sent events.
+
+use std::sync::Arc;
+
+use restante_proto::{Epoch, Name, RegistrationId};
+
+use crate::api::error::RequestError;
+use crate::api::inbox::Attachment;
+use crate::api::session::Session;
+use crate::random::new_request_id;
+use crate::registry::SessionRegistry;
+
+/// Keeps the client of a sessionless consumer online at this server. Hold it while the consumer's stream is open.
+///
+/// The client goes offline when the last guard is dropped, when the consumer detaches or is fenced, and when the leader
+/// finds this server down.
+pub struct OnlineGuard {
+    registry: Arc<SessionRegistry>,
+    consumer: (RegistrationId, Epoch),
+}
+
+impl Drop for OnlineGuard {
+    fn drop(&mut self) {
+        self.registry.close_stream(self.consumer);
+    }
+}
+
+impl Session {
+    /// Attaches a consumer that reads over a stream, fencing the current one. A client that was online stays online.
+    pub async fn attach_stream(&self, name: &Name, prefetch: u32) -> Result<(Attachment, OnlineGuard), RequestError> {
+        let server = Some(self.node.replica.me.name.as_str());
+        let attached = self.attach_with(name, new_request_id(), (None, None), prefetch, server).await?;
+        Ok((attached, self.open_stream((attached.registration, attached.epoch))))
+    }
+
+    /// Records that the attached consumer with this registration and epoch reads over a stream.
+    pub fn open_stream(&self, consumer: (RegistrationId, Epoch)) -> OnlineGuard {
+        let registry = self.node.registry.clone();
+        // Holding the state lock ensures that the registry sees every later change of presence.
+        let state = self.state();
+        let is_known = state.consumer(consumer.0).is_some_and(|known| {
+            known.online && known.epoch == consumer.1 && known.server == self.node.replica.me.name
+        });
+        registry.open_stream(consumer, is_known);
+        OnlineGuard { registry, consumer }
+    }
+}

@@ -1,0 +1,288 @@
+//! How features combine. `docs/reference/features.md` states these rules.
+
+use restante_proto::client::PresenceChange;
+use restante_proto::internal::{internal_request_id, reply_name};
+use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::{ErrorCode, Name, Timestamp, limits};
+
+use super::*;
+
+const REPLY_INBOX: &str = "a.replies-0123456789abcdef";
+const INBOX_MESSAGES: u64 = 3;
+
+/// How a message from `a` is addressed so that it reaches `b`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Client,
+    List,
+    Topic,
+    Filter,
+    Broadcast,
+}
+
+/// When the message enters the inbox. It is sent at time 0, and is due at time 100 at the latest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Start {
+    AtOnce,
+    Delay,
+    Instant,
+}
+
+/// What happens right after the send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interruption {
+    None,
+    /// The send is repeated, as a retry with an idempotency key does.
+    Resend,
+    Takeover,
+    Restore,
+}
+
+/// How the message leaves the inbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    Ack,
+    Ttl,
+    Deadline,
+    Overflow,
+    Deregistration,
+}
+
+impl Fixture {
+    fn update(&mut self, name: &str, change: ClientUpdate<'_>) -> Response {
+        let expected = self.state.subscriptions(name).map_or(0, |(revision, ..)| revision);
+        self.request(Command::UpdateClient { request_id: expected.into(), name, expected, change })
+    }
+
+    fn advance_to(&mut self, time: u64) {
+        self.time = time;
+        self.run(&[(Command::Tick, b"")]);
+    }
+
+    fn pending(&self, registration: RegistrationId) -> Vec<PendingMessage> {
+        self.state.backlog(registration, Offset(0), usize::MAX, usize::MAX)
+    }
+
+    /// Attaches a sessionless consumer to `name`, fencing the current one.
+    fn take_over(&mut self, name: &str) {
+        let expected = self.state.registration(name).expect("a client").epoch;
+        let request_id = expected.0.into();
+        let attach =
+            Command::AttachSessionless { request_id, name, registration: None, expected, prefetch: 9, stream: None };
+        assert!(matches!(self.request(attach), Response::Attached { .. }));
+    }
+
+    fn ack_all(&mut self, name: &str) {
+        let RegistrationView { registration, epoch, .. } = self.state.registration(name).expect("a client");
+        let Some(up_to) = self.pending(registration).last().map(|last| last.delivery.offset) else { return };
+        let ack = Command::AckSessionless { request_id: 1, name, registration, epoch, up_to, ranges: Vec::new() };
+        assert!(matches!(self.request(ack), Response::Acked { .. }));
+    }
+
+    /// Replaces the state with a restored backup of it.
+    fn restore(&mut self) {
+        let record = |change| match change {
+            Change::Put { key, head, content } => Some((key, Bytes::from([head, content.to_vec()].concat()))),
+            Change::Remove { .. } | Change::RemoveRange { .. } => None,
+        };
+        let applied = self.state.applied() + 1000;
+        let backup = self.state.take_changes().into_iter().filter_map(record);
+        let restored = backup.filter_map(|(key, value)| restored_record(&key, &value, applied).expect("a record"));
+        self.state = StateMachine::load(restored.filter_map(record)).expect("a consistent backup");
+        self.sequence = 0;
+    }
+
+    /// Applies one command and returns the presence changes that it causes.
+    fn presence_of(&mut self, command: Command<'_>) -> Vec<PresenceChange> {
+        let mut frames = BytesMut::new();
+        command.put(&mut frames, b"");
+        self.sequence += 1;
+        let change = |effect| if let Effect::Presence(event) = effect { Some(event.change) } else { None };
+        self.entry(&[batch(ORIGIN, self.sequence, frames.freeze(), 1)]).into_iter().filter_map(change).collect()
+    }
+}
+
+#[test]
+fn receipts_and_retention_hold_for_every_route_start_interruption_and_end() {
+    for route in [Route::Client, Route::List, Route::Topic, Route::Filter, Route::Broadcast] {
+        for start in [Start::AtOnce, Start::Delay, Start::Instant] {
+            for interruption in
+                [Interruption::None, Interruption::Resend, Interruption::Takeover, Interruption::Restore]
+            {
+                for end in [End::Ack, End::Ttl, End::Deadline, End::Overflow, End::Deregistration] {
+                    check_combination(route, start, interruption, end);
+                }
+            }
+        }
+    }
+}
+
+fn check_combination(route: Route, start: Start, interruption: Interruption, end: End) {
+    let case = format!("{route:?}, {start:?}, {interruption:?}, {end:?}");
+    let mut fixture = Fixture::default();
+    fixture.run(&[(Command::SetQuotas(Quotas { inbox_messages: INBOX_MESSAGES, ..Quotas::default() }), b"")]);
+    let [a, b, reply_inbox] = ["a", "b", REPLY_INBOX].map(|name| fixture.register(name));
+    fixture.request(Command::CreateTopic { request_id: 1, topic: "x.y" });
+    let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 9, retain_ms: 0 };
+    fixture.update("b", ClientUpdate::SetInbox(settings));
+    let subscription =
+        if route == Route::Filter { ClientUpdate::SubscribeFilter("x.*") } else { ClientUpdate::Subscribe("x.y") };
+    assert_eq!(fixture.update("b", subscription), Response::Done);
+    fixture.take_over("b");
+
+    let producer = fixture.open(internal_request_id(1), "a");
+    let to = match route {
+        Route::Client => Target::Client("b"),
+        Route::List => Target::Clients(vec!["b", "b"]),
+        Route::Topic | Route::Filter => Target::Topic("x.y"),
+        Route::Broadcast => Target::Broadcast,
+    };
+    let due = if start == Start::AtOnce { 0 } else { 100 };
+    let options = SendOptions {
+        receipt: true,
+        delay_ms: if start == Start::Delay { due } else { 0 },
+        deliver_at: (start == Start::Instant).then_some(Timestamp(due)),
+        // A TTL starts when the message is due, but a deadline is fixed. Both end at time 150.
+        ttl_ms: if end == End::Ttl { 150 - due } else { 9000 },
+        deadline: (end == End::Deadline).then_some(Time(150)),
+    };
+    let tracked = Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options };
+    fixture.run(&[(tracked.clone(), b"x")]);
+    match interruption {
+        Interruption::None => {}
+        Interruption::Resend => drop(fixture.run(&[(tracked, b"x")])),
+        Interruption::Takeover => fixture.take_over("b"),
+        Interruption::Restore => fixture.restore(),
+    }
+    fixture.advance_to(99);
+    assert_eq!(fixture.pending(b).len(), usize::from(due == 0), "{case}: before the due time");
+    fixture.advance_to(149);
+    let marks: Vec<bool> = fixture.pending(b).iter().map(|message| message.delivery.redelivered).collect();
+    let may_have_been_seen = due == 0 && matches!(interruption, Interruption::Takeover | Interruption::Restore);
+    assert_eq!(marks, [may_have_been_seen], "{case}: one copy, marked only if a consumer may have seen it");
+    assert_eq!(fixture.pending(reply_inbox), [], "{case}: a reply inbox gets no broadcast");
+
+    // A broadcast also reaches its sender.
+    fixture.ack_all("a");
+    let mut expected = DeliveryOutcome { acked: u32::from(route == Route::Broadcast), ..DeliveryOutcome::default() };
+    match end {
+        End::Ack => {
+            fixture.ack_all("b");
+            expected.acked += 1;
+        }
+        End::Ttl | End::Deadline => expected.expired = 1,
+        End::Overflow => {
+            let flood = fixture.open(2, "a");
+            (1..=INBOX_MESSAGES).for_each(|sequence| drop(fixture.send(flood, sequence, "b", b"y")));
+            expected.dropped = 1;
+        }
+        End::Deregistration => {
+            fixture.request(Command::Deregister { request_id: 1, name: "b", registration: Some(b) });
+            expected.ended = 1;
+        }
+    }
+    fixture.advance_to(150);
+    fixture.request(Command::CloseProducer { request_id: 1, producer });
+    let outcomes: Vec<_> = fixture.pending(a).iter().map(|message| Some(message.delivery.receipt?.outcome)).collect();
+    assert_eq!(outcomes, [Some(expected)], "{case}: one delivery receipt");
+    fixture.advance_to(20_000);
+    let retained = fixture.state.inbox_settings_of("b").map_or(0, |(_, retained)| retained);
+    assert_eq!(retained, u64::from(end == End::Ack), "{case}: only an acked message is retained, beyond its TTL");
+}
+
+#[test]
+fn message_that_is_stored_or_due_after_its_deadline_expires() {
+    let mut fixture = Fixture::default();
+    let a = fixture.register("a");
+    let producer = fixture.open(1, "a");
+    fixture.time = 100;
+    assert_eq!(fixture.request(Command::ReadClock { request_id: 1 }), Response::Clock(Time(100)));
+    for (sequence, deadline, delay_ms) in [(1, 90, 0), (2, 110, 20)] {
+        let options = SendOptions { ttl_ms: 9000, delay_ms, deadline: Some(Time(deadline)), ..SendOptions::default() };
+        let (sequence, confirmed, to) = (Sequence(sequence), Sequence(0), Target::Client("a"));
+        fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);
+    }
+    let expiries: Vec<_> = fixture.pending(a).iter().map(|message| message.expires_at).collect();
+    assert_eq!(expiries, [Some(Time(90))], "servers withhold it until the next entry removes it");
+    fixture.advance_to(120);
+    assert_eq!((fixture.pending(a), fixture.state.totals().messages), (vec![], 0));
+}
+
+#[test]
+fn internal_objects_are_not_listed_counted_or_charged_to_quotas() {
+    let mut fixture = Fixture::default();
+    fixture.run(&[(Command::SetQuotas(Quotas { clients: 2, producers_per_client: 1, ..Quotas::default() }), b"")]);
+    fixture.register("a");
+    assert_eq!(fixture.presence_of(register(1, REPLY_INBOX)), []);
+    assert_eq!(fixture.presence_of(attach(1, REPLY_INBOX, 0, 9)), []);
+    let [internal, _] = [1, 2].map(|id| fixture.open(internal_request_id(id), "a"));
+    fixture.send(internal, 1, REPLY_INBOX, b"a reply");
+    // Both quotas still have room, and once they are used up, internal objects still fit.
+    fixture.register("b");
+    fixture.open(1, "a");
+    fixture.register("b.replies-0123456789abcdef");
+    fixture.open(internal_request_id(3), "a");
+
+    let Totals { clients, producers, backlog, backlog_bytes, .. } = fixture.state.visible_totals();
+    assert_eq!((clients, producers, backlog, backlog_bytes), (2, 1, 0, 0));
+    let (rows, more) = fixture.state.list_clients(None, 2);
+    let rows: Vec<_> = rows.iter().map(|row| (&*row.name, row.producers)).collect();
+    assert_eq!((rows, more), (vec![("a", 1), ("b", 0)], false));
+    assert_eq!((fixture.state.client(REPLY_INBOX), fixture.state.registration(REPLY_INBOX)), (None, None));
+    let unknown = Response::Rejected(ErrorCode::NotRegistered);
+    assert_eq!(fixture.update(REPLY_INBOX, ClientUpdate::SubscribeFilter(">")), unknown);
+    assert_eq!(fixture.request(Command::OpenProducer { request_id: 1, name: REPLY_INBOX }), unknown);
+    assert_eq!(fixture.presence_of(Command::Deregister { request_id: 1, name: REPLY_INBOX, registration: None }), []);
+}
+
+#[test]
+fn reply_inboxes_are_limited_per_requester() {
+    let mut fixture = Fixture::default();
+    let limit = limits::REPLY_INBOXES_PER_CLIENT_MAX;
+    let name = |from: &str, random| reply_name(&Name::new(from).expect("a name"), random).expect("a name");
+    (0..limit).for_each(|random| _ = fixture.register(&name("a", random)));
+    let rejected = Response::Rejected(ErrorCode::TooManyRequesters { limit });
+    assert_eq!(fixture.request(register(1, &name("a", limit))), rejected);
+    fixture.register(&name("b", 0));
+    fixture.request(Command::Deregister { request_id: 1, name: &name("a", 0), registration: None });
+    fixture.register(&name("a", limit));
+}
+
+#[test]
+fn streaming_consumer_is_online_until_its_stream_or_server_is_gone() {
+    use PresenceChange::{Offline, Online};
+    let mut fixture = Fixture::default();
+    let registration = fixture.register("b");
+    let socket = |expected: u64| Command::AttachSessionless {
+        request_id: (10 + expected).into(),
+        name: "b",
+        registration: None,
+        expected: Epoch(expected),
+        prefetch: 9,
+        stream: Some("first"),
+    };
+    let opened = |epoch, server| Command::StreamOpened { registration, epoch: Epoch(epoch), server };
+    let lost = |epoch, server| Command::ConsumerLost { registration, epoch: Epoch(epoch), server };
+    let moved = |from| PresenceChange::Moved { from: Name::new(from).expect("a name") };
+    for (command, expected) in [
+        (opened(0, "first"), vec![]),
+        (socket(0), vec![Online]),
+        // A takeover between connected consumers is no change, whatever their protocols.
+        (attach(1, "b", 1, 9), vec![]),
+        (opened(2, "second"), vec![]),
+        (socket(2), vec![]),
+        (lost(1, "first"), vec![]),
+        (lost(3, "second"), vec![]),
+        (lost(3, "first"), vec![Offline]),
+        (opened(3, "second"), vec![moved("first"), Online]),
+        (
+            Command::ReassignClients { from: "second", to: vec!["first"], until: Time(9) },
+            vec![Offline, moved("second")],
+        ),
+        (opened(3, "first"), vec![Online]),
+        (Command::Detach { request_id: 1, registration, epoch: Epoch(3), delivered: None }, vec![Offline]),
+        (opened(3, "first"), vec![]),
+    ] {
+        assert_eq!(fixture.presence_of(command.clone()), expected, "{command:?}");
+    }
+}
