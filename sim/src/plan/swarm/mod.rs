@@ -193,13 +193,9 @@ impl Plan {
             + self.mix.http
             + self.mix.fanout
             + self.mix.request_reply;
-        if others == 0 && !self.has_client_faults() {
+        if others == 0 && !self.faults.iter().any(|interval| hits_client(&interval.fault)) {
             self.mix.producers_per_client = self.mix.producers;
         }
-    }
-
-    fn has_client_faults(&self) -> bool {
-        self.faults.iter().flat_map(|interval| interval.fault.hosts()).any(|host| host.starts_with("client"))
     }
 
     /// Sometimes limits the bandwidth to clients or between servers.
@@ -365,6 +361,10 @@ impl Plan {
     fn draw_tick(&mut self, rng: &mut SeededRng) {
         self.tick = Millis(*[1, 2, 2, 5].choose(rng).unwrap_or(&1));
     }
+}
+
+fn hits_client(fault: &Fault) -> bool {
+    fault.hosts().iter().any(|host| host.starts_with("client"))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::super::{DiskFault, Fault, Files, HostFault, Interval, Millis, Mix, NetworkFault, Operation, Plan, Rate};
+use super::hits_client;
 use crate::rng::SeededRng;
 
 /// Enough flips that one of them hits a page with pending payloads.
@@ -20,8 +21,8 @@ impl Plan {
             return;
         }
         match rng.random_range(0..100) {
-            0..12 => self.draw_damaged_cold_reads(rng),
-            12..22 => self.draw_tight_quotas(rng),
+            0..16 if self.servers.len() >= 3 => self.draw_damaged_cold_reads(rng),
+            16..28 => self.draw_tight_quotas(rng),
             _ => {}
         }
     }
@@ -45,6 +46,8 @@ impl Plan {
     /// the next checkpoint would find the damage before a delivery does. Often another server is down meanwhile, so
     /// that the quarantine has to wait.
     fn draw_damaged_cold_reads(&mut self, rng: &mut SeededRng) {
+        // An earlier fault would often restart the victim, which then finds the damage at startup.
+        self.faults.retain(|interval| interval.at >= Millis(4500));
         let candidates = match self.disk_losses() < self.max_disk_losses() {
             true => self.servers.clone(),
             false => self.damaged_servers().into_iter().filter(|name| self.servers.contains(name)).collect(),
@@ -57,7 +60,7 @@ impl Plan {
         (self.payload, self.send_interval) = (*self.payload.start()..=4000, Millis(0)..=Millis(40));
         (self.payload_cache, self.cache_bytes, self.segment_bytes) = (0, 0, self.segment_bytes.max(128 << 10));
 
-        let at = rng.random_range(2000..=4000);
+        let at = rng.random_range(2000..=3000);
         let mut push = |at: u64, duration: u64, fault: Fault| {
             self.faults.push(Interval { at: Millis(at), duration: Millis(duration), fault });
         };
@@ -90,12 +93,12 @@ impl Plan {
             spare_clients: rng.random_range(2..=3),
             inbox_messages: *[2, 5, 30].choose(rng).unwrap_or(&5),
             inbox_bytes: self.payload.end() * 2 + 2000,
+            producers_per_client: self.mix.producers,
             max_in_flight: rng.random_range(2..=4),
             producer_idle_ms: self.mix.producer_idle_ms,
             ..self.basic_mix()
         };
-        if !self.has_client_faults() {
-            self.mix.producers_per_client = self.mix.producers;
-        }
+        // A client that crashes or is cut off can leak producers.
+        self.faults.retain(|interval| !hits_client(&interval.fault));
     }
 }
