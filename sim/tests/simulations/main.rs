@@ -17,6 +17,7 @@ mod report;
 mod rules;
 mod shrink;
 mod suite;
+mod time;
 mod timeline;
 mod toy_bugs;
 

@@ -108,6 +108,10 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
     // This message must not show up in any of the later steps.
     let late = json!({ "to": b, "payload": "late", "delay_ms": WEEK_MS });
     episode.send_by(route, &a, None, late, delayed.clone()).await?;
+    let mut scheduled = json!({ "to": b, "payload": "late", "deliver_at": "2999-01-01T01:00:00+01:00" });
+    episode.send_by(route, &a, None, scheduled.clone(), json!({ "deliver_at": "2999-01-01T00:00:00.000Z" })).await?;
+    scheduled["delay_ms"] = 1.into();
+    episode.send_by(route, &a, None, scheduled, json!({ "problem": { "status": 400 } })).await?;
 
     let typed = json!({ "to": b, "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" } });
     episode.deliver_by(route, &a, &b, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
