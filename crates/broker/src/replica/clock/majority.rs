@@ -187,7 +187,8 @@ pub(super) fn time_since(last: Stamp, reading: &ClockReading) -> u64 {
         // Elapsed time starts with the first stamp.
         return 0;
     }
-    let has_applied = reading.applied == last.elapsed;
+    // A server that has applied nothing also reports 0.
+    let has_applied = reading.applied == last.elapsed && last.elapsed.0 > 0;
     let by_monotonic = if has_applied { reading.uptime_ms.saturating_sub(reading.applied_at_ms) } else { 0 };
     by_monotonic.max(reading.wall.0.saturating_sub(last.utc.0.saturating_add(last.utc_error_ms)))
 }
@@ -195,9 +196,12 @@ pub(super) fn time_since(last: Stamp, reading: &ClockReading) -> u64 {
 /// The longest time since `last` that at least one correct clock confirms, if only a minority is wrong.
 fn time_between_terms(last: Stamp, readings: &[ClockReading], quorum: usize) -> u64 {
     // A wall clock that was reset, as by a power cut, is one of that minority. The others need one confirmation less.
-    let reset = readings.iter().filter(|reading| reading.wall.plus_ms(BEFORE_LAST_STAMP_MS) < last.utc).count();
-    let confirmations = if reset < quorum { quorum - reset } else { quorum };
-    reached_by(confirmations, readings.iter().map(|reading| time_since(last, reading)))
+    let is_reset = |reading: &&ClockReading| reading.wall.plus_ms(BEFORE_LAST_STAMP_MS) < last.utc;
+    let reset = readings.iter().filter(is_reset).count();
+    // If a majority is before the last stamp, UTC was corrected instead.
+    let excluded = if reset < quorum { reset } else { 0 };
+    let trusted = readings.iter().filter(|reading| excluded == 0 || !is_reset(reading));
+    reached_by(quorum - excluded, trusted.map(|reading| time_since(last, reading)))
 }
 
 /// The largest value that `count` of `values` have reached. `count` must be between 1 and their number.
