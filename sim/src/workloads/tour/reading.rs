@@ -36,9 +36,9 @@ pub(super) async fn peeks(episode: &mut Episode) -> Step {
         .expect(peek(&format!("after=2&registration={ended}")), 409, json!({ "code": "registration_ended" }))
         .await?;
     episode.expect_wait(peek(&format!("after=4&registration={registration}&wait=1")), page(&[])).await?;
-    for (after, offsets, more) in [(1, &[2, 3][..], true), (3, &[4][..], false)] {
+    for (after, offsets, remaining) in [(1, &[2, 3][..], 1), (3, &[4][..], 0)] {
         let request = |request_id| Request::Peek { request_id, client: name(&a), after: Offset(after), limit: 2 };
-        let expected = json!({ "Peeked": { "messages": page(offsets)["messages"], "more": more } });
+        let expected = json!({ "Peeked": { "messages": page(offsets)["messages"], "remaining": remaining } });
         episode.expect_native(request, expected).await?;
     }
     episode.expect(peek(""), 200, page(&[1, 2, 3, 4])).await.map(drop)
@@ -55,14 +55,13 @@ pub(super) async fn streams(episode: &mut Episode) -> Step {
     verify(&events, &json!({ "messages": [first, second, third] }), &page(&[1, 2, 3]))?;
     let stale = format!("{events}?after=2&registration={ended}");
     verify(&stale, &json!(episode.events(&stale, None).await?.err()), &json!(409))?;
-    // A socket restarts at the beginning of a new registration.
-    for (registration, offset) in [(registration, 3), (ended, 1)] {
-        let query = format!("attach=false&after=2&registration={registration}");
-        let mut socket = episode.socket(&a, &query).await?;
-        verify(&query, &exchange(&mut socket, Value::Null, "inbox").await?, &json!({ "consumer": "none" }))?;
-        verify(&query, &exchange(&mut socket, Value::Null, "message").await?, &json!({ "offset": offset }))?;
-    }
-    Ok(())
+    let query = format!("attach=false&after=2&registration={registration}");
+    let mut socket = episode.socket(&a, &query).await?;
+    verify(&query, &exchange(&mut socket, Value::Null, "inbox").await?, &json!({ "consumer": "none" }))?;
+    verify(&query, &exchange(&mut socket, Value::Null, "message").await?, &json!({ "offset": 3 }))?;
+    let query = format!("after=2&registration={ended}");
+    let first = exchange(&mut episode.socket(&a, &query).await?, Value::Null, "inbox").await?;
+    verify(&query, &first, &json!({ "problem": { "code": "registration_ended" } }))
 }
 
 /// Conditional attaches, prefetch, range acks and detaches, over HTTP and a WebSocket.
@@ -73,7 +72,7 @@ pub(super) async fn consumers(episode: &mut Episode) -> Step {
     let attach = |body| post(format!("{inbox}/consumer"), body);
     let detach = |query: String| delete(format!("{inbox}/consumer?consumer={registration}:{query}"));
     let read = |epoch: u64| get(format!("{inbox}?consumer={registration}:{epoch}"));
-    let flags = |flags: &[bool]| json!({ "messages": flags.iter().map(|flag| json!({ "redelivered": flag })).collect::<Value>() });
+    let flags = |first, second| json!({ "messages": [{ "redelivered": first }, { "redelivered": second }] });
     let fenced = json!({ "code": "epoch_mismatch" });
 
     episode.expect(attach(json!({})), 200, json!({ "epoch": 1 })).await?;
@@ -84,7 +83,7 @@ pub(super) async fn consumers(episode: &mut Episode) -> Step {
     for _ in 0..2 {
         episode.expect(attach(exact.clone()), 200, json!({ "epoch": 2, "prefetch": 2 })).await?;
     }
-    episode.expect(read(2), 200, flags(&[true, false])).await?;
+    episode.expect(read(2), 200, flags(true, false)).await?;
     episode.expect(read(1), 409, fenced).await?;
     let stale = format!("{inbox}/events?consumer={registration}:1");
     verify(&stale, &json!(episode.events(&stale, None).await?.err()), &json!(409))?;
@@ -93,7 +92,7 @@ pub(super) async fn consumers(episode: &mut Episode) -> Step {
     episode.expect(read(2), 200, page(&[1, 3])).await?;
     // Without `delivered`, everything within the prefetch may have been seen.
     episode.expect(detach("2".to_owned()), 204, json!({})).await?;
-    episode.expect(get(format!("{inbox}?limit=2")), 200, flags(&[true, true])).await?;
+    episode.expect(get(format!("{inbox}?limit=2")), 200, flags(true, true)).await?;
 
     let mut socket = episode.socket(&a, "attach=true&prefetch=2").await?;
     for offset in [1, 3] {
@@ -111,7 +110,7 @@ pub(super) async fn consumers(episode: &mut Episode) -> Step {
 
 /// Acked messages are retained by count and by age.
 pub(super) async fn retention(episode: &mut Episode) -> Step {
-    let (a, _) = episode.register("a").await?;
+    let (a, registration) = episode.register("a").await?;
     let settings = format!("/v1/clients/{a}/inbox/settings");
     let retained = |query: &str| get(format!("/v1/clients/{a}/inbox/retained?{query}"));
     episode.expect(put(&settings, json!({ "retain_messages": 3 })), 200, json!({ "retain_messages": 3 })).await?;
@@ -121,7 +120,9 @@ pub(super) async fn retention(episode: &mut Episode) -> Step {
     let expected = json!({ "Inbox": { "settings": { "retain_messages": 3 }, "retained": 3 } });
     episode.expect_native(|request_id| Request::Inbox { request_id, client: name(&a) }, expected).await?;
     episode.expect(retained(""), 200, page(&[2, 3, 4])).await?;
-    episode.expect(retained("from=3&limit=1"), 200, json!({ "messages": [{ "offset": 3 }], "next": 4 })).await?;
+    let third = retained(&format!("from=3&limit=1&registration={}", text(&registration)));
+    episode.expect(third, 200, json!({ "messages": [{ "offset": 3 }], "next": 4 })).await?;
+    episode.expect(retained("from=3&registration=1"), 409, json!({ "code": "registration_ended" })).await?;
     let request = |request_id| Request::ListRetained { request_id, client: name(&a), from: Offset(3), limit: 1 };
     episode.expect_native(request, json!({ "Retained": { "messages": [{ "offset": 3 }], "more": true } })).await?;
 
@@ -181,8 +182,8 @@ pub(super) async fn legacy_routes(episode: &mut Episode) -> Step {
     }
     let peek = |query: &str| get(format!("/inbox/{a}?{query}"));
     let second = json!({ "messages": [{ "offset": 2, "message_base64": BINARY.1 }] });
-    episode.expect(peek("after=1&limit=1"), 200, second).await?;
     let registration = &client["registration"];
+    episode.expect(peek(&format!("after=1&limit=1&registration={}", text(registration))), 200, second).await?;
     let stale = format!("registration={}&epoch=1", text(registration));
     episode.expect(peek(&stale), 409, json!({ "reason": "fenced" })).await?;
     let ack = |field: &str, value: Value| {

@@ -8,6 +8,10 @@ use crate::workloads::client::fork_context;
 
 /// A delay longer than any run.
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+/// An instant after the end of any run, with an offset and in UTC.
+const FAR_OFF: (&str, &str) = ("2999-01-01T01:00:00+01:00", "2999-01-01T00:00:00.000Z");
+/// A TTL that outlasts an episode, but not the minute that a request is given.
+const TTL_MS: u64 = 50_000;
 /// A payload that is not UTF-8, and its base64 form.
 pub(super) const BINARY: (&[u8], &str) = (&[255, 0], "/wA=");
 
@@ -18,7 +22,7 @@ pub(super) enum Route {
     Batch,
     Producer,
     Socket,
-    /// Does not wait for the reply, and so has no publish ack and expires at once.
+    /// Gets no reply, and so has no publish ack and expires after a second.
     Request,
 }
 
@@ -31,7 +35,7 @@ impl Episode {
         let call = match route {
             Route::Single => post("/v1/messages", with_sender),
             Route::Batch => post("/v1/messages/batch", json!({ "from": from, "messages": [message] })),
-            Route::Request => post("/v1/requests?wait=0", with_sender),
+            Route::Request => post("/v1/requests?wait=1", with_sender),
             Route::Producer => {
                 let opened = self.expect(post("/v1/producers", json!({ "client": from })), 201, json!({})).await?;
                 put(format!("/v1/producers/{}/1", text(&opened["producer"])), message)
@@ -105,17 +109,26 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
     let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
     let topic = episode.name("topic");
     let (stored, delayed) = (json!({ "inboxes": 1 }), json!({ "inboxes": 0, "offset": null }));
-    // This message must not show up in any of the later steps.
-    let late = json!({ "to": b, "payload": "late", "delay_ms": WEEK_MS });
-    episode.send_by(route, &a, None, late, delayed.clone()).await?;
-    let mut scheduled = json!({ "to": b, "payload": "late", "deliver_at": "2999-01-01T01:00:00+01:00" });
-    episode.send_by(route, &a, None, scheduled.clone(), json!({ "deliver_at": "2999-01-01T00:00:00.000Z" })).await?;
-    scheduled["delay_ms"] = 1.into();
-    episode.send_by(route, &a, None, scheduled, json!({ "problem": { "status": 400 } })).await?;
+    // These messages must not show up, neither now nor in a later step.
+    let mut watcher = Episode::new(fork_context(&mut episode.http.ctx));
+    for (field, value, due) in [("delay_ms", json!(WEEK_MS), None), ("deliver_at", json!(FAR_OFF.0), Some(FAR_OFF.1))] {
+        let mut expected = delayed.clone();
+        due.into_iter().for_each(|due| expected["deliver_at"] = due.into());
+        let late = episode.send_by(route, &a, None, json!({ "to": b, "payload": "late", field: value }), expected);
+        // Only a request needs to be watched while it lasts.
+        let poll = get(format!("/v1/clients/{b}/inbox?wait={}", u8::from(route == Route::Request)));
+        try_join(late, watcher.expect(poll, 200, json!({ "messages": [] }))).await?;
+    }
+    let both = json!({ "to": b, "payload": "late", "delay_ms": 1, "deliver_at": FAR_OFF.0 });
+    episode.send_by(route, &a, None, both, json!({ "problem": { "status": 400 } })).await?;
 
-    let typed = json!({ "to": b, "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" } });
+    let mut typed = json!({ "to": b, "payload_base64": BINARY.1, "content_type": "x/y", "ttl_ms": TTL_MS });
+    typed["headers"] = json!({ "colour": "red" });
     episode.deliver_by(route, &a, &b, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
     let received = episode.take(&b, json!([{ "from": a, "payload_base64": BINARY.1 }])).await?;
+    if received["ttl_ms"].as_u64().is_none_or(|left| left > TTL_MS) {
+        return Err(Stop::Wrong(format!("a message sent with a TTL of {TTL_MS} ms arrived as {received}")));
+    }
     let own_headers = json!([received["headers"][0], received["headers"][1]]);
     verify("a message's headers", &own_headers, &json!([["content-type", "x/y"], ["colour", "red"]]))?;
 
@@ -137,7 +150,11 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
     episode.send_by(route, &a, None, json!({ "to": b, "payload": "brief", "ttl_ms": 300 }), stored).await?;
     episode.await_backlog(&b, 0).await?;
     episode.deliver_by(route, &a, &b, json!({ "to": b, "payload": "soon", "delay_ms": 300 }), delayed).await?;
-    episode.take(&b, json!([{ "payload": "soon" }])).await.map(drop)
+    let soon = episode.take(&b, json!([{ "payload": "soon" }])).await?;
+    // An instant that has passed delays nothing.
+    let due = json!({ "to": b, "payload": "due", "deliver_at": soon["timestamp"] });
+    episode.deliver_by(route, &a, &b, due, json!({ "problem": null })).await?;
+    episode.take(&b, json!([{ "payload": "due" }])).await.map(drop)
 }
 
 /// A broadcast on any route reaches the sender and other clients.
@@ -199,13 +216,13 @@ pub(super) async fn idempotency_keys(episode: &mut Episode) -> Step {
 
 /// A raw payload keeps its bytes and content type, and only `receipt=delivered` produces a delivery receipt.
 pub(super) async fn raw_payloads_and_receipts(episode: &mut Episode) -> Step {
-    let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
+    let ((a, _), (b, registration)) = (episode.register("a").await?, episode.register("b").await?);
     let send = |receipt: &str| {
         post(format!("/v1/messages?from={a}&to={b}&receipt={receipt}"), Value::Null).raw_body("image/png", BINARY.0)
     };
     episode.expect(send("accepted"), 201, json!({ "offset": 1, "producer": null })).await?;
     let ack = episode.expect(send("delivered"), 201, json!({ "offset": 2 })).await?;
-    let call = get(format!("/v1/clients/{b}/messages/2"));
+    let call = get(format!("/v1/clients/{b}/messages/2?registration={}", text(&registration)));
     let raw = episode.call(&call).await?;
     verify(&call, &json!([raw.body, raw.head.contains("content-type: image/png")]), &json!([BINARY.0, true]))?;
     episode.take(&a, json!([])).await?;
