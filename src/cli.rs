@@ -1,6 +1,6 @@
 //! The command-line interface: argument parsing and dispatch to the subcommands.
 //!
-//! Client commands use `restante_client`, except `top` and `peek`, which query over HTTP. `serve` runs
+//! Client commands use `restante_client`, except `top`, which queries over HTTP. `serve` runs
 //! `restante_server`. `cluster`, `demo` and `bench` spawn this executable to run servers as child processes.
 
 use std::path::PathBuf;

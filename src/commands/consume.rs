@@ -1,20 +1,14 @@
 //! `restante consume` and `restante peek`.
 
 use clap::Args;
-use restante_client::{Consumer, Delivery};
-use restante_proto::Name;
-use restante_proto::Timestamp;
-use restante_proto::limits;
-use serde::{Deserialize, Serialize};
+use restante_client::{Client, Consumer, Delivery, Error};
+use restante_proto::{ErrorCode, Name, Offset, Timestamp, limits};
+use serde::Serialize;
 
 use crate::common::connection::ConnectArgs;
-use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::http;
+use crate::common::failure::{Context as _, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, Payload, grouped, printable};
-
-/// Size limit of a peek response. It holds up to 1 MiB of payloads, and JSON escaping can use six bytes per byte.
-const PEEK_RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// Consume messages from an inbox and print them as they arrive.
 ///
@@ -50,9 +44,7 @@ pub struct Consume {
 #[derive(Serialize)]
 struct MessageView<'a> {
     offset: u64,
-    /// Not available from `peek`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message_id: Option<String>,
+    message_id: String,
     from: &'a str,
     producer: String,
     sequence: u64,
@@ -148,7 +140,7 @@ Examples:
   restante peek alice --after 17                 messages after offset 17
   restante peek alice --count 1000 --json | jq -r .payload
 
-The --json format is that of `restante consume`, without message_id.")]
+The --json format is that of `restante consume`.")]
 pub struct Peek {
     /// Client name
     name: Name,
@@ -162,94 +154,34 @@ pub struct Peek {
     output: Output,
 }
 
-/// The fields of `GET /v1/clients/{name}/inbox` that `peek` uses.
-#[derive(Debug, Deserialize)]
-struct PeekResponse {
-    registration: u64,
-    /// Pending messages after the requested offset, including those in `messages`.
-    backlog: u64,
-    messages: Vec<PeekedMessage>,
-}
-
-#[derive(Debug, Deserialize)]
-struct PeekedMessage {
-    offset: u64,
-    from: String,
-    payload: Option<String>,
-    payload_base64: Option<String>,
-    headers: Vec<(String, String)>,
-    timestamp: String,
-    producer: u64,
-    sequence: u64,
-    redelivered: bool,
-    topic: Option<String>,
-    receipt: Option<PeekedReceipt>,
-}
-
-#[derive(Debug, Deserialize)]
-struct PeekedReceipt {
-    producer: u64,
-    sequence: u64,
-    outcome: PeekedOutcome,
-}
-
-#[derive(Debug, Deserialize)]
-struct PeekedOutcome {
-    acked: u32,
-    expired: u32,
-    ended: u32,
-    dropped: u32,
-}
-
-/// An HTTP error response.
-#[derive(Debug, Deserialize)]
-struct Problem {
-    detail: String,
-}
-
 impl Peek {
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
-        let (mut after, mut remaining, mut registration) = (self.after, self.count, None);
-        loop {
-            let result = self.fetch_page(connection, after, remaining, registration).await;
-            let page = result.context(format_args!("cannot peek at the inbox of {}", self.name))?;
-            for message in &page.messages {
-                self.output.print(&message.message_view(), |shown| text(shown, message.payload_len()))?;
-                after = message.offset;
-            }
-            let shown = page.messages.len() as u64;
-            remaining = remaining.saturating_sub(shown);
-            registration = Some(page.registration);
-            let more = page.backlog.saturating_sub(shown);
-            if shown == 0 || remaining == 0 || more == 0 {
-                return self.print_footer(after, more);
-            }
-        }
+        let client = connection.connect(None).await?;
+        let done = self.print_all(&client).await;
+        client.close().await;
+        done
     }
 
-    /// Fetches one page. Later pages pass `registration`, because offsets are only meaningful within one registration.
-    async fn fetch_page(
-        &self,
-        connection: &ConnectArgs,
-        after: u64,
-        count: u64,
-        registration: Option<u64>,
-    ) -> Result<PeekResponse, Failure> {
-        let limit = count.min(limits::HTTP_INBOX_MESSAGES_MAX as u64);
-        let registration = registration.map_or(String::new(), |registration| format!("&registration={registration}"));
-        let path = format!("/v1/clients/{}/inbox?after={after}&limit={limit}{registration}", self.name);
-        let (status, answer) = http::get_from_any(connection, &path, PEEK_RESPONSE_BYTES_MAX).await?;
-        if status.is_success() {
-            let other = |error| {
-                Failure::new(
-                    Exit::Failed,
-                    format!("cannot parse the response; the server may run another version: {error}"),
-                )
-            };
-            return serde_json::from_slice(&answer).map_err(other);
+    async fn print_all(&self, client: &Client) -> Result<(), Failure> {
+        let (mut after, mut wanted, mut registration) = (Offset(self.after), self.count, None);
+        loop {
+            let page = client.peek(&self.name, after, u32::try_from(wanted).unwrap_or(u32::MAX)).await;
+            // Offsets are only meaningful within one registration.
+            let page =
+                page.and_then(|page| match *registration.get_or_insert(page.registration) == page.registration {
+                    true => Ok(page),
+                    false => Err(Error::Rejected(ErrorCode::RegistrationEnded)),
+                });
+            let page = page.context(format_args!("cannot peek at the inbox of {}", self.name))?;
+            for message in &page.messages {
+                output::print(&(line(message, self.output) + "\n"))?;
+                after = message.offset;
+            }
+            wanted = wanted.saturating_sub(page.messages.len() as u64);
+            if page.messages.is_empty() || wanted == 0 || page.remaining == 0 {
+                return self.print_footer(after.0, page.remaining);
+            }
         }
-        let problem = serde_json::from_slice(&answer).map(|Problem { detail }| detail);
-        Err(Failure::new(Exit::Rejected, problem.unwrap_or_else(|_| format!("the server returned {status}"))))
     }
 
     /// Reports how many messages were not shown, or that there were none.
@@ -263,45 +195,10 @@ impl Peek {
     }
 }
 
-impl PeekedMessage {
-    fn message_view(&self) -> MessageView<'_> {
-        let payload = match (&self.payload, &self.payload_base64) {
-            (None, Some(base64)) => Payload::Base64(base64.clone()),
-            (text, _) => Payload::Text(text.clone().unwrap_or_default()),
-        };
-        MessageView {
-            offset: self.offset,
-            message_id: None,
-            from: &self.from,
-            producer: self.producer.to_string(),
-            sequence: self.sequence,
-            timestamp: self.timestamp.clone(),
-            redelivered: self.redelivered,
-            topic: self.topic.as_deref(),
-            receipt: self.receipt.as_ref().map(|PeekedReceipt { producer, sequence, outcome }| Receipt {
-                producer: producer.to_string(),
-                sequence: *sequence,
-                acked: outcome.acked,
-                ended: outcome.ended,
-                expired: outcome.expired,
-                dropped: outcome.dropped,
-            }),
-            headers: &self.headers,
-            payload,
-        }
-    }
-
-    /// The decoded payload length in bytes.
-    fn payload_len(&self) -> usize {
-        let of_base64 = |text: &String| text.trim_end_matches('=').len() * 3 / 4;
-        self.payload.as_ref().map_or_else(|| self.payload_base64.as_ref().map_or(0, of_base64), String::len)
-    }
-}
-
 fn message_view(delivery: &Delivery) -> MessageView<'_> {
     MessageView {
         offset: delivery.offset.0,
-        message_id: Some(delivery.message_id.to_string()),
+        message_id: delivery.message_id.to_string(),
         from: &delivery.from,
         producer: delivery.producer.to_string(),
         sequence: delivery.sequence.0,
@@ -349,7 +246,7 @@ mod tests {
     fn sample(payload: &[u8], redelivered: bool) -> MessageView<'static> {
         MessageView {
             offset: 12,
-            message_id: Some("65536".into()),
+            message_id: "65536".into(),
             from: "alice",
             producer: "131072".into(),
             sequence: 3,
@@ -378,23 +275,5 @@ mod tests {
         let json = output::json(&sample(b"hello", false));
         assert!(json.contains(r#""offset":12"#) && json.contains(r#""payload":"hello""#), "{json}");
         assert!(output::json(&sample(&[0xff], false)).contains(r#""payload_base64":"/w==""#));
-    }
-
-    #[test]
-    fn peek_output_matches_consume_output() {
-        let peek = |message: &str| {
-            let peek = format!(r#"{{"client": "bob", "registration": 9, "backlog": 1, "messages": [{message}]}}"#);
-            let PeekResponse { messages, .. } = serde_json::from_str(&peek).expect("a valid peek response");
-            text(&messages[0].message_view(), messages[0].payload_len())
-        };
-        let about =
-            r#""from": "alice", "headers": [], "timestamp": "", "producer": 7, "sequence": 3, "redelivered": false"#;
-        assert_eq!(peek(&format!(r#"{{"offset": 12, "payload": "hello", {about}}}"#)), "    12  alice: hello");
-        let bytes = peek(&format!(r#"{{"offset": 12, "payload_base64": "/w==", "topic": "orders", {about}}}"#));
-        assert!(bytes.starts_with("    12  alice on orders: (1 bytes of binary data"), "{bytes}");
-        let outcome = r#"{"acked": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true}"#;
-        let receipt =
-            format!(r#"{{"offset": 2, "receipt": {{"producer": 7, "sequence": 3, "outcome": {outcome}}}, {about}}}"#);
-        assert!(peek(&receipt).starts_with("     2  receipt for sequence 3 of producer 7: 1 acked"));
     }
 }

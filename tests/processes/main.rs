@@ -22,6 +22,7 @@ mod http_api;
 mod http_inbox;
 mod http_legacy;
 mod isolation;
+mod log_cost;
 mod membership;
 mod misbehaving_clients;
 mod observability;

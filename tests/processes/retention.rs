@@ -126,11 +126,6 @@ async fn acked_messages_are_retained_across_restarts() {
     for body in ["1", "2", "3", "4", "5"] {
         producer.send(&name("bob"), body).await.unwrap().await.unwrap();
     }
-    let (page, more) = sender.peek("bob", Offset(1), 2).await.unwrap();
-    assert_eq!((payloads(&page), more), (vec!["2", "3"], true));
-    let (page, more) = sender.peek("bob", Offset(3), 10).await.unwrap();
-    assert_eq!((payloads(&page), more), (vec!["4", "5"], false));
-    assert!(sender.peek("carol", Offset(0), 1).await.is_err(), "carol is not registered");
     let mut inbox = sender.consume(&name("bob"), 10).await.unwrap();
     take(&mut inbox, 5).await;
     assert!(sender.retained(&name("bob"), Offset(1), 10).await.unwrap().messages.is_empty(), "nothing is acked yet");

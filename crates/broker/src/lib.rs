@@ -24,7 +24,7 @@
 //! | `maintenance` | checkpoints, scrubbing, health checks and cleanup |
 //! | `monitoring` | status and the Prometheus page |
 //! | `cluster` | bootstrap, joining, membership and administration |
-//! | `replication` | forwarding, proposing and applying batches |
+//! | `replication` | forwarding, proposing and applying batches; linearizable reads |
 //! | `delivery` | selects and loads messages for consumers |
 //! | `registry` | this server's sessions and their pending commands |
 //! | [`backup`] | exporting, checking and restoring backups |
@@ -63,7 +63,7 @@ pub use api::clients::{MoveOutcome, ServerSelector};
 pub use api::connections::{ConnectionPermit, PushPermit};
 pub use api::error::RequestError;
 pub use api::inbox::{Attachment, InboxPage, PeekOptions};
-pub use api::pipeline::{EventBatch, Pipeline, Replier, SubmitError};
+pub use api::pipeline::{EventBatch, Overtake, Pipeline, Replier, SubmitError};
 pub use api::request_reply::{ReplyInbox, RequestOutcome, request_headers};
 pub use api::send::{Outcomes, Placement, ReceiptEntry};
 pub use api::session::Session;

@@ -33,8 +33,8 @@ pub use restante_proto::{ErrorCode, Name, Offset, SendRejection, Sequence, Serve
 pub use restante_runtime::WatchReceiver;
 
 pub use self::api::{
-    Admin, Backup, BackupError, CORRELATION_ID, Client, Consumer, DEADLINE_MS, Presence, PresenceChange, Producer,
-    PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester, RetainedPage, TrackedSend,
+    Admin, Backup, BackupError, CORRELATION_ID, Client, Consumer, DEADLINE_MS, PeekPage, Presence, PresenceChange,
+    Producer, PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester, RetainedPage, TrackedSend,
 };
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, Message, PublishAck, Registration};

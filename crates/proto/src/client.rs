@@ -396,8 +396,8 @@ pub enum Reply {
         registration: RegistrationId,
         /// The messages, in offset order.
         messages: Vec<Delivery>,
-        /// Whether more results follow.
-        more: bool,
+        /// Number of unacked messages after these.
+        remaining: u64,
     },
     /// Reply to [`super::command::Command::ReadClock`].
     Clock {

@@ -249,13 +249,17 @@ pub enum Command<'a> {
     },
     /// Changes a client's subscriptions or inbox settings.
     UpdateClient {
-        /// Identifies the request. A retry changes nothing.
+        /// Identifies the request.
         request_id: RequestId,
         /// The client's name.
         name: &'a str,
-        /// The revision of the client's configuration. A mismatch is rejected with the current revision, so a delayed
-        /// copy of this command cannot undo a later change.
+        /// The revision of the client's configuration as known to the caller. If another writer has changed the same
+        /// subscription or the settings since, the command is rejected with the current revision, so a delayed copy
+        /// cannot undo a later change.
         expected: u64,
+        /// Identifies the connection or server that orders this update among its others. The updates of one writer do
+        /// not conflict, so it must be unique, such as a random number for each connection.
+        writer: u64,
         /// The change to apply.
         #[serde(borrow)]
         change: ClientUpdate<'a>,

@@ -159,6 +159,13 @@ pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
 /// A client that takes longer than this to send or read what it holds shared memory for can be evicted, if other
 /// clients are waiting for that memory.
 pub const SLOW_TRANSFER: Duration = Duration::from_secs(1);
+/// Size of the unapplied commands that release resources, such as acks and detaches, that a server admits beyond its
+/// limit on pending bytes.
+pub const PENDING_RESERVE_BYTES: usize = 256 << 10;
+/// How far a connection whose sends wait under backpressure is read ahead for its consumers' commands, in bytes.
+pub const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
+/// Approximate memory budget for reading ahead, in bytes, shared equally among a server's connections.
+pub const READ_AHEAD_TOTAL_BYTES_MAX: usize = 128 << 20;
 /// Default size of the payload cache, in bytes. Evicted payloads are read back from the checkpoint.
 pub const PAYLOAD_CACHE_BYTES_DEFAULT: u64 = 1 << 30;
 /// Default amount of new log, in bytes, after which a checkpoint is written and the WAL truncated.

@@ -57,6 +57,10 @@ pub const COMMITTED: u8 = 37;
 /// Frame kind of an empty request on a [`Purpose::Forward`] connection, and of its reply. The leader replies once it has
 /// queued all earlier batches.
 pub const PING: u8 = 48;
+/// Frame kind of a follower's request for a read index. It has no payload.
+pub const READ_INDEX: u8 = 49;
+/// Frame kind of the reply to [`READ_INDEX`]: the log index that the follower must apply before it serves the read.
+pub const READ_INDEX_REPLY: u8 = 50;
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;
@@ -74,6 +78,8 @@ pub enum Purpose {
     Bootstrap,
     /// A single [`LeaderRequest`].
     LeaderRequest,
+    /// Requests for a read index, which the leader answers in order.
+    ReadIndex,
 }
 
 /// An administrative request or check that only the leader can handle.

@@ -26,6 +26,7 @@ mod registry;
 mod requests;
 mod restore;
 mod retention;
+mod revisions;
 mod serialize;
 mod servers;
 mod slots;

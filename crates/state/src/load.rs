@@ -306,10 +306,7 @@ impl Loader {
             last_seen: record.last_seen,
             producers: BTreeMap::new(),
             inbox,
-            config: record.config.map(|existing| {
-                let (changes, changed_by) = (existing.revision, existing.changed_by);
-                Box::new(ClientConfig { revision: changes, changed_by, ..ClientConfig::default() })
-            }),
+            config: record.config.map(|revisions| Box::new(ClientConfig { revisions, ..ClientConfig::default() })),
             scheduled: 0,
             dirty: false,
         };

@@ -421,6 +421,12 @@ impl StateMachine {
         Some((infos, subscribers.next().is_some()))
     }
 
+    /// The revision of a client's configuration. Returns `None` if `name` is not registered.
+    pub fn revision(&self, name: &str) -> Option<u64> {
+        let client = self.registry.get(self.registry.key_of(name)?);
+        Some(client.config.as_ref().map_or(client.id.0, |config| config.revisions.current()))
+    }
+
     /// A client's revision, its topics in name order, and its filters. Returns `None` if `name` is not registered.
     pub fn subscriptions(&self, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
         let client = self.registry.get(self.registry.client_key_of(name)?);
@@ -428,7 +434,7 @@ impl StateMachine {
         let topics = config.topics.iter().filter_map(|id| self.topics.get(*id));
         let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
         topics.sort_unstable();
-        Some((config.revision, topics, config.filters.iter().map(|filter| filter.to_string()).collect()))
+        Some((config.revisions.current(), topics, config.filters.iter().map(|filter| filter.to_string()).collect()))
     }
 
     /// Up to `limit` uncollected delivery receipts after receipt index `after`, as `(receipt index, sequence,
@@ -443,6 +449,11 @@ impl StateMachine {
         let skip = after.saturating_sub(open.collected).min(open.receipts.len() as u64);
         let receipts = (open.collected + skip + 1..).zip(open.receipts.range(skip as usize..)).take(limit);
         Some(receipts.map(|(receipt_index, receipt)| (receipt_index, receipt.sequence, receipt.outcome)).collect())
+    }
+
+    /// Whether the producer is open, holds no delivery receipt, and has discarded those up to receipt index `up_to`.
+    pub fn are_receipts_collected(&self, producer: ProducerId, up_to: u64) -> bool {
+        self.producers.find(producer).is_some_and(|open| open.receipts.is_empty() && up_to <= open.collected)
     }
 
     /// The servers that have assigned clients, in name order.

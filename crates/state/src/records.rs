@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::deadline::Deadline;
 use super::delayed::Destination;
 use super::producers::{PackedOutcome, PendingReceipt};
+use super::revisions::Revisions;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, Unreached};
 use restante_proto::{
     Epoch, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Stamp, Time, Timestamp,
@@ -141,14 +142,8 @@ pub(super) struct InboxRecord<'a> {
     pub consumer: Option<ConsumerRecord<'a>>,
     pub redelivered_up_to: u64,
     pub possibly_seen_up_to: u64,
-    pub config: Option<ClientConfigRecord>,
-}
-
-/// The revision of a client's configuration. Subscriptions and settings have their own records.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ClientConfigRecord {
-    pub revision: u64,
-    pub changed_by: RequestId,
+    /// Set once the client has been updated. Subscriptions and settings have their own records.
+    pub config: Option<Revisions>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

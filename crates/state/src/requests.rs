@@ -46,8 +46,8 @@ impl StateMachine {
             Command::ReadClock { .. } => Ok(Response::Clock(self.time)),
             Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic),
             Command::DeleteTopic { topic, .. } => self.delete_topic(topic),
-            Command::UpdateClient { request_id, name, expected, change } => {
-                self.update_client(request_id, name, expected, change)
+            Command::UpdateClient { name, expected, writer, change, .. } => {
+                self.update_client(name, expected, writer, change)
             }
             Command::Send { .. }
             | Command::SendWithOptions { .. }

@@ -13,8 +13,8 @@ use super::messages::Message;
 use super::producers::Producer;
 use super::receipts::Tracked;
 use super::records::{
-    self, ClientConfigRecord, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, ProducerRecord,
-    ProgressRecord, RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
+    self, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, ProducerRecord, ProgressRecord,
+    RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
 };
 use super::registry::Client;
 use super::retention::{RetainedMessage, RetainedRecord};
@@ -147,10 +147,7 @@ pub(super) fn inbox(client: &Client, to: &mut impl Records) {
         }),
         redelivered_up_to: inbox.redelivered_up_to(),
         possibly_seen_up_to: inbox.possibly_seen_up_to(),
-        config: client
-            .config
-            .as_ref()
-            .map(|config| ClientConfigRecord { revision: config.revision, changed_by: config.changed_by }),
+        config: client.config.as_ref().map(|config| config.revisions.clone()),
     };
     to.put(Kind::Inbox, Id::Numbers(&[client.id.0]), &record, Bytes::new());
 }

@@ -7,6 +7,7 @@ use super::StateMachine;
 use super::apply::CommandContext;
 use super::checkpoint::DirtyKey;
 use super::effect::Response;
+use super::revisions::Revisions;
 use super::topics::{ClientConfig, Clients, Topic};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
@@ -44,35 +45,23 @@ impl StateMachine {
         Ok(Response::Done)
     }
 
-    /// Applies a client update if `expected` is the client's current revision.
+    /// Applies a client update unless it conflicts with one after the revision `expected`.
     pub(super) fn update_client(
         &mut self,
-        request_id: RequestId,
         name: &str,
         expected: u64,
+        writer: u64,
         change: ClientUpdate<'_>,
     ) -> Result<Response, ErrorCode> {
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         self.touch_client(key);
         let client = self.registry.get_mut(key);
-        let initial_revision = client.id.0;
-        let config = client
-            .config
-            .get_or_insert_with(|| Box::new(ClientConfig { revision: initial_revision, ..ClientConfig::default() }));
-        if config.changed_by == request_id && config.revision > initial_revision {
-            return Ok(Response::Done);
-        }
-        let current = config.revision;
-        if current != expected {
-            return Err(ErrorCode::RevisionMismatch { current });
-        }
+        let revisions = Revisions::new(client.id);
+        let config =
+            client.config.get_or_insert_with(|| Box::new(ClientConfig { revisions, ..ClientConfig::default() }));
         // Advance the revision even if the update is rejected, so that a delayed copy cannot succeed later.
-        config.revision += 1;
-        config.changed_by = 0;
+        config.revisions.advance(expected, writer, change)?;
         self.apply_client_update(key, change)?;
-        if let Some(config) = &mut self.registry.get_mut(key).config {
-            config.changed_by = request_id;
-        }
         Ok(Response::Done)
     }
 

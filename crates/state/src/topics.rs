@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::retention::Retained;
+use super::revisions::Revisions;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{Id, Name, RegistrationId, RequestId};
@@ -38,11 +39,7 @@ pub(super) struct Topics {
 /// A client's subscriptions, inbox settings and retained messages.
 #[derive(Debug, Default)]
 pub(super) struct ClientConfig {
-    /// Incremented by each update. Starts at the registration's id, so that an update meant for an earlier registration
-    /// of the name does not match.
-    pub revision: u64,
-    /// The request that made the last update; 0 if that update was rejected.
-    pub changed_by: RequestId,
+    pub revisions: Revisions,
     pub topics: BTreeSet<TopicId>,
     pub filters: BTreeSet<Filter>,
     pub settings: InboxSettings,

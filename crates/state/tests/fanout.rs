@@ -67,7 +67,10 @@ impl Cluster {
             let name = format!("client{n}");
             let expected = cluster.state.registration(&name).expect("it is registered").registration.0;
             let change = ClientUpdate::Subscribe("all");
-            cluster.put(&Command::UpdateClient { request_id: 1 + n as u128, name: &name, expected, change }, b"");
+            cluster.put(
+                &Command::UpdateClient { request_id: 1 + n as u128, name: &name, expected, writer: 1, change },
+                b"",
+            );
             if n % 1000 == 999 || n + 1 == subscribers {
                 cluster.apply();
             }
@@ -137,7 +140,7 @@ fn filter_lookups_count_toward_the_entry_limit() {
         let parts = (0..LEVELS - 1).map(|part| if n >> part & 1 == 0 { "a." } else { "*." });
         let filter = parts.collect::<String>() + "b";
         let (request_id, expected, change) = (2 + u128::from(n), joined + n, ClientUpdate::SubscribeFilter(&filter));
-        cluster.put(&Command::UpdateClient { request_id, name: "client0", expected, change }, b"");
+        cluster.put(&Command::UpdateClient { request_id, name: "client0", expected, writer: 1, change }, b"");
     }
     let effects = cluster.apply();
     assert!(
@@ -161,11 +164,14 @@ fn fanout_per_message_is_limited() {
     cluster.apply();
     let expected = cluster.state.registration("one-more").expect("it is registered").registration.0;
     let change = ClientUpdate::Subscribe("all");
-    cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, change }, b"");
+    cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     let full = Response::Rejected(ErrorCode::TopicFull { limit: limits::FANOUT_MAX as u64 });
     assert!(matches!(&cluster.apply()[..], [Effect::Responded { response: answer, .. }] if *answer == full));
     let change = ClientUpdate::SubscribeFilter("*");
-    cluster.put(&Command::UpdateClient { request_id: 6, name: "one-more", expected: expected + 1, change }, b"");
+    cluster.put(
+        &Command::UpdateClient { request_id: 6, name: "one-more", expected: expected + 1, writer: 1, change },
+        b"",
+    );
     cluster.apply();
     let (inboxes, limit) = (limits::FANOUT_MAX as u32 + 1, limits::FANOUT_MAX as u32);
     let too_many = Ok(SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes, limit }));
@@ -189,7 +195,7 @@ fn delayed_fanout_is_truncated_to_the_limit() {
     cluster.apply();
     let expected = cluster.state.registration("one-more").expect("it is registered").registration.0;
     let change = ClientUpdate::SubscribeFilter("*");
-    cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, change }, b"");
+    cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     cluster.apply();
     cluster.put(&Command::Tick, b"");
     let arrived = cluster.apply().iter().filter(|effect| matches!(effect, Effect::Appended { .. })).count();

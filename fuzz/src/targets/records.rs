@@ -185,6 +185,7 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         request_id,
         name,
         expected: registration.0,
+        writer: 1,
         change,
     };
     let (registration, epoch) = (Id::at(index, 1), Epoch(1));

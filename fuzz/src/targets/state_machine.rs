@@ -332,7 +332,16 @@ impl Run {
                     3 => ClientUpdate::UnsubscribeFilter(filter),
                     _ => ClientUpdate::SetInbox(settings),
                 };
-                put(Command::UpdateClient { request_id: request_id.into(), name: name(n), expected, change }, b"");
+                put(
+                    Command::UpdateClient {
+                        request_id: request_id.into(),
+                        name: name(n),
+                        expected,
+                        writer: u64::from(request_id) % 2,
+                        change,
+                    },
+                    b"",
+                );
             }
             Step::Tick => put(Command::Tick, b""),
             Step::ConsumerLost { registration, epoch, server: assigned_server } => {

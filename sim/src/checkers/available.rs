@@ -19,11 +19,6 @@ use crate::scenario::Stage;
 /// The end time of a wait that never finished.
 const NEVER: Duration = Duration::MAX;
 
-/// An idle leader still writes a clock tick every minute and closes idle producers.
-const MAX_IDLE_ENTRIES: u32 = 8;
-/// An idle leader may find old disk damage or hand over to a healthier server, but only a minority of servers can.
-const MAX_IDLE_ELECTIONS: u32 = 5;
-
 /// How late a delayed message may arrive when there are no faults.
 const MAX_DELAY_OVERSHOOT: Duration = Duration::from_secs(1);
 
@@ -82,43 +77,6 @@ pub(crate) fn read(observed: &Observed) -> Result<(), String> {
         return Err(format!("{} reports a stalled disk, but no disk operation was slow", observed.host));
     }
     Ok(())
-}
-
-/// Checks an idle, fault-free cluster: connections stay open, the leader is stable and servers write almost nothing.
-#[derive(Debug, Default)]
-pub(crate) struct IdleChecker {
-    /// Number of entries that each server has applied while idle.
-    entries: BTreeMap<String, u32>,
-    elections: u32,
-}
-
-impl IdleChecker {
-    /// Checks one event from the idle period. `http_reads` disables the entry limit, because HTTP reads write log
-    /// entries.
-    ///
-    /// # Errors
-    /// Fails if a client loses its connection, or there are too many entries or elections.
-    pub fn read(&mut self, host: &str, event: &Event, http_reads: bool) -> Result<(), String> {
-        match event {
-            Event::Applied { .. } if !http_reads => {
-                let entries = self.entries.entry(host.to_owned()).or_default();
-                *entries += 1;
-                if *entries > MAX_IDLE_ENTRIES {
-                    return Err(format!("{host} keeps writing log entries while the cluster is idle: {event}"));
-                }
-                Ok(())
-            }
-            Event::Role { is_leader: true, .. } => {
-                self.elections += 1;
-                if self.elections > MAX_IDLE_ELECTIONS {
-                    return Err(format!("repeated elections in an idle, healthy cluster; the last elected {host}"));
-                }
-                Ok(())
-            }
-            Event::ClientConnection { .. } => Err(format!("{host} lost its connection while idle")),
-            _ => Ok(()),
-        }
-    }
 }
 
 /// Returns the time from which a majority must suffice. Bootstrap needs all initial servers, so an early fault may
@@ -374,20 +332,6 @@ mod tests {
         // After the faults, sends are bounded by the service stages instead.
         let send = vec![(0, registered()), (26, invoked(1)), (44, accepted(1, 1)), (44, delivered(1, 1, 1))];
         assert!(check("", &stages, send).is_empty());
-    }
-
-    #[test]
-    fn idle_cluster_keeps_connections_and_writes_little() {
-        let mut idle = IdleChecker::default();
-        let applied = Op::Applied(1, 1, 0).event();
-        assert!((0..8).all(|_| idle.read("a", &applied, false).is_ok()) && idle.read("b", &applied, false).is_ok());
-        assert!(idle.read("a", &applied, false).is_err() && idle.read("a", &applied, true).is_ok());
-        assert!((1..=5).all(|term| idle.read("a", &Event::Role { term, is_leader: true }, true).is_ok()));
-        assert!(idle.read("a", &Event::Role { term: 6, is_leader: false }, true).is_ok());
-        assert!(idle.read("b", &Event::Role { term: 6, is_leader: true }, true).is_err());
-        for server in [Some("b".to_owned()), None] {
-            assert!(idle.read("client1", &Event::ClientConnection { server }, true).is_err());
-        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod fanout;
 #[cfg(test)]
 mod fixtures;
 mod honest;
+mod idle;
 pub(crate) mod isolated;
 mod linearizable;
 mod membership;

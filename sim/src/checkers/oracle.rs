@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use restante_runtime::Event;
 
-use super::available::{self, IdleChecker};
+use super::available;
 use super::backups::BackupChecker;
 use super::clock::ClockChecker;
+use super::idle::IdleChecker;
 use super::linearizable::LinearizabilityChecker;
 use super::membership::MembershipChecker;
 use super::promotion::PromotionChecker;
@@ -86,9 +87,7 @@ impl Oracle for Checkers {
                 .read(event, context.now.as_millis() as u64, self.tolerance)
                 .map_err(|text| violation(Guarantee::OnTime, text))?;
         }
-        if context.is_idle {
-            self.idle.read(host, event, self.plan.mix.http > 0).map_err(unavailable)?;
-        }
+        self.idle.read(host, event, context.is_idle).map_err(unavailable)?;
         available::read(observed).map_err(unavailable)?;
         bounded::read(observed).map_err(|text| violation(Guarantee::Bounded, text))
     }

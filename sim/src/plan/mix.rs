@@ -112,7 +112,7 @@ pub struct Mix {
     pub peer_bandwidth: u64,
     /// Maximum extra duration of a checkpoint sync, so that other events can overlap a checkpoint.
     pub checkpoint_sync_ms: u64,
-    /// Length of an idle period after healing, which tests that connections and leadership stay stable.
+    /// Length of an idle period after healing, which tests that the cluster stays stable and writes nothing.
     pub idle_period_ms: u64,
     /// Percentage of server restarts that pick a random port.
     pub port_change: u64,

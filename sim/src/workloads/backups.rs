@@ -15,8 +15,6 @@ pub(super) async fn run(mut ctx: ClientContext, client: Client) -> Result<(), St
     loop {
         let pause = Duration::from_millis(ctx.rng.random_range(200..5000));
         sleep_in_faults(&ctx.stages, pause).await;
-        // A backup starts with a read barrier, which writes a log entry, and the log must stay idle while the cluster
-        // heals.
         if ctx.stages.have_reached(Stage::Core) {
             return Ok(());
         }

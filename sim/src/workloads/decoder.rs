@@ -155,7 +155,7 @@ impl FrameInterpreter {
             }
             Command::CreateTopic { topic, .. } => format!("Create topic {topic}"),
             Command::DeleteTopic { topic, .. } => format!("Delete topic {topic}"),
-            Command::UpdateClient { request_id, name, expected, change } => {
+            Command::UpdateClient { request_id, name, expected, change, .. } => {
                 self.record_requester(request_id, name);
                 format!("{change:?} for {name}, after {expected} changes")
             }
@@ -380,6 +380,8 @@ impl FrameInterpreter {
             peer::SNAPSHOT_REPLY => FrameSummary::new(Traffic::Snapshot, "Snapshot installed"),
             peer::TRANSFER_REPLY => FrameSummary::new(Traffic::Vote, "Transfer answered"),
             peer::PING => FrameSummary::new(Traffic::Heartbeat, "Ping"),
+            peer::READ_INDEX => FrameSummary::new(Traffic::Other, "Read index requested"),
+            peer::READ_INDEX_REPLY => FrameSummary::new(Traffic::Other, "Read index confirmed"),
             peer::FORWARD_REJECTED => text(Traffic::Batch),
             peer::UNAVAILABLE => text(Traffic::Other),
             kind => FrameSummary::new(Traffic::Other, format!("a frame of kind {kind} ({} B)", frame.payload.len())),

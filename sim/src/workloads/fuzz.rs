@@ -326,7 +326,13 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
                     retain_ms: random.random_range(0..3) * 700,
                 }),
             };
-            Command::UpdateClient { request_id, name, expected: observed.changes, change }
+            Command::UpdateClient {
+                request_id,
+                name,
+                expected: observed.changes,
+                writer: request_id as u64 % 2,
+                change,
+            }
         }
     };
     command.put(frames, sent);

@@ -101,6 +101,8 @@ pub(super) struct HttpConsumer {
     ack_probability: f64,
     /// The open event stream, if the consumer currently uses one instead of polling.
     pub(super) events: Option<EventSource>,
+    /// Whether the consumer only streams, and keeps a quiet stream open.
+    pub(super) keeps_stream: bool,
 }
 
 impl HttpConsumer {
@@ -148,6 +150,7 @@ impl HttpConsumer {
                     all_acked: settled,
                     ack_probability: all,
                     events: None,
+                    keeps_stream: false,
                 }));
             }
             http.write(Observation::Ended { session, inbox });
@@ -218,7 +221,12 @@ impl HttpConsumer {
         let wait = leaves.map_or(max_wait, |moment| moment.saturating_duration_since(runtime::now()).min(max_wait));
         // Opening and closing a stream changes presence, which writes to the log, so it stops when the faults end.
         let may_stream = self.profile.consumes_v1 && !self.http.ctx.stages.have_reached(Stage::Core);
-        if self.events.is_some() || may_stream && self.http.ctx.rng.random_bool(0.1) {
+        // Before an idle period, half of the consumers open one last stream and keep it. An older one may be half open.
+        let is_idle = self.http.ctx.plan.mix.idle_period_ms > 0 && self.http.ctx.stages.have_reached(Stage::Heal);
+        if is_idle && self.profile.consumes_v1 && self.session.is_multiple_of(2) && !self.keeps_stream {
+            (self.keeps_stream, self.events) = (true, None);
+        }
+        if self.keeps_stream || self.events.is_some() || may_stream && self.http.ctx.rng.random_bool(0.1) {
             return self.next_event(wait).await;
         }
         let (registration, epoch, after) = (self.registration, self.epoch, self.last_offset);

@@ -231,7 +231,11 @@ impl HttpConsumer {
                     .ok()?
             }
         };
-        let (event, data) = runtime::timeout(wait, feed.next()).await.ok()?.ok()?;
+        let Ok(next) = runtime::timeout(wait, feed.next()).await else {
+            self.events = Some(feed).filter(|_| self.keeps_stream);
+            return None;
+        };
+        let (event, data) = next.ok()?;
         if event == "end" {
             return Some((data["status"].as_u64()?, data)).filter(|(status, _)| !matches!(status, 429 | 503 | 504));
         }

@@ -16,6 +16,8 @@ use crate::scenario::{ClientContext, Stage};
 
 /// Timeout for a poll, including its `wait`.
 const POLL_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Pause between watches during an idle period.
+const IDLE_WATCH_INTERVAL: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(mut ctx: ClientContext) -> Result<(), String> {
     let stages = ctx.stages.clone();
@@ -25,6 +27,11 @@ pub(super) async fn run(mut ctx: ClientContext) -> Result<(), String> {
         let pause = Duration::from_millis(ctx.rng.random_range(0..600));
         sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
+            if ctx.plan.mix.idle_period_ms > 0 {
+                http_clients.iter_mut().for_each(HttpClient::disconnect);
+                let watching = Box::pin(watch_while_idle(&mut http_clients[0]));
+                drop(select(watching, Box::pin(stages.reached(Stage::Service))).await);
+            }
             return Ok(());
         }
         // An old cursor yields many events, and a recent one is still available on every server.
@@ -53,6 +60,19 @@ pub(super) async fn run(mut ctx: ClientContext) -> Result<(), String> {
         since = poll_presence(first, since, wait).await?.or(since);
         since = poll_presence(second, since, 0).await?.or(since);
         first_cursor = first_cursor.or(since);
+    }
+}
+
+/// Keeps following the console's streams until cancelled, because watching must not write.
+async fn watch_while_idle(http: &mut HttpClient) {
+    loop {
+        console_events::follow_events(http, &mut 0).await;
+        if let Ok(Some(since)) = poll_presence(http, None, 0).await {
+            http.disconnect();
+            console_events::follow_presence(http, since).await;
+        }
+        http.disconnect();
+        restante_runtime::sleep(IDLE_WATCH_INTERVAL).await;
     }
 }
 

@@ -1,9 +1,11 @@
 //! Query workload: lists clients, watches presence and requests server status.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{Either, select};
 use rand::RngExt;
 use restante_client::{Client, Presence, PresenceChange, StatusDetail};
 use restante_proto::client::ClientInfo;
@@ -19,6 +21,8 @@ const QUIET_PERIOD: Duration = Duration::from_millis(300);
 /// How often a watcher's view is compared with the client list before a mismatch counts. The list may change during a
 /// comparison.
 const COMPARE_ATTEMPTS: u32 = 20;
+/// Time between reads during an idle period.
+const IDLE_READ_INTERVAL: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(mut ctx: ClientContext, client: Client, idle: Arc<IdleTracker>) -> Result<(), String> {
     let presence = client.presence();
@@ -26,7 +30,6 @@ pub(super) async fn run(mut ctx: ClientContext, client: Client, idle: Arc<IdleTr
     loop {
         let pause = Duration::from_millis(ctx.rng.random_range(20..1500));
         sleep_in_faults(&ctx.stages, pause).await;
-        // Listing clients writes a log entry, and the log must stay idle while the cluster heals.
         if ctx.stages.have_reached(Stage::Core) {
             break;
         }
@@ -37,7 +40,11 @@ pub(super) async fn run(mut ctx: ClientContext, client: Client, idle: Arc<IdleTr
         }
     }
     for (healing, service) in SERVICE_STAGES {
-        idle.wait_for_service(&ctx.stages, healing, service).await;
+        let waiting = Box::pin(idle.wait_for_service(&ctx.stages, healing, service));
+        if let Either::Right((Err(error), _)) = select(waiting, Box::pin(watcher.read_while_idle(&ctx, &client))).await
+        {
+            return Err(error);
+        }
         if service == Stage::Service {
             watcher.compare(&ctx, &client).await?;
         }
@@ -59,11 +66,20 @@ impl Watcher {
     /// Processes presence events for a random duration.
     async fn watch(&mut self, ctx: &mut ClientContext) -> Result<(), String> {
         let until = runtime::now() + Duration::from_millis(ctx.rng.random_range(1..1500));
-        // The watcher's initial listing also writes a log entry, so it stops when the faults end.
         while !ctx.stages.have_reached(Stage::Core)
             && self.next_change(ctx, until.saturating_duration_since(runtime::now())).await?
         {}
         Ok(())
+    }
+
+    /// Keeps reading in a plan with an idle period, because reads must not write. Returns only on an error.
+    async fn read_while_idle(&mut self, ctx: &ClientContext, client: &Client) -> Result<Infallible, String> {
+        while ctx.plan.mix.idle_period_ms > 0 {
+            while self.next_change(ctx, IDLE_READ_INTERVAL).await? {}
+            list_clients(ctx, client).await?;
+            query_status(ctx, client).await?;
+        }
+        std::future::pending().await
     }
 
     /// Processes the next presence event. Returns `false` if none arrives within `timeout`.

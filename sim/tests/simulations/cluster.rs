@@ -161,7 +161,7 @@ fn voters_must_regain_leader_contact() {
 
 #[test]
 fn resources_count_as_leaked_only_without_clients() {
-    let holding = |clients| Resources { clients, others: vec![("barriers", 1)], ..Resources::default() };
+    let holding = |clients| Resources { clients, others: vec![("waiters", 1)], ..Resources::default() };
     assert_eq!(check_released(holding(1)), Ok(()));
     assert!(check_released(holding(0)).is_err());
 }

@@ -96,7 +96,7 @@ async fn send_and_look(
     for at in looks_ms {
         sleep_until(at).await;
         let reader = connect(ctx, None).await?;
-        let (messages, _) = reader.peek("alice", Offset(0), 10).await?;
+        let messages = reader.peek("alice", Offset(0), 10).await?.messages;
         let payloads: Vec<_> = messages.iter().map(|message| String::from_utf8_lossy(&message.payload)).collect();
         let leader = connect(ctx, reader.admin().status().await?.leader).await?;
         let status = leader.admin().status().await?;

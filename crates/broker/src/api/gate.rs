@@ -2,7 +2,8 @@
 //!
 //! An operation from any protocol is first checked by [`check`], which authorizes and validates it, and then admitted:
 //! sends are rejected on a full disk and throttled under memory pressure, and commands wait while too many bytes are
-//! pending. Commands that were admitted are not checked again when they are applied.
+//! pending. Commands that release resources have a reserve of their own. Commands that were admitted are not checked
+//! again when they are applied.
 
 use bytes::Bytes;
 use restante_proto::client::{Reply, SendFailure};
@@ -16,7 +17,7 @@ use restante_state::Response;
 
 use crate::api::access::{Action, Operation, Resource};
 use crate::api::error::RequestError;
-use crate::api::pipeline::SubmitError;
+use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_arguments, validate_resource};
 use crate::message::OutgoingMessage;
@@ -26,6 +27,7 @@ use crate::registry::SessionId;
 use crate::registry::batcher::is_replay_unsafe;
 use crate::registry::cancel::CancelOnDrop;
 use crate::registry::commands::EncodedCommand;
+use crate::registry::reserve::is_consumer_command;
 use crate::trace;
 
 /// Authorizes and validates an operation.
@@ -93,31 +95,35 @@ fn is_retry_safe(command: &Command<'_>) -> bool {
 }
 
 impl Session {
-    /// Admits a read of `resource`, and waits until every operation acked before now is applied on this server.
+    /// Admits a read of `resource`, and waits until this server has applied every operation acked before the request,
+    /// and the earlier commands of the same pipeline. A read adds no pending bytes, so backpressure does not delay it.
     pub(crate) async fn read_barrier(&self, resource: Resource<'_>) -> Result<(), RequestError> {
         check(Operation::Query(resource)).map_err(RequestError::Rejected)?;
-        loop {
-            // A pipeline has at most one query outstanding, so its barriers cannot pile up.
-            if !self.is_pipelined {
-                self.wait_for_capacity().await?;
+        let (registry, read_index) = (&self.node.registry, &self.node.read_index);
+        let current = async {
+            // Requests that were received together share one round, although a pipeline executes them in turn.
+            if !self.position.is_some_and(|position| read_index.is_current_as_of(position.received)) {
+                read_index.wait().await;
             }
-            match self.with_deadline(self.node.registry.read_barrier()).await {
-                Ok(Ok(())) => return Ok(()),
-                // The server became unavailable, or a snapshot replaced the state.
-                Ok(Err(_)) => {
-                    if let Some(reason) = self.node.registry.lock().unavailable.clone() {
-                        return Err(RequestError::Unavailable(reason));
-                    }
-                }
-                Err(_) => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
+            if let Some(position) = self.position {
+                registry.batch_applied(position.last_batch).await;
             }
+        };
+        let stopped = registry.stopped_serving.notified();
+        tokio::select! {
+            biased;
+            Ok(()) = self.with_deadline(current) => return Ok(()),
+            _ = self.with_deadline(stopped) => {}
         }
+        Err(RequestError::Unavailable(registry.lock().unavailable.clone().unwrap_or(ErrorCode::NoLeader)))
     }
 
     /// Proposes a command and waits for its answer. Retries are deduplicated by request id.
     pub(crate) async fn propose(&self, request_id: RequestId, command: &Command<'_>) -> Result<Response, RequestError> {
         check(Operation::Command(command, &[])).map_err(RequestError::Rejected)?;
-        self.wait_for_capacity().await?;
+        if !self.node.registry.lock().fits_reserve(command) {
+            self.wait_for_capacity().await?;
+        }
         let mut cancel =
             CancelOnDrop { registry: &self.node.registry, request_id: is_replay_unsafe(command).then_some(request_id) };
         let mut retried = false;
@@ -169,6 +175,7 @@ impl Session {
             commands.push((check_encoded(encoded, &self.node.replica.me.name)?, &encoded[..]));
             Ok(())
         });
+        commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
         // Throttle before waiting for capacity, so that the capacity is still there afterwards. A run that starts with
         // another command is not throttled, because acks free memory.
         if commands.first().is_some_and(|(command, _)| send_id(command).is_some()) {
@@ -181,12 +188,39 @@ impl Session {
         let mut rest = &commands[..];
         while !rest.is_empty() {
             if !self.node.registry.has_capacity() {
+                if self.node.registry.submit_to_reserve(id, &rest[0]) {
+                    rest = &rest[1..];
+                    continue;
+                }
                 self.metrics().hit(Limit::Pending);
                 self.node.registry.wait_for_capacity().await;
             }
             rest = &rest[self.batch_commands(id, rest)?..];
         }
         checked.map_err(SubmitError::Rejected)
+    }
+
+    /// Offers a command of the pipeline `id` the chance to overtake earlier ones that wait under backpressure.
+    pub(crate) fn admit_early(&self, id: SessionId, encoded: &[u8]) -> Overtake {
+        let registry = &self.node.registry;
+        match check_encoded(encoded, &self.node.replica.me.name) {
+            Ok(command) if is_consumer_command(&command) => {
+                let submitted = registry.is_keeping_up(id) && registry.submit_to_reserve(id, &(command, encoded));
+                if submitted { Overtake::Submitted } else { Overtake::Blocks }
+            }
+            // These change which inbox a later consumer command refers to.
+            Ok(Command::Register { .. } | Command::Deregister { .. }) | Err(_) => Overtake::Blocks,
+            Ok(_) => Overtake::Waits,
+        }
+    }
+
+    /// Whether `command` polls for delivery receipts and would change nothing. Such a poll only needs to route future
+    /// receipts to the pipeline `id`, which this does.
+    fn skip_empty_poll(&self, id: SessionId, command: &Command<'_>) -> bool {
+        let Command::CollectReceipts { producer, up_to } = *command else { return false };
+        // Route first, so that a receipt is either pushed to the pipeline or found in the state.
+        self.node.registry.lock().route_producer(producer, id);
+        self.is_empty_poll(producer, up_to)
     }
 
     /// Batches commands under one lock, so that they are forwarded together, until the pending bytes exceed their

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use restante_proto::client::Reply;
 use restante_proto::{ClusterId, ErrorCode, limits};
 use tokio::sync::Notify;
 
 use crate::api::broker::Broker;
-use crate::api::session::Session;
+use crate::api::session::{Position, Session};
 use crate::metrics::limits::Limit;
 use crate::pool::{Holder, PoolPermit};
 use crate::registry::outbox::{Drained, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
+use crate::replication::read_index::ReadMark;
 
 /// A session for a long-lived connection.
 ///
@@ -23,6 +25,19 @@ pub struct Pipeline {
     session: Session,
     id: SessionId,
     wake: Arc<Notify>,
+    /// When the connection last received input.
+    received: Mutex<ReadMark>,
+}
+
+/// The result of [`Pipeline::overtake`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overtake {
+    /// The command was submitted.
+    Submitted,
+    /// The command must keep its place, but later ones may overtake it.
+    Waits,
+    /// The command and all later ones must keep their places.
+    Blocks,
 }
 
 /// Why a pipeline accepts no more input.
@@ -70,7 +85,8 @@ impl Broker {
         if let Some(outbox) = node.registry.lock().session(id) {
             outbox.holder = self.holder().clone();
         }
-        Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake })
+        let received = Mutex::new(node.read_index.mark());
+        Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake, received })
     }
 
     /// The welcome for a client that could not open a pipeline. It lists the other servers to try.
@@ -87,9 +103,20 @@ impl Broker {
 }
 
 impl Pipeline {
-    /// Opens a session for one query or administrative request.
+    /// Opens a session for one query or administrative request. Its reads reflect the commands submitted so far, and
+    /// every operation acked before the last call of [`Self::input_received`].
     pub fn session(&self) -> Session {
-        Session::pipelined(self.session.broker.clone(), self.session.node.clone())
+        let node = &self.session.node;
+        let last_batch = node.registry.lock().session(self.id).map_or(0, |outbox| outbox.pending.last_batch());
+        let mut session = Session::pipelined(self.session.broker.clone(), node.clone());
+        session.position = Some(Position { received: *self.received.lock(), last_batch });
+        session
+    }
+
+    /// Records that the connection has received input. Call it before opening a session for a request in that input, or
+    /// the request may read stale state.
+    pub fn input_received(&self) {
+        *self.received.lock() = self.session.node.read_index.mark();
     }
 
     /// Returns a handle that adds replies to this pipeline's events.
@@ -117,6 +144,28 @@ impl Pipeline {
     pub async fn submit(&self, commands: &[Bytes]) -> Result<(), SubmitError> {
         self.wait_for_reader().await;
         self.session.admit_run(self.id, commands).await
+    }
+
+    /// Whether submitting `bytes` of commands now would wait under backpressure.
+    pub fn would_wait(&self, bytes: usize) -> bool {
+        let node = &self.session.node;
+        let pending = node.registry.lock().batcher.bytes();
+        pending + bytes > node.replica.settings.max_pending_bytes
+            || !node.registry.is_within_window(self.id)
+            || !node.registry.has_capacity()
+            || node.registry.throttle.is_active()
+    }
+
+    /// Submits a consumer's attach, ack or detach at once, ahead of earlier commands that wait under backpressure.
+    /// Offer commands in their order, and none after one that [`Overtake::Blocks`].
+    pub fn overtake(&self, command: &[u8]) -> Overtake {
+        self.session.admit_early(self.id, command)
+    }
+
+    /// How many bytes of input the connection may hold while it looks for commands that can overtake.
+    pub fn read_ahead_bytes(&self) -> usize {
+        let share = limits::READ_AHEAD_TOTAL_BYTES_MAX / self.session.node.registry.sessions().max(1);
+        share.min(limits::READ_AHEAD_BYTES_MAX)
     }
 
     /// Forwards lingering acks without further delay.

@@ -322,6 +322,17 @@ impl Session {
         }
     }
 
+    /// Whether a poll for the delivery receipts after `collected` can stay out of the log: there is none to discard or
+    /// resend, and the producer, which a logged poll keeps open, has over half of its idle timeout left.
+    pub(super) fn is_empty_poll(&self, producer: ProducerId, collected: u64) -> bool {
+        // Take the later of two estimates, because a needless entry is harmless.
+        let now = self.node.replica.estimated_time().max(self.node.replica.clock.recent_time());
+        let state = self.state();
+        let half_timeout = state.quotas().producer_idle_ms / 2;
+        state.are_receipts_collected(producer, collected)
+            && state.producer(producer).is_some_and(|open| now.0.saturating_sub(open.last_used.0) < half_timeout)
+    }
+
     /// Discards a producer's delivery receipts up to `collected` and returns the later ones, waiting up to `wait` for
     /// the first.
     pub async fn collect_receipts(
@@ -333,7 +344,7 @@ impl Session {
         let deadline = runtime::now() + wait.min(limits::HTTP_WAIT_MAX);
         self.read_barrier(Resource::Producer(producer)).await?;
         self.check_not_internal(producer)?;
-        if collected > 0 {
+        if collected > 0 && !self.is_empty_poll(producer, collected) {
             // If this command is lost, the next poll repeats it.
             self.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });
         }

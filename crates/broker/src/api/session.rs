@@ -14,6 +14,7 @@ use crate::api::broker::Broker;
 use crate::api::error::RequestError;
 use crate::lifecycle::node::Node;
 use crate::metrics::Metrics;
+use crate::replication::read_index::ReadMark;
 
 /// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -28,7 +29,18 @@ pub struct Session {
     pub(super) node: Arc<Node>,
     /// Whether it belongs to a [`Pipeline`](crate::Pipeline), which does its own accounting and backpressure.
     pub(super) is_pipelined: bool,
+    /// Where its request stands among those of its pipeline, if it has one.
+    pub(super) position: Option<Position>,
     deadline: Instant,
+}
+
+/// What a pipelined read must reflect.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Position {
+    /// The request was received before this moment.
+    pub received: ReadMark,
+    /// The batch that holds the pipeline's last command before the request, or 0.
+    pub last_batch: u64,
 }
 
 impl Broker {
@@ -45,7 +57,13 @@ impl Broker {
             }
             registry.sessionless.requests += 1;
         }
-        Ok(Session { broker: self.clone(), node, is_pipelined: false, deadline: runtime::now() + REQUEST_TIMEOUT })
+        Ok(Session {
+            broker: self.clone(),
+            node,
+            is_pipelined: false,
+            position: None,
+            deadline: runtime::now() + REQUEST_TIMEOUT,
+        })
     }
 }
 
@@ -59,7 +77,7 @@ impl Drop for Session {
 
 impl Session {
     pub(crate) fn pipelined(broker: Broker, node: Arc<Node>) -> Self {
-        Self { broker, node, is_pipelined: true, deadline: runtime::now() + REQUEST_TIMEOUT }
+        Self { broker, node, is_pipelined: true, position: None, deadline: runtime::now() + REQUEST_TIMEOUT }
     }
 
     /// Opens a session with a fresh deadline, for a later step of the same request.

@@ -56,13 +56,16 @@ impl Session {
 
     /// Changes a client's subscriptions or inbox settings. Idempotent.
     pub async fn update_client(&self, name: &Name, change: ClientUpdate<'_>) -> Result<(), RequestError> {
-        let known = self.state().subscriptions(name);
-        // The local version may be stale. The rejection then carries the current one.
-        let mut expected = known.map_or(0, |(changes, ..)| changes);
+        // The local revision may be stale. The rejection then carries the current one.
+        let mut expected = self.state().revision(name).unwrap_or(0);
+        // This server's commands are applied in the order in which it proposes them, so it is one writer.
+        let origin = self.node.registry.lock().batcher.origin;
+        let writer = origin.replica_id.rotate_left(32) ^ origin.boot;
         // Retry until the deadline: each conflict means that a concurrent update succeeded.
         while !self.is_expired() {
             let request_id = new_request_id();
-            match self.propose(request_id, &Command::UpdateClient { request_id, name, expected, change }).await {
+            match self.propose(request_id, &Command::UpdateClient { request_id, name, expected, writer, change }).await
+            {
                 Ok(_) => return Ok(()),
                 Err(RequestError::Rejected(ErrorCode::RevisionMismatch { current })) => expected = current,
                 Err(failure) => return Err(failure),

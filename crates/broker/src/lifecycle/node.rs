@@ -43,6 +43,7 @@ use crate::replica::disk::LocalDisk;
 use crate::replication::apply::EffectRouter;
 use crate::replication::forwarder::run_forwarder;
 use crate::replication::proposer::{Proposer, run_proposer};
+use crate::replication::read_index::{ReadIndex, run_read_index};
 use crate::task::{AbortOnDrop, ExitSignal};
 
 /// How long a stopping server waits for clients to disconnect.
@@ -56,6 +57,7 @@ pub(crate) struct Node {
     pub replica: Arc<Replica>,
     pub registry: Arc<SessionRegistry>,
     pub proposer: Arc<Proposer>,
+    pub read_index: Arc<ReadIndex>,
     pub dispatcher: Dispatcher,
     pub backups: FairPool,
     pub status_probe: StatusProbe,
@@ -88,6 +90,8 @@ impl Node {
             settings.batch_commands,
             settings.batch_limits,
         ));
+        // An idle cluster may apply no entry after this start, and presence watchers need a cursor nevertheless.
+        registry.lock().journal.installed(state_machine.applied());
         let clock = Arc::new(LocalClock::new(boot, state_machine.stamp()));
 
         metrics.forget_batches();
@@ -151,6 +155,7 @@ impl Node {
             replica,
             registry,
             proposer: Arc::new(Proposer::new()),
+            read_index: Arc::default(),
             dispatcher,
             backups,
             status_probe: StatusProbe::default(),
@@ -165,6 +170,7 @@ impl Node {
             exit.spawn_critical(run_elections(replica())),
             exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_proposer(replica(), registry(), self.proposer.clone())),
+            exit.spawn_critical(run_read_index(replica(), self.read_index.clone())),
             exit.spawn_critical(reconcile(replica())),
             exit.spawn_critical(reassign_clients(replica(), registry())),
             exit.spawn_critical(reap_reply_inboxes(replica(), registry())),

@@ -14,6 +14,7 @@ use crate::lifecycle::process::Process;
 use crate::raft::link::{FrameReader, FrameWriter, Link};
 use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
 use crate::replication::proposer::serve_forward;
+use crate::replication::read_index::serve_read_index;
 
 /// Time allowed for each step of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,6 +83,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
             .await
         }
         Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
+        Purpose::ReadIndex => serve_read_index(&node.replica.raft, link).await,
         Purpose::LeaderRequest => {
             let Ok(request) =
                 runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<LeaderRequest>(peer::LEADER_REQUEST)).await

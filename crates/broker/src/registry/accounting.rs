@@ -20,7 +20,6 @@ impl SessionRegistry {
             ("closed_producers", registry.closed.len()),
             ("waiters", registry.waiters.len() + registry.sessionless.abandoned.len()),
             ("consumers", registry.consumers.len() + registry.streams.len()),
-            ("barriers", registry.barriers.len()),
             ("sends", registry.sessionless.pending_sends()),
             ("watched", registry.sessionless.watched()),
             ("opening", registry.sessionless.producers.opening().len()),

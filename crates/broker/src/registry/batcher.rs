@@ -41,6 +41,9 @@ pub(crate) struct Batcher {
     sealed: VecDeque<Batch>,
     sealed_bytes: usize,
     applied_bytes: u64,
+    /// Batch sequence and size of each unapplied command that counts against the reserve, in order.
+    reserved: VecDeque<(u64, usize)>,
+    reserve_bytes: usize,
     /// Batch sequence and request id of each unapplied [`is_replay_unsafe`] command, in order.
     cancellable: VecDeque<(u64, RequestId)>,
     /// Sequence of the next batch to forward. At most `sequence + 1`.
@@ -63,6 +66,8 @@ impl Batcher {
             sealed: VecDeque::new(),
             sealed_bytes: 0,
             applied_bytes: 0,
+            reserved: VecDeque::new(),
+            reserve_bytes: 0,
             cancellable: VecDeque::new(),
             cursor: 1,
             foreign_batch_seen: false,
@@ -227,6 +232,9 @@ impl Batcher {
             self.applied_bytes += batch.frames.len() as u64;
             self.sealed.pop_front();
         }
+        while let Some((_, bytes)) = self.reserved.pop_front_if(|(at, _)| *at <= sequence) {
+            self.reserve_bytes -= bytes;
+        }
         while self.cancellable.front().is_some_and(|(at, _)| *at <= sequence) {
             self.cancellable.pop_front();
         }
@@ -265,9 +273,26 @@ impl Batcher {
         self.applied_bytes
     }
 
-    /// Total size of the unapplied commands, in bytes.
+    /// Total size of the unapplied commands outside the reserve, in bytes.
     pub fn bytes(&self) -> usize {
+        self.total_bytes().saturating_sub(self.reserve_bytes)
+    }
+
+    /// Total size of the unapplied commands, in bytes.
+    pub fn total_bytes(&self) -> usize {
         self.open.len() + self.sealed_bytes
+    }
+
+    /// Size of the unapplied commands in the reserve, in bytes. A cancelled command keeps its original size.
+    pub fn reserve_bytes(&self) -> usize {
+        self.reserve_bytes
+    }
+
+    /// Counts the last command against the reserve. `before` is what [`Self::total_bytes`] returned before its push.
+    pub fn move_to_reserve(&mut self, before: usize) {
+        let bytes = self.total_bytes() - before;
+        self.reserved.push_back((self.next_sequence(), bytes));
+        self.reserve_bytes += bytes;
     }
 }
 

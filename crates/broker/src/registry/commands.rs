@@ -1,15 +1,12 @@
 //! Puts commands into the batcher, and hands its batches to the forwarder.
 
-use std::sync::atomic::Ordering;
-
 use restante_proto::batch::Batch;
 use restante_proto::command::Command;
 use restante_proto::{ProducerId, RequestId};
 use restante_runtime as runtime;
-use restante_runtime::{Event, Instant};
+use restante_runtime::Instant;
 use restante_state::Response;
 use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::RecvError;
 
 use crate::registry::{RegistryState, SessionId, SessionRegistry, Waiter};
 
@@ -27,7 +24,11 @@ impl SessionRegistry {
         }
         // A retry revives an abandoned request.
         registry.sessionless.abandoned.remove(&request_id);
+        let (uses_reserve, before) = (registry.fits_reserve(command), registry.batcher.total_bytes());
         registry.batcher.push(command);
+        if uses_reserve {
+            registry.batcher.move_to_reserve(before);
+        }
         drop(registry);
         self.forward.notify_one();
         receiver
@@ -50,28 +51,15 @@ impl SessionRegistry {
         }
     }
 
-    /// Waits until every operation acked before now is applied here, which makes a following read linearizable.
-    ///
-    /// # Errors
-    /// The server became unavailable, or a snapshot replaced the state.
-    pub async fn read_barrier(&self) -> Result<(), RecvError> {
-        let barrier_id = self.read_barriers.fetch_add(1, Ordering::Relaxed);
-        runtime::observe(|| Event::ReadBarrierStarted { id: barrier_id });
-        self.barrier().await?;
-        runtime::observe(|| Event::ReadBarrierPassed { id: barrier_id });
-        Ok(())
-    }
-
-    /// Returns a receiver that resolves once everything committed before this call is applied here, which makes a
-    /// following read linearizable. It works by sending a tick through the log.
-    fn barrier(&self) -> oneshot::Receiver<()> {
-        let (done, receiver) = oneshot::channel();
-        let mut registry = self.lock();
-        let sequence = registry.batcher.push(&Command::Tick);
-        registry.barriers.push((sequence, done));
-        drop(registry);
-        self.forward.notify_one();
-        receiver
+    /// Waits until this server's batch `sequence` is applied.
+    pub async fn batch_applied(&self, sequence: u64) {
+        loop {
+            let applied = self.applied.notified();
+            if self.lock().batcher.is_applied(sequence) {
+                return;
+            }
+            applied.await;
+        }
     }
 
     /// Ends the linger period of the open batch.

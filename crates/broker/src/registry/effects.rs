@@ -127,14 +127,6 @@ impl RegistryState {
         if *outcome == BatchOutcome::Applied {
             self.applying = sequence;
             self.forget_closed(sequence);
-            for (at, done) in std::mem::take(&mut self.barriers) {
-                if at <= sequence {
-                    // The caller may have timed out.
-                    let _ = done.send(());
-                } else {
-                    self.barriers.push((at, done));
-                }
-            }
         }
     }
 
@@ -239,7 +231,6 @@ impl RegistryState {
         for (request_id, (sender, _)) in &self.sessionless.abandoned {
             self.batcher.push(&Command::OpenProducer { request_id: *request_id, name: sender });
         }
-        self.barriers.clear();
         self.consumers.clear();
         self.report_all_streams();
 

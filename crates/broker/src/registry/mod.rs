@@ -17,6 +17,7 @@ pub(crate) mod effects;
 pub(crate) mod outbox;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;
+pub(crate) mod reserve;
 pub(crate) mod routes;
 pub(crate) mod send_window;
 pub(crate) mod sessionless;
@@ -25,7 +26,6 @@ pub(crate) mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
@@ -65,8 +65,8 @@ pub(crate) struct SessionRegistry {
     pub presence: Notify,
     /// Slows sends down while checkpoints cannot keep up.
     pub throttle: Throttle,
-    /// Numbers read barriers for runtime events.
-    read_barriers: AtomicU64,
+    /// Notified when the server stops serving clients.
+    pub stopped_serving: Notify,
 }
 
 /// The state behind the registry's mutex.
@@ -86,7 +86,6 @@ pub(crate) struct RegistryState {
     pub consumers: BTreeMap<RegistrationId, LocalConsumer>,
     /// Number of open WebSockets and event streams of each sessionless consumer.
     streams: BTreeMap<(RegistrationId, Epoch), usize>,
-    barriers: Vec<(u64, oneshot::Sender<()>)>,
     /// Waiters that belong to sessionless requests.
     pub sessionless: SessionlessWaiters,
     /// Recent presence changes.
@@ -141,8 +140,6 @@ impl SessionRegistry {
             waiters: FxHashMap::default(),
             consumers: BTreeMap::new(),
             streams: BTreeMap::new(),
-
-            barriers: Vec::new(),
             sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),
             journal: PresenceJournal::default(),
 
@@ -164,7 +161,7 @@ impl SessionRegistry {
             outbox_drained,
             presence,
             throttle: Throttle::default(),
-            read_barriers: AtomicU64::new(0),
+            stopped_serving: Notify::new(),
         }
     }
 
@@ -226,8 +223,7 @@ impl SessionRegistry {
             }
             registry.redirect_sessions(reason);
             registry.wake();
-            // Fail pending read barriers immediately.
-            registry.barriers.clear();
+            self.stopped_serving.notify_waiters();
         }
         registry.unavailable = reason;
         registry.sessionless.wake_all();

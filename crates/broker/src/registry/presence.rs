@@ -52,7 +52,7 @@ impl PresenceJournal {
         self.events.back().is_some_and(|last| last.index == index)
     }
 
-    /// Resets the journal after a snapshot at `index` was installed.
+    /// Resets the journal after the state at `index` was loaded from a checkpoint or snapshot.
     pub fn installed(&mut self, index: u64) {
         *self = Self { events: VecDeque::new(), complete_after: Some(index), applied: index };
     }

@@ -46,6 +46,13 @@ pub(crate) struct SessionPending {
     bytes: usize,
 }
 
+impl SessionPending {
+    /// The batch that holds the session's last command, or 0 if that is known to be applied.
+    pub fn last_batch(&self) -> u64 {
+        self.runs.back().map_or(0, |(batch, _)| *batch)
+    }
+}
+
 impl SessionRegistry {
     /// Whether the session may submit another run of commands.
     pub fn is_within_window(&self, id: SessionId) -> bool {

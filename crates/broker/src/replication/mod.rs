@@ -1,5 +1,7 @@
-//! The write path: batches travel from this server to the leader, into the log, and back as effects.
+//! The write path: batches travel from this server to the leader, into the log, and back as effects. Reads
+//! bypass the log and only ask the leader how much of it they must see.
 
 pub(crate) mod apply;
 pub(crate) mod forwarder;
 pub(crate) mod proposer;
+pub(crate) mod read_index;

@@ -245,7 +245,7 @@ async fn discard_queued(
 }
 
 /// An idle peer connection is closed after this long, since it may be half-open. The peer reconnects on demand.
-const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Passes a peer's forwarded batches to the proposer while this server leads.
 pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut link: Link) -> io::Result<()> {

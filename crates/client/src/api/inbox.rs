@@ -6,7 +6,7 @@ use crate::message::Delivery;
 use crate::session::{ClientChange, Query, Response};
 use restante_proto::limits;
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Name, Offset};
+use restante_proto::{Name, Offset, RegistrationId};
 
 impl Client {
     /// Sets an inbox's overflow policy and its retention of acked messages. The settings last as long as the
@@ -35,14 +35,16 @@ impl Client {
     }
 
     /// Reads an inbox's unacked messages after the offset `after`, in offset order, without consuming them or marking
-    /// them as delivered. Returns at most `limit` messages, or fewer if they are large, and whether more follow.
+    /// them as delivered. Returns at most `limit` messages, or fewer if they are large.
     ///
     /// # Errors
     /// [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn peek(&self, name: &str, after: Offset, limit: u32) -> Result<(Vec<Delivery>, bool), Error> {
+    pub async fn peek(&self, name: &str, after: Offset, limit: u32) -> Result<PeekPage, Error> {
         let query = Query::Peek { client: Name::new(name)?, after, limit };
         match self.request(|session, now, token| session.query(now, query, token)).await? {
-            Response::Peeked { messages, more } => Ok((messages, more)),
+            Response::Peeked { registration, messages, remaining } => {
+                Ok(PeekPage { registration, messages, remaining })
+            }
             other => unexpected(&other),
         }
     }
@@ -65,6 +67,17 @@ impl Client {
             other => unexpected(&other),
         }
     }
+}
+
+/// One page of [`Client::peek`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeekPage {
+    /// The registration that the offsets belong to. If it differs between two pages, they are of different inboxes.
+    pub registration: RegistrationId,
+    /// The messages, in offset order.
+    pub messages: Vec<Delivery>,
+    /// Number of unacked messages after these.
+    pub remaining: u64,
 }
 
 /// One page of [`Client::retained`].

@@ -116,7 +116,7 @@ impl Client {
     }
 
     pub(super) async fn update_client(&self, name: Name, change: ClientChange) -> Result<(), Error> {
-        self.topic_request(TopicRequest::UpdateClient { name, change, expected: 0, attempts: 0 }).await
+        self.topic_request(TopicRequest::UpdateClient { name, change, expected: 0 }).await
     }
 
     async fn topic_request(&self, request: TopicRequest) -> Result<(), Error> {

@@ -101,8 +101,9 @@ pub enum Response {
         more: bool,
     },
     Peeked {
+        registration: restante_proto::RegistrationId,
         messages: Vec<Delivery>,
-        more: bool,
+        remaining: u64,
     },
     Inbox {
         registration: restante_proto::RegistrationId,
@@ -139,6 +140,8 @@ pub struct Session {
     requests: Requests,
     producers: Producers,
     consumers: Consumers,
+    /// Identifies the current connection in client updates, whose order only one connection preserves.
+    writer: u64,
     /// Encoded request frames, which are transmitted ahead of sends.
     control: BytesMut,
     outputs: VecDeque<Output>,
@@ -159,6 +162,7 @@ impl Session {
             requests: Requests::default(),
             producers: Producers::default(),
             consumers: Consumers::default(),
+            writer: 0,
             control: BytesMut::new(),
             outputs: VecDeque::new(),
             due: None,
@@ -314,8 +318,9 @@ impl Session {
                     retained,
                 )?;
             }
-            Reply::Peeked { request_id, messages, more, .. } => {
-                let page = Response::Peeked { messages: consumers::unpack_all(messages, contents)?, more };
+            Reply::Peeked { request_id, registration, messages, remaining } => {
+                let page =
+                    Response::Peeked { registration, messages: consumers::unpack_all(messages, contents)?, remaining };
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Peek { .. })), page)?;
             }
             Reply::Inbox { request_id, registration, settings, retained } => {
@@ -444,6 +449,7 @@ impl Session {
 
     /// Resends everything outstanding after a successful handshake.
     fn resend_all(&mut self) {
+        self.writer = self.rng.next_u64();
         self.resume_consumers();
         for id in self.requests.ids() {
             self.put_request(id);

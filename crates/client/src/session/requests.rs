@@ -93,10 +93,8 @@ pub enum TopicRequest {
     UpdateClient {
         name: Name,
         change: ClientChange,
-        /// The client's update counter as last seen, for compare-and-set.
+        /// The revision of the client's configuration, as learned from the last rejection.
         expected: u64,
-        /// Attempts rejected because the counter had changed.
-        attempts: u32,
     },
 }
 
@@ -121,9 +119,6 @@ impl ClientChange {
         }
     }
 }
-
-/// Maximum compare-and-set retries. It is reached only when many requests update one client concurrently.
-const UPDATE_ATTEMPTS: u32 = 16;
 
 impl RequestKind {
     pub(super) fn description(&self) -> &'static str {
@@ -358,9 +353,15 @@ impl Session {
             RequestKind::Topic(TopicRequest::Delete(topic)) => {
                 Command::DeleteTopic { request_id, topic }.put(control, &[])
             }
-            RequestKind::Topic(TopicRequest::UpdateClient { name, change, expected, .. }) => {
-                Command::UpdateClient { request_id, name, expected: *expected, change: change.wire() }
-                    .put(control, &[]);
+            RequestKind::Topic(TopicRequest::UpdateClient { name, change, expected }) => {
+                Command::UpdateClient {
+                    request_id,
+                    name,
+                    expected: *expected,
+                    writer: self.writer,
+                    change: change.wire(),
+                }
+                .put(control, &[]);
             }
             RequestKind::Topics { after, limit } => {
                 let request = Request::ListTopics { request_id, after: after.clone(), limit: *limit };
@@ -443,12 +444,12 @@ impl Session {
             return self.arm(now + RETRY_DELAY);
         }
         if let (
-            RequestKind::Topic(TopicRequest::UpdateClient { expected, attempts, .. }),
+            RequestKind::Topic(TopicRequest::UpdateClient { expected, .. }),
             ErrorCode::RevisionMismatch { current },
         ) = (&mut pending.kind, &error_code)
-            && *attempts < UPDATE_ATTEMPTS
         {
-            (*expected, *attempts) = (*current, *attempts + 1);
+            // Retry until the request's deadline: each further conflict means that a concurrent update succeeded.
+            *expected = *current;
             return self.retry_with_new_id(pending);
         }
         match pending.kind {

@@ -259,7 +259,7 @@ mod replies {
             (".unknown", Reply::Presence { request_id, up_to: 301, events: None }, b""),
             (
                 "",
-                Reply::Peeked { request_id, registration, messages: vec![delivery(3, true, 2)], more: true },
+                Reply::Peeked { request_id, registration, messages: vec![delivery(3, true, 2)], remaining: 1 },
                 b"\x00x",
             ),
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),

@@ -51,7 +51,8 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     let delayed = SendOptions { receipt: true, delay_ms: 300, ..SendOptions::default() };
     let scheduled = SendOptions { deliver_at: Some(Timestamp(1_700_000_000_000)), ..SendOptions::default() };
     let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
-    let update = |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, change };
+    let update =
+        |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, writer: 7, change };
     vec![
         ("", send, b"\x00hello"),
         (

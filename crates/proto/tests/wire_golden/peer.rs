@@ -55,12 +55,12 @@ mod bootstrap_reply {
 
 mod hello {
     use super::*;
-    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest);
+    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex);
 
     #[test]
     fn hellos() {
         let mut golden = Golden::open("peer-hello.hex");
-        for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward] {
+        for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward, Purpose::ReadIndex] {
             let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
             let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
             golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
@@ -177,6 +177,8 @@ fn magics_versions_and_kinds() {
         ("leader-reply", peer::LEADER_REPLY),
         ("snapshot-keepalive", peer::SNAPSHOT_KEEPALIVE),
         ("committed", peer::COMMITTED),
+        ("read-index", peer::READ_INDEX),
+        ("read-index-reply", peer::READ_INDEX_REPLY),
     ] {
         golden.check(&format!("kind.{label}"), &[kind]);
     }

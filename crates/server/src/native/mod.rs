@@ -2,6 +2,7 @@
 
 mod backup;
 pub(crate) mod handshake;
+mod input;
 mod reader;
 mod rejection;
 mod requests;

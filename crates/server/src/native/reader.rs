@@ -4,6 +4,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, decode_payload};
 use restante_broker::{Broker, Pipeline, PoolPermit, Replier, SubmitError};
@@ -13,6 +14,7 @@ use restante_proto::{ErrorCode, command, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
+use crate::native::input::Input;
 use crate::native::requests::RequestHandler;
 use crate::native::timeouts::{IDLE_TIMEOUT, MIN_PROGRESS_BYTES};
 
@@ -56,7 +58,8 @@ fn malformed(reason: impl ToString) -> Stop {
 
 /// Reads until the client disconnects. If the server ends the session instead, this never returns: the writer closes
 /// the connection after it has sent the reason.
-pub(crate) async fn read_frames(broker: &Broker, pipeline: &Pipeline, mut frames: FrameReader) -> io::Result<()> {
+pub(crate) async fn read_frames(broker: &Broker, pipeline: &Pipeline, frames: FrameReader) -> io::Result<()> {
+    let mut frames = Input::new(frames);
     let reader = Reader { broker, pipeline, replier: pipeline.replier() };
     let mut requests = RequestHandler::new(broker, pipeline);
     let stop = loop {
@@ -87,8 +90,9 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Waits for a frame, then handles it and all frames that arrived with it.
-    async fn read_available(&self, frames: &mut FrameReader, requests: &mut RequestHandler<'_>) -> Result<(), Stop> {
-        let (first, mut permit) = self.next_frame(frames).await?.ok_or(Stop::Disconnected)?;
+    async fn read_available(&self, frames: &mut Input, requests: &mut RequestHandler<'_>) -> Result<(), Stop> {
+        let (first, mut permit) = self.next_frame(&mut frames.socket).await?.ok_or(Stop::Disconnected)?;
+        self.pipeline.input_received();
         if let Some(permit) = &permit {
             // Once the client has read its replies, the frame waits only for the cluster.
             self.with_keepalive(self.pipeline.ready()).await?;
@@ -106,10 +110,17 @@ impl Reader<'_> {
                 next = frames.buffered();
             };
             if !run.is_empty() {
-                self.with_keepalive(self.pipeline.submit(&run)).await?;
+                self.submit(run, frames).await?;
             }
-            drop(run);
-            let Some(frame) = other? else { return Ok(()) };
+            let Some(frame) = other? else {
+                // More frames may have been read ahead meanwhile.
+                permit = None;
+                next = frames.buffered();
+                if matches!(next, Ok(None)) {
+                    return Ok(());
+                }
+                continue;
+            };
             let request = match frame.kind {
                 REQUEST_KIND => decode_payload::<Request>(&frame.payload).map_err(malformed)?,
                 kind => return Err(malformed(format!("unknown frame kind {kind}"))),
@@ -125,6 +136,17 @@ impl Reader<'_> {
                 request => self.with_keepalive(Box::pin(requests.handle(request))).await,
             }
             next = frames.buffered();
+        }
+    }
+
+    /// Submits a run of commands. While it waits under backpressure, the commands of consumers overtake it.
+    async fn submit(&self, mut run: Vec<Bytes>, frames: &mut Input) -> Result<(), SubmitError> {
+        let bytes = run.iter().map(Bytes::len).sum();
+        let reads_ahead = self.pipeline.would_wait(bytes) && frames.overtake(self.pipeline, &mut run);
+        tokio::select! {
+            biased;
+            submitted = self.with_keepalive(self.pipeline.submit(&run)) => submitted,
+            never = frames.read_ahead(self.pipeline, bytes), if reads_ahead => match never {},
         }
     }
 

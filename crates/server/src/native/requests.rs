@@ -87,9 +87,9 @@ impl<'a> RequestHandler<'a> {
                 let query = |session: Session| async move {
                     let options = PeekOptions { after, limit: limit.max(1) as usize, ..PeekOptions::default() };
                     let page = session.peek(&client, options).await?;
-                    let more = page.backlog > page.messages.len() as u64;
+                    let remaining = page.backlog.saturating_sub(page.messages.len() as u64);
                     let (messages, contents) = page.messages.into_iter().unzip();
-                    Ok((Reply::Peeked { request_id, registration: page.registration, messages, more }, contents))
+                    Ok((Reply::Peeked { request_id, registration: page.registration, messages, remaining }, contents))
                 };
                 self.answer_large(request_id, query).await;
             }

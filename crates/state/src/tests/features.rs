@@ -51,7 +51,7 @@ enum End {
 impl Fixture {
     fn update(&mut self, name: &str, change: ClientUpdate<'_>) -> Response {
         let expected = self.state.subscriptions(name).map_or(0, |(revision, ..)| revision);
-        self.request(Command::UpdateClient { request_id: expected.into(), name, expected, change })
+        self.request(Command::UpdateClient { request_id: expected.into(), name, expected, writer: 1, change })
     }
 
     fn advance_to(&mut self, time: u64) {

@@ -88,7 +88,13 @@ fn idempotency_keys_take_half_of_the_producers_and_the_oldest_gives_way() {
 fn subscriptions_per_client_are_limited() {
     /// An update for `b` that follows `others` earlier updates.
     fn update(b: RegistrationId, others: u64, change: ClientUpdate<'_>) -> Command<'_> {
-        Command::UpdateClient { request_id: RequestId::from(others + 1), name: "b", expected: b.0 + others, change }
+        Command::UpdateClient {
+            request_id: RequestId::from(others + 1),
+            name: "b",
+            expected: b.0 + others,
+            writer: 1,
+            change,
+        }
     }
     let (mut fixture, _, b) = two_clients();
     let max = restante_proto::limits::SUBSCRIPTIONS_MAX as u64;

@@ -53,7 +53,8 @@ pub struct Client {
     pub possibly_seen: BTreeSet<u64>,
     /// The revision of the client's configuration.
     pub revision: u64,
-    pub changed_by: RequestId,
+    /// The subject, revision and writer of each update. No history is long enough for the state to forget one.
+    pub updates: Vec<(String, u64, u64)>,
     pub filters: BTreeSet<String>,
     pub settings: InboxSettings,
     /// Retained messages, with their offsets and deadlines.

@@ -290,7 +290,7 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
                 3 => ClientUpdate::UnsubscribeFilter(FILTERS[what % FILTERS.len()]),
                 _ => ClientUpdate::SetInbox(SETTINGS[what % SETTINGS.len()]),
             };
-            Command::UpdateClient { request_id, name, expected, change }
+            Command::UpdateClient { request_id, name, expected, writer: request_id as u64 % 2, change }
         }
         Operation::Confirm { producer, confirmed } => {
             let producer = pick(&seen_ids.producers, producer);

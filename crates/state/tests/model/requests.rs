@@ -93,7 +93,7 @@ impl Model {
                     redelivered: BTreeSet::new(),
                     possibly_seen: BTreeSet::new(),
                     revision: id.0,
-                    changed_by: 0,
+                    updates: Vec::new(),
                     filters: BTreeSet::new(),
                     settings: InboxSettings::default(),
                     retained: Vec::new(),
@@ -216,17 +216,21 @@ impl Model {
                 self.topics.retain(|known| known.name != topic);
                 if self.topics.len() < before { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic) }
             }
-            Command::UpdateClient { request_id, name, expected, change } => {
+            Command::UpdateClient { name, expected, writer, change, .. } => {
                 let id = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.clients.iter_mut().find(|client| client.id == id).expect("it is registered");
-                if client.changed_by == request_id && client.revision > id.0 {
-                    return Ok(Response::Done);
-                }
-                if client.revision != expected {
+                let subject = match change {
+                    ClientUpdate::Subscribe(name) | ClientUpdate::Unsubscribe(name) => format!("topic {name}"),
+                    ClientUpdate::SubscribeFilter(it) | ClientUpdate::UnsubscribeFilter(it) => format!("filter {it}"),
+                    ClientUpdate::SetInbox(_) => "settings".to_owned(),
+                };
+                let last = client.updates.iter().rfind(|(updated, ..)| *updated == subject);
+                let conflicts = last.is_some_and(|(_, revision, by)| *revision > expected && *by != writer);
+                if conflicts || expected < id.0 || expected > client.revision {
                     return Err(ErrorCode::RevisionMismatch { current: client.revision });
                 }
                 client.revision += 1;
-                client.changed_by = 0;
+                client.updates.push((subject, client.revision, writer));
                 match change {
                     ClientUpdate::Subscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.insert(id)),
                     ClientUpdate::Unsubscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.remove(&id)),
@@ -245,7 +249,6 @@ impl Model {
                     }
                     ClientUpdate::SetInbox(settings) => self.set_inbox(id, settings),
                 }
-                self.client(id).expect("it is registered").changed_by = request_id;
                 Ok(Response::Done)
             }
             Command::AssignServer { name, server, instead_of, .. } => {

@@ -1,0 +1,86 @@
+//! A reserve of pending bytes for the commands that release resources.
+//!
+//! Backpressure must not hold back what relieves it. While sends wait for capacity, these commands are admitted against
+//! a small limit of their own. They do not count as pending bytes, so they cannot starve sends either. Once the reserve
+//! is used up, they wait like any other command.
+
+use restante_proto::command::Command;
+use restante_proto::{ProducerId, limits};
+
+use crate::registry::commands::EncodedCommand;
+use crate::registry::{RegistryState, SessionId, SessionRegistry};
+
+/// Whether a command belongs to a native consumer, whose progress does not depend on its connection's sends.
+pub(crate) fn is_consumer_command(command: &Command<'_>) -> bool {
+    match command {
+        Command::Attach { .. } | Command::Ack { .. } | Command::Detach { .. } => true,
+        // A consumer flushes ack ranges by closing a producer that does not exist.
+        Command::CloseProducer { producer, .. } => *producer == ProducerId::default(),
+        _ => false,
+    }
+}
+
+/// Whether a command releases resources, or lets a consumer do so.
+fn is_releasing(command: &Command<'_>) -> bool {
+    is_consumer_command(command)
+        || matches!(
+            command,
+            Command::AttachSessionless { .. }
+                | Command::AckSessionless { .. }
+                | Command::Confirm { .. }
+                | Command::CollectReceipts { .. }
+                | Command::CloseProducer { .. }
+                | Command::Deregister { .. }
+                | Command::DeleteTopic { .. }
+        )
+}
+
+impl SessionRegistry {
+    /// Batches a command of session `id` against the reserve. Returns `false` if it must wait for capacity instead.
+    pub fn submit_to_reserve(&self, id: SessionId, entry: &EncodedCommand<'_>) -> bool {
+        let mut registry = self.lock();
+        if !registry.fits_reserve(&entry.0) || registry.session(id).is_none_or(|outbox| outbox.ending) {
+            return false;
+        }
+        let before = registry.batcher.total_bytes();
+        registry.submit(id, entry, &mut None);
+        registry.batcher.move_to_reserve(before);
+        registry.note_pending(id, 0);
+        drop(registry);
+        self.forward.notify_one();
+        true
+    }
+}
+
+impl RegistryState {
+    /// Whether `command` may use the reserve now.
+    pub fn fits_reserve(&self, command: &Command<'_>) -> bool {
+        is_releasing(command) && self.batcher.reserve_bytes() < limits::PENDING_RESERVE_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, frame};
+
+    use super::*;
+    use crate::config::batch_limits::BatchLimits;
+
+    #[test]
+    fn reserve_is_bounded_and_leaves_capacity_to_sends() {
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1, usize::MAX, BatchLimits::default());
+        let (id, _) = registry.open_session(ClusterId(1)).unwrap();
+        let submit =
+            |command: &Command<'_>| registry.submit_to_reserve(id, &(command.clone(), &frame::encode(command)));
+        assert!(!submit(&Command::CreateTopic { request_id: 1, topic: "news" }), "it releases nothing");
+        let ranges = vec![(Offset(u64::MAX), Offset(u64::MAX)); 100];
+        let ack = Command::Ack { registration: Id(7), epoch: Epoch(1), up_to: Offset(1), ranges };
+        let admitted = (0..limits::PENDING_RESERVE_BYTES).take_while(|_| submit(&ack)).count();
+        assert!((1..=limits::PENDING_RESERVE_BYTES / 2000).contains(&admitted), "{admitted}");
+        assert_eq!(registry.lock().batcher.bytes(), 0);
+        let last = std::iter::from_fn(|| registry.next_batch(restante_runtime::now())).last().unwrap();
+        registry.lock().batcher.applied_up_to(last.header.sequence);
+        assert!(submit(&ack));
+    }
+}

@@ -1,0 +1,262 @@
+//! Linearizable reads without log entries: Raft's ReadIndex protocol.
+//!
+//! In one *round*, the leader notes its commit index and confirms with a majority that it still leads. Once this server
+//! has applied that index, its state contains every operation that was acked before the round began. A round serves all
+//! reads that arrived before it.
+//!
+//! Leader leases are never used: they depend on clock rates, and an election may start before a lease has expired.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+use openraft::ReadPolicy;
+use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::ReplicaId;
+use restante_proto::peer::{self, Purpose};
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Event, Instant};
+use tokio::sync::Notify;
+
+use crate::raft::Raft;
+use crate::raft::link::Link;
+use crate::replica::Replica;
+use crate::replication::proposer::PEER_IDLE_TIMEOUT;
+
+/// Maximum unfinished rounds per server. They overlap, so that a read over a slow link rarely waits for an earlier one.
+const ROUNDS_MAX: usize = 4;
+/// A round that the leader has not confirmed within this time, plus an allowance for the link's latency, is repeated on
+/// a new connection.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before retrying after a failed round.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// This server's linearizable reads, numbered from 1 in order of arrival. [`run_read_index`] serves them.
+#[derive(Debug, Default)]
+pub(crate) struct ReadIndex {
+    last_arrived: AtomicU64,
+    /// All reads up to this one may be served.
+    last_passed: AtomicU64,
+    arrived: Notify,
+    passed: Notify,
+}
+
+/// A point in time, for [`ReadIndex::is_current_as_of`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReadMark(u64);
+
+impl ReadIndex {
+    /// Waits until this server has applied every operation that was acked anywhere before the call.
+    ///
+    /// It retries across leader changes and lost connections and never fails, so callers must apply a timeout.
+    /// Cancel-safe; an abandoned read holds no memory.
+    pub async fn wait(&self) {
+        let id = self.last_arrived.fetch_add(1, Ordering::SeqCst) + 1;
+        runtime::observe(|| Event::ReadBarrierStarted { id });
+        self.arrived.notify_one();
+        loop {
+            let passed = self.passed.notified();
+            if self.last_passed.load(Ordering::SeqCst) >= id {
+                break;
+            }
+            passed.await;
+        }
+        runtime::observe(|| Event::ReadBarrierPassed { id });
+    }
+
+    /// Marks the present moment.
+    pub fn mark(&self) -> ReadMark {
+        ReadMark(self.last_arrived.load(Ordering::SeqCst))
+    }
+
+    /// Whether a read that arrived after `mark` has passed. A request received before `mark` then needs no round.
+    pub fn is_current_as_of(&self, mark: ReadMark) -> bool {
+        self.last_passed.load(Ordering::SeqCst) > mark.0
+    }
+
+    /// Waits for a read after `id` to arrive. Cancel-safe.
+    async fn arrival_after(&self, id: u64) {
+        while self.last_arrived.load(Ordering::SeqCst) <= id {
+            self.arrived.notified().await;
+        }
+    }
+
+    fn pass_up_to(&self, id: u64) {
+        self.last_passed.store(id, Ordering::SeqCst);
+        self.passed.notify_waiters();
+    }
+}
+
+/// Runs rounds for waiting reads until Raft stops.
+pub(crate) async fn run_read_index(replica: Arc<Replica>, reads: Arc<ReadIndex>) {
+    let mut leader = replica.leader();
+    loop {
+        let current = leader.current();
+        let serve = async {
+            let Some(leader) = current else { return std::future::pending().await };
+            let Err(error) = run_rounds(&replica, &reads, leader).await;
+            tracing::debug!(%error, "cannot get a read index from the leader");
+            runtime::sleep(RETRY_DELAY).await;
+        };
+        tokio::select! {
+            biased;
+            // Confirmed rounds are repeated too. Their index may be that of the old leader's first entry, which the new
+            // leader's log does not have to reach.
+            changed = leader.changed() => if !changed {
+                return;
+            },
+            () = serve => {}
+        }
+    }
+}
+
+/// Runs rounds with one leader, until a round or the connection fails.
+async fn run_rounds(replica: &Replica, reads: &ReadIndex, leader: ReplicaId) -> io::Result<Infallible> {
+    // The last read that a round covers.
+    let mut covered = reads.last_passed.load(Ordering::SeqCst);
+    reads.arrival_after(covered).await;
+    let mut leader = Leader::connect(replica, leader).await?;
+    // The unfinished rounds in order, each with its last read. First come those with an index, then those with a
+    // deadline for getting one.
+    let mut confirmed: VecDeque<(u64, u64)> = VecDeque::new();
+    let mut unconfirmed: VecDeque<(u64, Instant)> = VecDeque::new();
+    loop {
+        let index = confirmed.front().map(|(_, index)| *index);
+        let deadline = unconfirmed.front().map(|(_, deadline)| *deadline);
+        tokio::select! {
+            biased;
+            applied = wait_until_applied(&replica.raft, index.unwrap_or(0)), if index.is_some() => {
+                applied?;
+                if let Some((last_read, _)) = confirmed.pop_front() {
+                    reads.pass_up_to(last_read);
+                }
+            }
+            index = leader.next_index() => {
+                let index = index?;
+                let (last_read, _) = unconfirmed.pop_front().ok_or_else(|| io::Error::other("unrequested read index"))?;
+                confirmed.push_back((last_read, index));
+            }
+            () = reads.arrival_after(covered), if confirmed.len() + unconfirmed.len() < ROUNDS_MAX => {
+                covered = reads.last_arrived.load(Ordering::SeqCst);
+                unconfirmed.push_back((covered, runtime::now() + leader.timeout()));
+                leader.start_round(&replica.raft).await?;
+            }
+            () = runtime::sleep_until(deadline.unwrap_or_else(runtime::now)), if deadline.is_some() => {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+    }
+}
+
+/// Waits until the entry at `index` is applied here. Fails if Raft has stopped.
+async fn wait_until_applied(raft: &Raft, index: u64) -> io::Result<()> {
+    let mut metrics = raft.metrics();
+    while metrics.borrow_watched().last_applied.is_none_or(|applied| applied.index < index) {
+        metrics.changed().await.map_err(|_| io::Error::other("Raft has stopped"))?;
+    }
+    Ok(())
+}
+
+/// The leader's part of rounds in progress, in order.
+type Confirmations = FuturesOrdered<BoxFuture<'static, io::Result<u64>>>;
+
+/// Confirms that this server leads, and returns the index that a read must wait for.
+///
+/// openraft sends heartbeats at once. If they time out, any later heartbeat or append that a majority acks also counts.
+fn confirm(raft: &Raft) -> BoxFuture<'static, io::Result<u64>> {
+    let raft = raft.clone();
+    Box::pin(async move {
+        let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let linearizer = linearizer.map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(linearizer.read_log_id().index())
+    })
+}
+
+/// The server that confirms rounds.
+enum Leader {
+    Local(Confirmations),
+    Remote(Link),
+}
+
+impl Leader {
+    async fn connect(replica: &Replica, leader: ReplicaId) -> io::Result<Self> {
+        if leader == replica.me.replica_id {
+            return Ok(Self::Local(Confirmations::new()));
+        }
+        let member = replica.member(leader).ok_or_else(|| io::Error::other("the leader is not in the membership"))?;
+        let (hello, peers) = (replica.me.hello(leader, Purpose::ReadIndex), &replica.reachability);
+        let link = peers.addresses.dial(&*replica.host.network, &member, &hello, peers.connect_timeout).await;
+        link.map(Self::Remote).map_err(io::Error::other)
+    }
+
+    /// The time allowed for a confirmation. A round takes up to three round trips, and connecting took about two.
+    fn timeout(&self) -> Duration {
+        match self {
+            Self::Local(_) => CONFIRM_TIMEOUT,
+            Self::Remote(link) => CONFIRM_TIMEOUT + 2 * link.connect_time,
+        }
+    }
+
+    async fn start_round(&mut self, raft: &Raft) -> io::Result<()> {
+        match self {
+            Self::Local(confirmations) => confirmations.push_back(confirm(raft)),
+            // The write cannot block for long, because at most `ROUNDS_MAX` small frames are unread.
+            Self::Remote(link) => link.writer.put(peer::READ_INDEX, &()).await?,
+        }
+        Ok(())
+    }
+
+    /// Waits for the index of the oldest unconfirmed round. Cancel-safe.
+    async fn next_index(&mut self) -> io::Result<u64> {
+        match self {
+            Self::Local(confirmations) => match confirmations.next().await {
+                Some(index) => index,
+                None => std::future::pending().await,
+            },
+            Self::Remote(link) => link.read_response(peer::READ_INDEX_REPLY).await,
+        }
+    }
+}
+
+/// Confirms a follower's rounds while this server leads.
+pub(crate) async fn serve_read_index(raft: &Raft, mut link: Link) -> io::Result<()> {
+    let mut confirmations = Confirmations::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(index) = confirmations.next(), if !confirmations.is_empty() => match index {
+                Ok(index) => link.writer.put(peer::READ_INDEX_REPLY, &index).await?,
+                Err(error) => return link.writer.put(peer::UNAVAILABLE, &error.to_string()).await,
+            },
+            request = link.read_response::<()>(peer::READ_INDEX), if confirmations.len() < ROUNDS_MAX => {
+                request?;
+                confirmations.push_back(confirm(raft));
+            }
+            () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn round_serves_only_the_reads_that_arrived_before_it() {
+        let reads = ReadIndex::default();
+        let [mut first, mut second, mut third] = [(); 3].map(|()| Box::pin(reads.wait()));
+        let early = reads.mark();
+        assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending());
+        let late = reads.mark();
+        assert!(futures::poll!(&mut third).is_pending());
+        reads.pass_up_to(2);
+        assert!(futures::poll!(&mut first).is_ready() && futures::poll!(&mut second).is_ready());
+        assert!(futures::poll!(&mut third).is_pending());
+        assert!(reads.is_current_as_of(early) && !reads.is_current_as_of(late));
+    }
+}

@@ -1,0 +1,92 @@
+//! Checks an idle, fault-free cluster: connections stay open, the leader is stable, and nothing is written although
+//! clients keep reading.
+
+use restante_runtime::Event;
+
+/// An idle leader may find old disk damage or hand over to a healthier server, but only a minority of servers can.
+const MAX_ELECTIONS: u32 = 5;
+/// For this long after a timer, an election or a repair, servers and clients may write entries in response.
+const RESPONSE_TIME_MS: u64 = 10_000;
+/// Limit on all entries of an idle period, so that a timer that is always due does not excuse them.
+const MAX_ENTRIES: u32 = 16;
+
+/// Tracks what may cause an entry while the cluster is idle.
+#[derive(Debug, Default)]
+pub(crate) struct IdleChecker {
+    next_timer_ms: Option<u64>,
+    /// Whether a server started, changed its role or found damage since the last entry.
+    is_disturbed: bool,
+    /// Elapsed time until which entries have a cause.
+    excused_until_ms: u64,
+    entries: u32,
+    elections: u32,
+}
+
+impl IdleChecker {
+    /// Reads one event of the run. Only events of the idle period can fail.
+    ///
+    /// # Errors
+    /// Fails if a client loses its connection, an entry has no cause, or there are too many entries or elections.
+    pub fn read(&mut self, host: &str, event: &Event, is_idle: bool) -> Result<(), String> {
+        match event {
+            Event::EntryEffects(entry) => {
+                let timer = std::mem::replace(&mut self.next_timer_ms, entry.next_timer_ms);
+                if std::mem::take(&mut self.is_disturbed) || timer.is_some_and(|due| due <= entry.time_ms) {
+                    self.excused_until_ms = entry.time_ms + RESPONSE_TIME_MS;
+                }
+                self.entries += u32::from(is_idle);
+                if is_idle && (entry.time_ms >= self.excused_until_ms || self.entries > MAX_ENTRIES) {
+                    let (index, effects) = (entry.index, &entry.effects);
+                    return Err(format!("an idle cluster wrote entry {index}, with the effects {effects:?}"));
+                }
+            }
+            Event::Role { is_leader, .. } => {
+                self.is_disturbed = true;
+                self.elections += u32::from(is_idle && *is_leader);
+                if self.elections > MAX_ELECTIONS {
+                    return Err(format!("repeated elections in an idle, healthy cluster; the last elected {host}"));
+                }
+            }
+            Event::ReplicaStarted { .. } | Event::DamageFound { .. } | Event::Quarantining { .. } => {
+                self.is_disturbed = true;
+            }
+            Event::ClientConnection { .. } if is_idle => return Err(format!("{host} lost its connection while idle")),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_runtime::event::EntryEffects;
+
+    use super::*;
+
+    fn entry(time_ms: u64, next_timer_ms: Option<u64>) -> Event {
+        Event::EntryEffects(Box::new(EntryEffects { time_ms, next_timer_ms, ..EntryEffects::default() }))
+    }
+
+    /// Whether `events` may happen in an idle period that starts with a timer pending for 60 s.
+    fn accepts(events: &[Event]) -> bool {
+        let mut checker = IdleChecker::default();
+        assert_eq!(checker.read("a", &entry(1000, Some(60_000)), false), Ok(()));
+        events.iter().all(|event| checker.read("a", event, true).is_ok())
+    }
+
+    #[test]
+    fn idle_cluster_writes_no_entry_without_a_cause() {
+        assert!(!accepts(&[entry(30_000, Some(60_000))]));
+        assert!(accepts(&[entry(60_000, None), entry(61_000, None)]), "a timer, and a response to it");
+        assert!(!accepts(&[entry(60_000, None), entry(75_000, None)]));
+        assert!(accepts(&[Event::Role { term: 2, is_leader: true }, entry(30_000, None)]));
+        assert!(!accepts(&vec![entry(60_000, Some(0)); 17]), "a timer that is always due");
+    }
+
+    #[test]
+    fn idle_cluster_keeps_its_leader_and_connections() {
+        let elections = |count| vec![Event::Role { term: 2, is_leader: true }; count];
+        assert!(accepts(&elections(5)) && !accepts(&elections(6)));
+        assert!(!accepts(&[Event::ClientConnection { server: None }]));
+    }
+}
