@@ -15,6 +15,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::addresses;
 use crate::history::{Journal, Observation, Process};
+use crate::plan::{Fault, Interval, MembershipFault};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::scenario::{ClientContext, Stage, Stages};
 
@@ -268,6 +269,11 @@ pub(super) async fn connect(ctx: &mut ClientContext) -> Result<Client, String> {
     servers.shuffle(&mut ctx.rng);
     servers.truncate(ctx.rng.random_range(1..=servers.len()));
     let mut settings = ClientSettings::new(servers.iter().flat_map(|server| addresses(&ctx.plan, server)));
+    // If the known servers are removed and the others move while the client is away, it has no address left.
+    let is_removal = |interval: &Interval| matches!(interval.fault, Fault::Membership(MembershipFault::Remove(_)));
+    if ctx.plan.mix.port_change > 0 && ctx.plan.faults.iter().any(is_removal) {
+        settings.servers.extend(all_servers(ctx));
+    }
     if ctx.rng.random_bool(0.7) {
         let preferred = ctx.plan.servers.choose(&mut ctx.rng);
         settings.preferred_server =
