@@ -55,6 +55,7 @@ Exit codes:
   7    data is damaged, or from another version or cluster
   8    demo or benchmark verification failed
   9    disk failure
+  10   the server was removed from its cluster, or its disk was replaced
   130  interrupted";
 
 #[derive(Debug, Subcommand)]

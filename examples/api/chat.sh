@@ -20,7 +20,9 @@ call -H 'Content-Type: text/x-shellscript' --data-binary "@$0" "$base/messages?f
 
 inbox=$(call "$base/clients/sh-bob/inbox?wait=10")
 echo "$inbox"
-call "$base/clients/sh-bob/messages/2" | cmp - "$0"
+# An offset is always passed together with its registration.
+registration=$(sed -E 's/.*"registration":([0-9]+).*/\1/' <<<"$inbox")
+call "$base/clients/sh-bob/messages/2?registration=$registration" | cmp - "$0"
 # Post the response's ack token to ack the messages.
 token=$(sed -E 's/.*"ack":(\{[^}]*\}).*/\1/' <<<"$inbox")
 call -H "$json" -d "$token" "$base/clients/sh-bob/inbox/acks"
@@ -30,7 +32,7 @@ call -H "$json" -d '{"name": "sh.news"}' "$base/topics"
 call -X PUT "$base/topics/sh.news/subscribers/sh-bob"
 call -X PUT -H "$json" -d '{"retain_messages": 100}' "$base/clients/sh-bob/inbox/settings"
 call -H "$json" -d '{"from": "sh-alice", "to": {"topic": "sh.news"}, "payload": "soon", "delay_ms": 200}' "$base/messages"
-inbox=$(call "$base/clients/sh-bob/inbox?after=2&wait=10")
+inbox=$(call "$base/clients/sh-bob/inbox?after=2&registration=$registration&wait=10")
 token=$(sed -E 's/.*"ack":(\{[^}]*\}).*/\1/' <<<"$inbox")
 call -H "$json" -d "$token" "$base/clients/sh-bob/inbox/acks"
 call "$base/clients/sh-bob/inbox/retained"

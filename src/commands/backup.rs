@@ -16,7 +16,7 @@ use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{Output, grouped, human_size, timestamp};
+use crate::common::output::{Output, counted, grouped, human_size, timestamp};
 
 const MAJORITY_LOST_HINT: &str = "If a majority of the servers is permanently lost, use --from DATA_DIR to back up a surviving \
      server's data.";
@@ -124,11 +124,10 @@ impl BackupInfo {
         );
         if let Some(StateSummary { clients, producers, backlog, backlog_bytes, state_digest }) = &self.contents {
             text.push_str(&format!(
-                "verified: {} clients, {} producers, {} pending messages ({}); state digest \
-                     {state_digest}\n",
-                grouped(*clients),
-                grouped(*producers),
-                grouped(*backlog),
+                "verified: {}, {}, {} ({}); state digest {state_digest}\n",
+                counted(*clients, "client"),
+                counted(*producers, "producer"),
+                counted(*backlog, "pending message"),
                 human_size(*backlog_bytes)
             ));
         }

@@ -1,8 +1,8 @@
 //! `restante consume` and `restante peek`.
 
 use clap::Args;
-use restante_client::{Client, Consumer, Delivery, Error};
-use restante_proto::{ErrorCode, Name, Offset, Timestamp, limits};
+use restante_client::{Client, Consumer, Cursor, Delivery};
+use restante_proto::{Id, Name, Offset, Timestamp, limits};
 use serde::Serialize;
 
 use crate::common::connection::ConnectArgs;
@@ -137,7 +137,7 @@ pub fn line(delivery: &Delivery, output: Output) -> String {
 #[command(after_long_help = "\
 Examples:
   restante peek alice                            the ten oldest messages
-  restante peek alice --after 17                 messages after offset 17
+  restante peek alice --after 17 --registration 9215    the next page, as the previous one suggests
   restante peek alice --count 1000 --json | jq -r .payload
 
 The --json format is that of `restante consume`.")]
@@ -147,11 +147,30 @@ pub struct Peek {
     /// Maximum number of messages to show
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Show only messages after this offset
-    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
-    after: u64,
+    #[command(flatten)]
+    cursor: CursorArgs,
     #[command(flatten)]
     output: Output,
+}
+
+/// Where to start reading an inbox.
+#[derive(Debug, Args)]
+pub struct CursorArgs {
+    /// Show only messages after this offset
+    #[arg(long, value_name = "OFFSET", requires = "registration")]
+    after: Option<u64>,
+    /// The registration that --after belongs to, from `restante clients --json`
+    ///
+    /// Offsets are reused after a restore or a new registration. The command then fails instead of skipping messages.
+    #[arg(long, value_name = "ID", requires = "after")]
+    registration: Option<u64>,
+}
+
+impl CursorArgs {
+    /// The cursor, or `None` for the start of the inbox.
+    pub fn cursor(&self) -> Option<Cursor> {
+        Some(Cursor { registration: Id(self.registration?), after: Offset(self.after?) })
+    }
 }
 
 impl Peek {
@@ -163,35 +182,25 @@ impl Peek {
     }
 
     async fn print_all(&self, client: &Client) -> Result<(), Failure> {
-        let (mut after, mut wanted, mut registration) = (Offset(self.after), self.count, None);
+        let (mut cursor, mut remaining) = (self.cursor.cursor(), self.count);
         loop {
-            let page = client.peek(&self.name, after, u32::try_from(wanted).unwrap_or(u32::MAX)).await;
-            // Offsets are only meaningful within one registration.
-            let page =
-                page.and_then(|page| match *registration.get_or_insert(page.registration) == page.registration {
-                    true => Ok(page),
-                    false => Err(Error::Rejected(ErrorCode::RegistrationEnded)),
-                });
+            let page = client.peek(&self.name, cursor, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
             let page = page.context(format_args!("cannot peek at the inbox of {}", self.name))?;
-            for message in &page.messages {
-                output::print(&(line(message, self.output) + "\n"))?;
-                after = message.offset;
-            }
-            wanted = wanted.saturating_sub(page.messages.len() as u64);
-            if page.messages.is_empty() || wanted == 0 || page.remaining == 0 {
-                return self.print_footer(after.0, page.remaining);
+            page.messages.iter().try_for_each(|message| output::print(&(line(message, self.output) + "\n")))?;
+            remaining = remaining.saturating_sub(page.messages.len() as u64);
+            match page.next {
+                Some(next) if remaining > 0 => cursor = Some(next),
+                Some(Cursor { registration, after }) => {
+                    let more = grouped(page.remaining.unwrap_or_default());
+                    output::print_stderr(&format!(
+                        "{more} more; continue with --after {after} --registration {registration}"
+                    ));
+                    return Ok(());
+                }
+                None if remaining == self.count && !self.output.json => return output::print("no pending messages\n"),
+                None => return Ok(()),
             }
         }
-    }
-
-    /// Reports how many messages were not shown, or that there were none.
-    fn print_footer(&self, last: u64, more: u64) -> Result<(), Failure> {
-        if more > 0 {
-            output::print_stderr(&format!("{} more after offset {last}", grouped(more)));
-        } else if last == self.after && !self.output.json {
-            return output::print("no pending messages\n");
-        }
-        Ok(())
     }
 }
 

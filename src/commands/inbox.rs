@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use restante_client::{Client, Delivery, InboxSettings, Overflow};
-use restante_proto::limits;
-use restante_proto::{Name, Offset};
+use restante_proto::{Name, limits};
 use serde::Serialize;
 
 use crate::commands::consume;
@@ -155,13 +154,12 @@ fn text(settings: &Settings<'_>) -> String {
 Examples:
   restante replay bob
   restante replay bob --last 10
-  restante replay bob --from 120 --json | jq -r .payload")]
+  restante replay bob --json | jq -r .payload")]
 pub struct Replay {
     /// Client name
     name: Name,
-    /// Start at this offset
-    #[arg(long, value_name = "OFFSET", default_value_t = 1)]
-    from: u64,
+    #[command(flatten)]
+    cursor: consume::CursorArgs,
     /// Print only the last N messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     last: Option<u32>,
@@ -180,11 +178,11 @@ impl Replay {
     async fn print_all(&self, client: &Client) -> Result<(), Failure> {
         let mut tail: VecDeque<Delivery> = VecDeque::new();
         let mut printed = false;
-        let mut next = Some(Offset(self.from));
-        while let Some(from) = next {
-            let page = client.retained(&self.name, from, PAGE_SIZE).await;
+        let mut next = Some(self.cursor.cursor());
+        while let Some(after) = next {
+            let page = client.retained(&self.name, after, PAGE_SIZE).await;
             let page = page.context(format_args!("cannot replay the inbox of {}", self.name))?;
-            next = page.next;
+            next = page.next.map(Some);
             match self.last {
                 Some(last) => {
                     tail.extend(page.messages);
@@ -207,10 +205,8 @@ impl Replay {
                          --retain 1000`"
                 ));
             } else {
-                output::print_stderr(&format!(
-                    "{}'s inbox has no retained messages at or after offset {}",
-                    self.name, self.from
-                ));
+                let after = self.cursor.cursor().map_or(String::new(), |at| format!(" after offset {}", at.after));
+                output::print_stderr(&format!("{}'s inbox has no retained messages{after}", self.name));
             }
         }
         Ok(())

@@ -242,7 +242,7 @@ impl OfflineBackup<'_> {
             let state = if log {
                 recover_intact(disk, directory, identity).await
             } else {
-                OfflineRecovery::open_damaged(disk).await.map_err(StartError::from)
+                OfflineRecovery::open_damaged(disk, identity.cluster).await.map_err(StartError::from)
             };
             match state {
                 Ok(state) if log => return Ok((state, None)),
@@ -305,8 +305,7 @@ async fn recover_intact(
     let mut settings = Settings::new(identity.name.clone(), "", Vec::new());
     // The overlay's WAL is barely written and then discarded, so it needs only small segments and no reserve.
     (settings.segment_bytes, settings.disk_reserve_bytes) = (1 << 20, 0);
-    let bootstrap = identity.bootstrap.clone();
-    let stored = RecoveredState::open(disk.clone(), &settings, directory.restore_info(), bootstrap).await?;
+    let stored = RecoveredState::open(disk.clone(), &settings, directory.restore_info(), identity).await?;
     let RecoveredState { log, checkpoint, state_machine, .. } = stored;
     Ok(OfflineRecovery::open(disk, checkpoint, state_machine, log).await?)
 }

@@ -6,7 +6,7 @@ use restante_proto::{ErrorCode, Name};
 use serde::Serialize;
 
 use crate::common::connection::ConnectArgs;
-use crate::common::failure::{Context as _, Failure};
+use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::Output;
 
 /// Register clients and create their inboxes.
@@ -46,13 +46,18 @@ struct Registered<'a> {
 }
 
 impl Register {
-    /// Registers the names in order and stops at the first error. Earlier names stay registered.
+    /// Registers the names in order. One that exists is reported at the end, and any other error stops at once.
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let client = connection.connect(self.server.clone()).await?;
+        let mut existing = Vec::new();
         for name in &self.names {
             let (id, server) = match client.register(name).await {
                 Err(Error::Rejected(ErrorCode::AlreadyRegistered { registration })) if self.if_not_exists => {
                     (registration, None)
+                }
+                Err(Error::Rejected(ErrorCode::AlreadyRegistered { .. })) => {
+                    existing.push(name.as_str());
+                    continue;
                 }
                 result => {
                     let new = result.context(format_args!("cannot register {name}"))?;
@@ -66,6 +71,12 @@ impl Register {
             })?;
         }
         client.close().await;
-        Ok(())
+        let reason = match existing.len() {
+            0 => return Ok(()),
+            1 => "the name is already registered",
+            _ => "the names are already registered",
+        };
+        Err(Failure::new(Exit::Rejected, format!("cannot register {}: {reason}", existing.join(", ")))
+            .hint("Pass --if-not-exists to accept existing names."))
     }
 }

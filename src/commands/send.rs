@@ -493,6 +493,7 @@ impl LineCounters {
         let accepted = grouped(self.accepted);
         match self.offsets {
             Some((0, _)) if self.delayed => format!("sent {sent}, accepted {accepted}: delayed delivery to {to}\n"),
+            Some((0, _)) if self.max_inboxes == 1 => format!("sent {sent}, accepted {accepted}: in up to 1 inbox\n"),
             Some((0, _)) => {
                 format!("sent {sent}, accepted {accepted}: in up to {} inboxes\n", grouped(self.max_inboxes.into()))
             }

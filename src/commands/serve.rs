@@ -225,8 +225,8 @@ fn to_failure(error: &ServerError) -> Failure {
             | OpenError::Damaged { .. }
             | OpenError::IncompleteRestore { .. },
         )
-        | ServerError::OtherServer { .. }
-        | ServerError::Retired(_) => Exit::BadData,
+        | ServerError::OtherServer { .. } => Exit::BadData,
+        ServerError::Retired(_) => Exit::Removed,
         ServerError::Disk(_) => Exit::DiskFailed,
         ServerError::Io(_) | ServerError::Data(OpenError::Io(_)) | ServerError::Stopped(_) => Exit::Failed,
     };

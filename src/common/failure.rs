@@ -30,6 +30,8 @@ pub enum Exit {
     VerificationFailed = 8,
     /// The server's disk failed.
     DiskFailed = 9,
+    /// The server was removed from its cluster, or its disk was replaced.
+    Removed = 10,
     /// Ctrl-C.
     Interrupted = 130,
 }

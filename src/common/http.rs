@@ -1,4 +1,4 @@
-//! A minimal HTTP client for read-only queries. It opens no session, so it never moves a client or fences a consumer.
+//! A minimal HTTP client for read-only queries.
 
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;

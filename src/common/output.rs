@@ -68,7 +68,7 @@ impl Payload {
     pub fn display_text(&self, bytes: usize) -> String {
         match self {
             Self::Text(text) => printable(text.strip_suffix('\n').unwrap_or(text)),
-            Self::Base64(_) => format!("({} bytes of binary data; use --json to see them)", grouped(bytes as u64)),
+            Self::Base64(_) => format!("({} of binary data; use --json to see them)", counted(bytes as u64, "byte")),
         }
     }
 }
@@ -98,6 +98,11 @@ pub fn grouped(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Formats a number with a noun whose plural ends in `s`: `1 client`, `1,200 clients`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
 }
 
 /// Formats a size in bytes: `812 B`, `1.5 KiB`.

@@ -191,13 +191,14 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
         assert!(delivery.payload == payload[..]);
     }
 
-    // A client pinned to the old cluster id is rejected. Producers and their deduplication state survive the restore.
+    // A client pinned to the old cluster id is rejected. A producer keeps its deduplication state under a new id.
     let mut settings = ClientSettings::new(new.addresses());
     settings.cluster = Some(old_cluster);
     let rejected = Client::connect_with(settings).await.expect_err("the cluster id differs");
     assert!(matches!(rejected, Error::WrongCluster { .. }), "{rejected}");
     let mut raw = Raw::welcome(&new.address(1));
-    assert_eq!(open_producer(&mut raw, REQUEST_ID, "alice"), raw_producer, "its producer is still open");
+    assert_eq!(outcome(&mut raw, raw_producer, 2, "dave", b"stale"), Err(SendFailure::ProducerClosed));
+    let raw_producer = open_producer(&mut raw, REQUEST_ID, "alice");
     assert_eq!(outcome(&mut raw, raw_producer, 1, "dave", b"by hand"), Ok(first), "and answers the same");
     assert_eq!(outcome(&mut raw, raw_producer, 1, "dave", b"another"), Err(SendFailure::ContentMismatch));
     assert!(matches!(outcome(&mut raw, raw_producer, 2, "dave", b"goes on"), Ok(SendOutcome::Accepted(_))));

@@ -224,6 +224,20 @@ fn client_commands_time_out_without_a_server() {
 }
 
 #[test]
+fn silent_server_is_skipped_however_long_the_request_timeout() {
+    let cluster = crate::support::Cluster::start(1);
+    cluster.run(&["register", "alice"]).ok();
+    // The kernel accepts connections to this socket, but nothing ever answers.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let servers = format!("{},{}", silent.local_addr().unwrap(), cluster.address(0));
+    for arguments in [&["clients"][..], &["peek", "alice"], &["status", "--digest"]] {
+        let mut command = restante();
+        // A command that waits for even a hundredth of this timeout outlasts the test's own.
+        run_briefly(command.args(["--servers", &servers, "--timeout", "24h"]).args(arguments)).ok();
+    }
+}
+
+#[test]
 fn send_validates_input_before_connecting() {
     let directory = tempfile::tempdir().unwrap();
     let large = directory.path().join("large");

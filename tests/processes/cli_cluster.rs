@@ -172,7 +172,7 @@ fn peek_does_not_fence_consumer(cluster: &Cluster) {
         assert!(cluster.run(&["peek", "bob"]).ok().ends_with(&format!("alice: {text}\n")));
     }
     let first = cluster.run(&["peek", "bob", "--count", "1", "--json"]);
-    assert!(first.stderr.contains("1 more after offset"), "{first:?}");
+    assert!(first.stderr.contains("1 more; continue with --after "), "{first:?}");
     assert_eq!(first.json()["payload"], "one");
     signal(consumer.child.id(), "INT");
     assert_eq!(consumer.wait().code, 0);

@@ -215,7 +215,7 @@ async fn internal_objects_are_invisible_on_every_protocol() {
 /// Waits for a request in the inbox of `bob`, and returns the name of its reply inbox.
 async fn until_peeked(client: &restante_client::Client) -> String {
     loop {
-        let messages = client.peek("bob", restante_proto::Offset(0), 10).await.unwrap().messages;
+        let messages = client.peek("bob", None, 10).await.unwrap().messages;
         if let Some(reply_to) = messages.iter().find_map(|message| message.reply_to()) {
             return reply_to.to_string();
         }

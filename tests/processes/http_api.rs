@@ -118,13 +118,14 @@ fn text_and_binary_payloads_round_trip() {
     assert_eq!(seen["messages"][0]["headers"], json!([["thread", "7"]]));
     assert_eq!(seen["messages"][1]["payload_base64"], "/wA=");
     assert_eq!(seen["messages"][2]["headers"], json!([["content-type", "text/x-raw"]]));
-    let third = request(&b, "GET", "/v1/clients/bob/messages/3", &[], None);
+    let raw_payload = |offset| format!("/clients/bob/messages/{offset}?registration={}", seen["registration"]);
+    let third = call(&b, "GET", &raw_payload(3), None);
     assert_eq!(
         (third.status, third.header("content-type"), third.text.as_str()),
         (200, Some("text/x-raw"), "as it is")
     );
     assert_eq!(third.header("restante-from"), Some("alice"));
-    assert_eq!(expect_status(&call(&b, "GET", "/clients/bob/messages/4", None), 404)["code"], "no_such_message");
+    assert_eq!(expect_status(&call(&b, "GET", &raw_payload(4), None), 404)["code"], "no_such_message");
     // Posting the returned token acks the returned messages.
     let token = seen["ack"].clone();
     assert_eq!(expect_status(&call(&a, "POST", "/clients/bob/inbox/acks", Some(token)), 200)["acked"], 3);
@@ -474,7 +475,8 @@ fn delivery_receipt_is_kept_until_collected() {
     let message = expect_status(&call(&a, "GET", "/clients/alice/inbox?wait=60", None), 200)["messages"][0].clone();
     assert_eq!(message["receipt"], json!({ "producer": producer, "sequence": 2, "outcome": outcome }), "{message}");
     assert!(message.get("payload").is_none(), "{message}");
-    let alone = call(&a, "GET", &format!("/clients/alice/messages/{}", message["offset"]), None);
+    let alice = &expect_status(&call(&a, "GET", "/clients/alice", None), 200)["registration"];
+    let alone = call(&a, "GET", &format!("/clients/alice/messages/{}?registration={alice}", message["offset"]), None);
     assert_eq!((alone.status, alone.text.as_str()), (200, ""), "a receipt has no payload");
 }
 

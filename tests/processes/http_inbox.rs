@@ -33,7 +33,7 @@ fn inbox_has_one_consumer_and_fences_the_previous_one() {
         Value::Null,
         "only the consumer gets an ack token"
     );
-    let newer = expect_status(&call(&b, "POST", "/clients/bob/inbox/consumer", Some(json!({}))), 200);
+    let newer = expect_status(&call(&b, "POST", "/clients/bob/inbox/consumer", None), 200);
     let fenced = expect_status(&call(&a, "GET", &format!("/clients/bob/inbox?consumer={consumer}"), None), 409);
     assert_eq!((&fenced["code"], &fenced["epoch"]), (&json!("epoch_mismatch"), &newer["epoch"]));
     let stale = all["ack"].clone();
@@ -63,7 +63,7 @@ impl Events {
     }
 
     /// Reconnects as a browser does, with `last` as the `Last-Event-ID`.
-    fn open_after(address: &str, target: &str, last: &str) -> Self {
+    pub(super) fn open_after(address: &str, target: &str, last: &str) -> Self {
         let mut stream = TcpStream::connect(address).expect("the server listens");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let request = format!("GET {target} HTTP/1.1\r\nHost: {address}\r\nLast-Event-ID: {last}\r\n\r\n");
@@ -98,7 +98,8 @@ fn sse_reports_cluster_and_inbox_events() {
     assert_eq!((&status["server"], &status["role"]), (&json!(cluster.name(left)), &json!("follower")));
     assert_eq!(status["servers"].as_array().map(Vec::len), Some(3));
     let mut inbox = Events::open(&cluster.address(left), "/v1/clients/bob/inbox/events");
-    assert_eq!(inbox.next("inbox").expect("an inbox event")["backlog"], 0);
+    let about = inbox.next("inbox").expect("an inbox event");
+    assert_eq!(about["backlog"], 0);
     expect_status(&call(&cluster.address(left), "POST", "/messages", message("alice", "bob", "hello")), 201);
     assert_eq!(inbox.next("message").expect("a message")["payload"], "hello");
     let traffic = watching.next("traffic").expect("a traffic event");
@@ -119,7 +120,8 @@ fn sse_reports_cluster_and_inbox_events() {
     let again = wait_for("the message", || {
         // The stream may have ended while the server had no leader; reconnect.
         inbox.next("message").or_else(|| {
-            inbox = Events::open(&cluster.address(left), "/v1/clients/bob/inbox/events?after=1");
+            let target = format!("/v1/clients/bob/inbox/events?after=1&registration={}", about["registration"]);
+            inbox = Events::open(&cluster.address(left), &target);
             None
         })
     });
@@ -154,9 +156,7 @@ fn watcher_sees_deregistration_and_all_of_the_next_inbox() {
     assert_eq!(again.next("message").expect("the new inbox from its beginning")["payload"], "three");
     let target = format!("/clients/bob/inbox/socket?after=2&registration={registration}");
     let mut again = socket(&address, &target);
-    let about = next_frame(&mut again, "inbox").expect("an inbox event");
-    assert!(about["ack"].is_null() && about["registration"] != *registration, "{about}");
-    assert_eq!(next_frame(&mut again, "message").expect("the new inbox from its beginning")["payload"], "three");
+    assert_eq!(next_frame(&mut again, "problem").expect("a problem")["problem"]["code"], "registration_ended");
     // An offset from an ended registration gives an error, not an empty page.
     let behind = format!("/clients/bob/inbox?after=1&registration={registration}");
     assert_eq!(expect_status(&call(&address, "GET", &behind, None), 409)["code"], "registration_ended");

@@ -261,7 +261,7 @@ fn peek_returns_an_ack_token_without_a_consumer() {
     assert_eq!(texts(&inbox(&cluster.address(0), "bob")), ["3"]);
     // The token does not ack the messages that `after` skipped.
     share(&cluster.address(0), "alice", "bob", "4").expect_status(200);
-    let behind = inbox(&cluster.address(0), "bob?after=3");
+    let behind = inbox(&cluster.address(0), &format!("bob?after=3&registration={}", seen["registration"]));
     assert_eq!(texts(&behind), ["4"]);
     post(&cluster.address(1), "/inbox/bob/ack", &behind["ack"]).expect_status(200);
     assert_eq!(texts(&inbox(&cluster.address(1), "bob")), ["3"]);
@@ -362,7 +362,8 @@ fn long_poll_waits_for_a_message() {
             "on the same connection"
         );
     }
-    assert_eq!(texts(&inbox(&cluster.address(2), "bob?after=1&wait=0.05")), [""; 0]);
+    let bob = &inbox(&cluster.address(2), "bob")["registration"];
+    assert_eq!(texts(&inbox(&cluster.address(2), &format!("bob?after=1&registration={bob}&wait=0.05"))), [""; 0]);
 }
 
 #[test]
@@ -458,7 +459,7 @@ fn bodies_are_limited_and_may_be_chunked_or_pipelined() {
     http.write(b"GET /inbox/bob?limit=1 HTTP/1.1\r\nConnection: close\r\n\r\n");
     http.read(true).expect("a response").expect_status(200);
     assert!(http.is_closed());
-    assert_eq!(inbox(&address, "bob?after=1")["messages"].as_array().map(Vec::len), Some(5));
+    assert_eq!(inbox(&address, "bob")["messages"].as_array().map(Vec::len), Some(6));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 
 use bytes::BytesMut;
 use futures::future::try_join_all;
-use restante_client::{InboxSettings, Offset};
+use restante_client::{Cursor, InboxSettings, Offset};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::command::Command;
 use restante_proto::{Id, frame};
@@ -51,7 +51,7 @@ async fn reads_write_nothing_on_any_server() {
 
         let client = client(&cluster.addresses(), Some(name(&cluster.name(index)))).await;
         assert_eq!(client.clients().await.unwrap().len(), 2);
-        try_join_all((0..100).map(|_| client.peek("bob", Offset(0), 1))).await.unwrap();
+        try_join_all((0..100).map(|_| client.peek("bob", None, 1))).await.unwrap();
         client.close().await;
 
         // A native client polls like this while it waits for a delivery receipt.
@@ -96,18 +96,20 @@ async fn native_peek_pages_through_the_latest_state_and_consumes_nothing() {
         readers.push(client(&cluster.addresses(), Some(name(&cluster.name(index)))).await);
     }
     // Each message is sent through one server and must be visible on the next at once.
+    let mut cursor = None;
     for (index, payload) in ["1", "2", "3"].into_iter().enumerate() {
         expect_status(&call(&cluster.address(index), "POST", "/messages", message("alice", "bob", payload)), 201);
-        let page = readers[(index + 1) % 3].peek("bob", Offset(index as u64), 10).await.unwrap();
-        assert_eq!((payloads(&page.messages), page.remaining), (vec![payload], 0));
+        let page = readers[(index + 1) % 3].peek("bob", cursor, 10).await.unwrap();
+        assert_eq!((payloads(&page.messages), page.remaining), (vec![payload], Some(0)));
+        cursor = Some(Cursor { registration: page.registration, after: Offset(index as u64 + 1) });
     }
-    let page = readers[0].peek("bob", Offset(0), 2).await.unwrap();
-    assert_eq!((page.messages.len(), page.remaining), (2, 1));
+    let page = readers[0].peek("bob", None, 2).await.unwrap();
+    assert_eq!((page.messages.len(), page.remaining), (2, Some(1)));
     let mut consumer = readers[1].consume("bob", 10).await.unwrap();
     let delivered = take(&mut consumer, 3).await;
     assert!(delivered.iter().all(|delivery| !delivery.redelivered), "a peek is not a delivery");
     assert_eq!(consumer.registration(), Some(page.registration));
-    assert!(readers[0].peek("carol", Offset(0), 1).await.is_err(), "carol is not registered");
+    assert!(readers[0].peek("carol", None, 1).await.is_err(), "carol is not registered");
 }
 
 #[tokio::test(flavor = "multi_thread")]

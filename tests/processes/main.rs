@@ -12,6 +12,7 @@ mod cli_long_running;
 mod cli_operations;
 mod console;
 mod corruption;
+mod cursors;
 mod data_directory;
 mod disk_faults;
 mod examples;

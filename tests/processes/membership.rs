@@ -59,7 +59,7 @@ async fn remove(cluster: &mut Cluster, index: usize) {
     operator.admin().remove_server(&server).await.expect("removal is idempotent");
     operator.close().await;
     let status = cluster.wait_for_exit(index);
-    assert!(!status.success(), "{status}");
+    assert_eq!(status.code(), Some(10), "{status}");
     let log = cluster.log(index);
     assert!(log.contains("was removed from the cluster"), "{log}");
     assert!(cluster.data(index).join("log").exists());

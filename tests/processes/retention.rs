@@ -128,16 +128,16 @@ async fn acked_messages_are_retained_across_restarts() {
     }
     let mut inbox = sender.consume(&name("bob"), 10).await.unwrap();
     take(&mut inbox, 5).await;
-    assert!(sender.retained(&name("bob"), Offset(1), 10).await.unwrap().messages.is_empty(), "nothing is acked yet");
+    assert!(sender.retained(&name("bob"), None, 10).await.unwrap().messages.is_empty(), "nothing is acked yet");
     inbox.ack_up_to(Offset(4));
     inbox.flush().await.unwrap();
     cluster.kill_all();
     cluster.start_all();
     cluster.wait_for_leader();
     let client = client(&cluster.addresses(), None).await;
-    let retained = client.retained(&name("bob"), Offset(1), 2).await.unwrap();
-    assert_eq!((payloads(&retained.messages), retained.next), (vec!["2", "3"], Some(Offset(4))));
-    let rest = client.retained(&name("bob"), Offset(4), 2).await.unwrap();
+    let retained = client.retained(&name("bob"), None, 2).await.unwrap();
+    assert_eq!(payloads(&retained.messages), ["2", "3"]);
+    let rest = client.retained(&name("bob"), retained.next, 2).await.unwrap();
     assert_eq!((payloads(&rest.messages), rest.next), (vec!["4"], None));
     assert_eq!((&rest.messages[0].from, rest.messages[0].offset), (&name("alice"), Offset(4)));
     // Changing the settings trims the retained messages and does not affect the consumer.
@@ -150,7 +150,7 @@ async fn acked_messages_are_retained_across_restarts() {
     inbox.flush().await.unwrap();
     let gone = async {
         // A message retained without a time limit stays.
-        while payloads(&client.retained(&name("bob"), Offset(1), 10).await.unwrap().messages) != ["4"] {
+        while payloads(&client.retained(&name("bob"), None, 10).await.unwrap().messages) != ["4"] {
             tokio::task::yield_now().await;
         }
     };
@@ -222,7 +222,9 @@ fn cli_delays_configures_inboxes_and_replays() {
     assert_eq!(replayed.lines().last(), listened.lines().last());
     let last = cluster.run(&["replay", "bob", "--last", "1", "--json"]).json();
     assert_eq!(last["offset"], 4);
-    assert_eq!(cluster.run(&["replay", "bob", "--from", "5"]).ok(), "");
+    let bob = cluster.run(&["register", "bob", "--if-not-exists", "--json"]).json();
+    let registration = bob["registration"].as_str().expect("an id");
+    assert_eq!(cluster.run(&["replay", "bob", "--after", "4", "--registration", registration]).ok(), "");
     cluster.run(&["replay", "missing"]).fails(3, "no client of that name is registered");
 }
 
@@ -258,7 +260,8 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     let delayed = json!({ "from": "alice", "to": "bob", "payload": "later", "delay_ms": 300 });
     let receipt = call("POST", "/messages", Some(delayed)).expect_status(201);
     assert!(receipt["deliver_at"].is_string() && receipt["inboxes"] == 0, "{receipt}");
-    let seen = call("GET", "/clients/bob/inbox?after=1&wait=60", None).expect_status(200);
+    let bob = call("GET", "/clients/bob", None).expect_status(200)["registration"].clone();
+    let seen = call("GET", &format!("/clients/bob/inbox?after=1&registration={bob}&wait=60"), None).expect_status(200);
     assert_eq!(seen["messages"][0]["payload"], "later");
     let seen = call("GET", "/clients/bob/inbox", None).expect_status(200);
     call("POST", "/clients/bob/inbox/acks", Some(seen["ack"].clone())).expect_status(200);
@@ -271,7 +274,8 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     );
     let retained = call("GET", "/clients/bob/inbox/retained?limit=1", None).expect_status(200);
     assert_eq!((&retained["messages"][0]["payload"], &retained["next"]), (&"now".into(), &2.into()));
-    let retained = call("GET", "/clients/bob/inbox/retained?from=2", None).expect_status(200);
+    let retained =
+        call("GET", &format!("/clients/bob/inbox/retained?from=2&registration={bob}"), None).expect_status(200);
     assert_eq!((&retained["messages"][0]["payload"], &retained["next"]), (&"later".into(), &Value::Null));
     // An event stream starts with an id, so that a client can resume before the first change.
     let mut begun = Http::connect(&address);

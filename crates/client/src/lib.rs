@@ -29,12 +29,12 @@ pub use restante_proto::client::{
     TopicInfo,
 };
 pub use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients};
-pub use restante_proto::{ErrorCode, Name, Offset, SendRejection, Sequence, ServerAddress};
+pub use restante_proto::{ErrorCode, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress};
 pub use restante_runtime::WatchReceiver;
 
 pub use self::api::{
-    Admin, Backup, BackupError, CORRELATION_ID, Client, Consumer, DEADLINE_MS, PeekPage, Presence, PresenceChange,
-    Producer, PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester, RetainedPage, TrackedSend,
+    Admin, Backup, BackupError, CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Presence,
+    PresenceChange, Producer, PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester, TrackedSend,
 };
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, Message, PublishAck, Registration};

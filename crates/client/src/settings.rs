@@ -16,7 +16,8 @@ pub struct ClientSettings {
     pub preferred_server: Option<Name>,
     /// The expected cluster id. Defaults to that of the first server reached.
     pub cluster: Option<ClusterId>,
-    /// Timeout for requests other than sends, including failovers. Default: 10 s.
+    /// Timeout for requests other than sends, including failovers. It does not affect how soon the client fails over.
+    /// Default: 10 s.
     pub timeout: Duration,
     /// Time after which an unacked send is reported as unknown. Default: none. The client keeps retrying the send
     /// afterwards, so sending it again may create a duplicate.
@@ -28,7 +29,8 @@ pub struct ClientSettings {
     /// Pings are sent every third of this time. On an idle connection the interval grows to a tenth of the idle time,
     /// up to five times this value and at most 10 s.
     pub heartbeat_timeout: Duration,
-    /// Timeout for connecting and the handshake, and for the preferred server to find a leader. Default: 500 ms.
+    /// The client tries the next server when connecting, or then the handshake, takes this long. Each needs one round
+    /// trip. It also limits the wait for the preferred server to find a leader. Default: 500 ms.
     pub connect_timeout: Duration,
     /// Initial reconnect delay, doubled after each round through all servers. Default: 10 ms.
     pub backoff_min: Duration,

@@ -143,7 +143,7 @@ pub enum Request {
     Presence {
         /// Identifies the request.
         request_id: RequestId,
-        /// Return changes after this log index. With `None`, the reply is immediate and carries the current index.
+        /// Return changes after this cursor. With `None`, the reply is immediate and carries the current cursor.
         since: Option<u64>,
         /// Maximum wait in milliseconds, capped at [`crate::limits::PRESENCE_WAIT_MAX`].
         wait_ms: u32,
@@ -382,9 +382,9 @@ pub enum Reply {
     Presence {
         /// The request being answered.
         request_id: RequestId,
-        /// Log index to pass as `since` in the next request.
+        /// The cursor to pass as `since` in the next request.
         up_to: u64,
-        /// The changes, in order. `None` if the server's buffer does not reach back far enough: list all clients, then
+        /// The changes, in order. `None` if the cursor is too old or from another cluster: list all clients, then
         /// continue from `up_to`.
         events: Option<Vec<PresenceEvent>>,
     },
@@ -411,7 +411,7 @@ pub enum Reply {
 /// A change in a client's presence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresenceEvent {
-    /// Log index of the change.
+    /// Log index of the change. Clients receive it as a cursor, with the cluster's [`crate::IdBase`] added.
     pub index: u64,
     /// The kind of change.
     pub change: PresenceChange,

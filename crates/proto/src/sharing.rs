@@ -233,10 +233,12 @@ impl Unreached {
 impl std::fmt::Display for Unreached {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (unknown, full) = (self.unknown.count_ones(), self.full.count_ones());
+        let is = if unknown == 1 { "is" } else { "are" };
+        let has = if full == 1 { "has" } else { "have" };
         match (unknown, full) {
-            (unknown, 0) => write!(f, "{unknown} are not registered"),
-            (0, full) => write!(f, "{full} have a full inbox"),
-            (unknown, full) => write!(f, "{unknown} are not registered and {full} have a full inbox"),
+            (_, 0) => write!(f, "{unknown} {is} not registered"),
+            (0, _) => write!(f, "{full} {has} a full inbox"),
+            _ => write!(f, "{unknown} {is} not registered and {full} {has} a full inbox"),
         }
     }
 }

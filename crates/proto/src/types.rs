@@ -108,7 +108,8 @@ macro_rules! u64_newtype {
 
 u64_newtype! {
     /// The id of a registration, producer, message, topic or replica. It combines the log index (48 bits) and the
-    /// ordinal (16 bits) of the creating command, so it is never reused.
+    /// ordinal (16 bits) of the creating command, so it is never reused. Registration and producer ids also include
+    /// the cluster's [`IdBase`].
     Id
 }
 u64_newtype! {
@@ -136,9 +137,28 @@ impl Id {
         Self(index << 16 | u64::from(ordinal))
     }
 
-    /// The index of the log entry that created this id.
+    /// The index of the log entry that created this id. Strip the [`IdBase`] from a registration or producer id first.
     pub fn index(self) -> u64 {
         self.0 >> 16
+    }
+}
+
+/// A random 48-bit number that a cluster adds to its registration ids, producer ids and presence cursors.
+///
+/// Every offset, epoch, sequence and receipt index that a client sends comes with one of those ids. A restored or
+/// rebuilt cluster has a different base, so it rejects them all instead of applying them to other messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdBase(pub u64);
+
+impl IdBase {
+    /// Converts the id of a command to the id of the registration or producer that it creates.
+    pub fn apply(self, id: Id) -> Id {
+        Id(id.0.wrapping_add(self.0))
+    }
+
+    /// The inverse of [`Self::apply`].
+    pub fn strip(self, id: Id) -> Id {
+        Id(id.0.wrapping_sub(self.0))
     }
 }
 
@@ -156,6 +176,13 @@ pub type RequestId = u128;
 /// A random id generated when the cluster is bootstrapped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
+
+impl ClusterId {
+    /// The base of this cluster's ids. It is small enough to keep them below 2^53, and thus exact in JavaScript.
+    pub fn id_base(self) -> IdBase {
+        IdBase(self.0 as u64 & ((1 << 48) - 1))
+    }
+}
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -280,7 +307,10 @@ pub enum ErrorCode {
     #[error("no client of that name is registered; `register` it first")]
     NotRegistered,
     /// The given registration has ended.
-    #[error("the registration has ended; the name may have been registered again")]
+    #[error(
+        "the registration has ended: the name was deregistered, or the cluster was restored or rebuilt. Discard its \
+         offsets and read from the start"
+    )]
     RegistrationEnded,
     /// The cluster's client quota is reached.
     #[error("the cluster has reached its quota of {quota} clients")]

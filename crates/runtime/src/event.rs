@@ -46,9 +46,9 @@ pub enum Event {
     Applied { index: u64, term: u64, digest: u64 },
     /// The content and effects of an applied entry. Reported only if [`wants_entry`](crate::wants_entry) asks for it.
     EntryEffects(Box<EntryEffects>),
-    /// A membership entry is about to be applied to a state at index `applied`. `quotas` are the encoded bootstrap
-    /// quotas, and `members` holds each replica's id, name and address.
-    MembershipApplying { applied: u64, quotas: Option<Vec<u8>>, members: Vec<(u64, String, String)> },
+    /// A membership entry is about to be applied to a state at index `applied` with this id base. `quotas` are the
+    /// encoded bootstrap quotas, and `members` holds each replica's id, name and address.
+    MembershipApplying { applied: u64, id_base: u64, quotas: Option<Vec<u8>>, members: Vec<(u64, String, String)> },
     /// The servers of the cluster as of entry `index`. Reported after a change and after a snapshot.
     Servers { index: u64, servers: ServerSet },
     /// A snapshot up to entry `index` is being received.

@@ -341,7 +341,7 @@ impl StateMachine {
     fn remove_producer(&mut self, key: u32, emit: EffectSink<'_>) -> Producer {
         let producer = self.producers.remove(key);
         self.registry.get_mut(producer.owner).producers.remove(&producer.request_id);
-        self.changes.producer_removed(producer.id);
+        self.changes.producer_removed(producer.id, self.id_base);
         emit(Effect::ProducerClosed { producer: producer.id });
         producer
     }

@@ -20,7 +20,7 @@ use super::records::{self, Kind};
 use super::registry::Client;
 use super::topics::{Filter, TopicId};
 use super::{StateMachine, serialize};
-use restante_proto::{MessageId, ProducerId, RegistrationId};
+use restante_proto::{IdBase, MessageId, ProducerId, RegistrationId};
 
 /// Removed objects that may still be in the checkpoint.
 #[derive(Debug, Default)]
@@ -92,12 +92,12 @@ impl Changes {
         }
     }
 
-    pub fn producer_removed(&mut self, producer: ProducerId) {
-        self.removed.producers.extend(Some(producer).filter(|id| id.index() <= self.taken_up_to));
+    pub fn producer_removed(&mut self, producer: ProducerId, base: IdBase) {
+        self.removed.producers.extend(Some(producer).filter(|id| base.strip(*id).index() <= self.taken_up_to));
     }
 
-    pub fn registration_removed(&mut self, registration: RegistrationId) {
-        self.removed.registrations.extend(Some(registration).filter(|id| id.index() <= self.taken_up_to));
+    pub fn registration_removed(&mut self, registration: RegistrationId, base: IdBase) {
+        self.removed.registrations.extend(Some(registration).filter(|id| base.strip(*id).index() <= self.taken_up_to));
     }
 }
 
@@ -235,7 +235,7 @@ impl StateMachine {
             if !std::mem::take(&mut client.dirty) {
                 continue;
             }
-            if client.id.index() > durable_up_to {
+            if self.id_base.strip(client.id).index() > durable_up_to {
                 serialize::registration(client, out);
             }
             serialize::inbox(client, &mut inboxes);

@@ -41,7 +41,7 @@ pub use effect::{BatchOutcome, Effect, Response};
 pub use load::LoadError;
 pub use query::{ConsumerKind, ConsumerView, Content, PendingMessage, ProducerView, RegistrationView, Totals};
 pub use records::{BadRecord, RECORDS_VERSION, content_key, content_of};
-pub use restore::{AppliedState, applied_state_key, decode_applied_state, restored_record};
+pub use restore::{AppliedState, IdRenewal, applied_state_key, decode_applied_state, restored_record};
 pub use serialize::DigestProgress;
 pub use servers::ServerEntry;
 pub use validate::{MalformedCommand, check_command};
@@ -49,12 +49,13 @@ pub use validate::{MalformedCommand, check_command};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use restante_proto::batch::BadEntry;
-use restante_proto::{MessageId, Offset, Quotas, RegistrationId, Time, Timestamp};
+use restante_proto::{IdBase, MessageId, Offset, Quotas, RegistrationId, Time, Timestamp};
 
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
 pub struct StateMachine {
     applied: u64,
+    id_base: IdBase,
     /// The three parts of the last stamp. See [`Self::stamp`].
     time: Time,
     utc: Timestamp,
@@ -101,5 +102,18 @@ impl StateMachine {
     /// Creates the state before the first entry, with default quotas.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets the base of registration and producer ids. Does nothing once an entry has been applied: from then on the
+    /// base is part of the checkpoint, and only an [`IdRenewal`] changes it.
+    pub fn init_id_base(&mut self, id_base: IdBase) {
+        if self.applied == 0 {
+            self.id_base = id_base;
+        }
+    }
+
+    /// The base of registration and producer ids.
+    pub fn id_base(&self) -> IdBase {
+        self.id_base
     }
 }

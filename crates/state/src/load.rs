@@ -22,7 +22,7 @@ use super::retention::{RetainedMessage, RetainedRecord};
 use super::servers::{Progress, ServerEntry, ServerHistory};
 use super::topics::{ClientConfig, Clients, Topic};
 use restante_proto::sharing::{InboxSettings, is_filter};
-use restante_proto::{BadName, Id, MessageId, Name, ReplicaId, RequestId};
+use restante_proto::{BadName, Id, IdBase, MessageId, Name, ReplicaId, RequestId};
 
 /// A checkpoint that is corrupt or from another version. After quarantining it, the server can fetch a snapshot from a
 /// peer.
@@ -92,6 +92,7 @@ impl Loader {
                 self.state.set_stamp(record.time);
                 self.state.quotas = record.quotas;
                 self.state.malformed = record.malformed;
+                self.state.id_base = record.id_base;
             }
             Kind::Progress => {
                 let ProgressRecord { boot, last } = records::decode_all(value).map_err(bad("progress"))?;
@@ -120,7 +121,7 @@ impl Loader {
                 if self.state.registry.key_of(&name).is_some() {
                     return Err(LoadError::Inconsistent("a name is registered twice"));
                 }
-                let id = self.checked_id(ids)?;
+                let id = self.checked_id(ids, self.state.id_base)?;
                 self.names.insert(id, (name, record.request_id));
             }
             Kind::Inbox => {
@@ -129,7 +130,7 @@ impl Loader {
             }
             Kind::Producer => {
                 let record = records::decode_all(value).map_err(bad("producer"))?;
-                let id = self.checked_id(ids)?;
+                let id = self.checked_id(ids, self.state.id_base)?;
                 self.producer(id, record)?;
             }
             Kind::Message => {
@@ -138,7 +139,7 @@ impl Loader {
                 if content.len() != expected {
                     return Err(bad("message")(BadRecord::Length { have: content.len(), expected }));
                 }
-                let id = self.checked_id(ids)?;
+                let id = self.checked_id(ids, IdBase(0))?;
                 self.message(id, record)?;
             }
             Kind::Slot => {
@@ -147,7 +148,7 @@ impl Loader {
             }
             Kind::Topic => {
                 let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
-                let id = self.checked_id(ids)?;
+                let id = self.checked_id(ids, IdBase(0))?;
                 let name = self.name(record.name)?;
                 if self.state.topics.id_of(&name).is_some() {
                     return Err(LoadError::Inconsistent("two topics have the same name"));
@@ -269,9 +270,9 @@ impl Loader {
     }
 
     /// Reads an id from a key. An id beyond the applied index is rejected, because the log would assign it again.
-    fn checked_id(&self, ids: &[u8]) -> Result<Id, LoadError> {
+    fn checked_id(&self, ids: &[u8], base: IdBase) -> Result<Id, LoadError> {
         let id = Id(records::id_at(ids, 0));
-        if id.index() > self.state.applied {
+        if base.strip(id).index() > self.state.applied {
             return Err(LoadError::Inconsistent("an id is beyond the last applied entry"));
         }
         Ok(id)

@@ -14,7 +14,7 @@ use super::producers::{PackedOutcome, PendingReceipt};
 use super::revisions::Revisions;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, Unreached};
 use restante_proto::{
-    Epoch, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Stamp, Time, Timestamp,
+    Epoch, IdBase, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Stamp, Time, Timestamp,
 };
 
 /// The version of the record format.
@@ -104,6 +104,7 @@ pub(super) struct MetaRecord {
     pub time: Stamp,
     pub quotas: Quotas,
     pub malformed: u64,
+    pub id_base: IdBase,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -83,8 +83,9 @@ impl StateMachine {
             };
         }
         self.check_registration_limit(&name)?;
+        let registration = self.id_base.apply(context.id);
         let client = Client {
-            id: context.id,
+            id: registration,
             name,
             request_id,
             assigned_server: server,
@@ -98,7 +99,7 @@ impl StateMachine {
         let key = self.registry.insert(client);
         self.touch_client(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
-        Ok(Response::Registered { registration: context.id })
+        Ok(Response::Registered { registration })
     }
 
     /// Checks that one more client or reply inbox fits. Each kind has its own limit, so neither crowds out the other.
@@ -154,7 +155,7 @@ impl StateMachine {
             self.backlog -= 1;
             self.backlog_bytes -= u64::from(released.bytes);
         }
-        self.changes.registration_removed(client.id);
+        self.changes.registration_removed(client.id, self.id_base);
         emit(Effect::Fenced { registration: client.id, epoch: client.inbox.epoch(), by: None });
         self.settle_receipts(ReleaseReason::Deregistered, emit);
         Ok(Response::Deregistered)
@@ -186,10 +187,11 @@ impl StateMachine {
         if open as u64 >= u64::from(quota) {
             return Err(ErrorCode::TooManyProducers { quota });
         }
-        let key = self.producers.insert(Producer::new(context.id, owner, registration, request_id, self.time));
+        let producer = self.id_base.apply(context.id);
+        let key = self.producers.insert(Producer::new(producer, owner, registration, request_id, self.time));
         client.producers.insert(request_id, key);
         super::checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
-        Ok(Response::ProducerOpened { producer: context.id, registration })
+        Ok(Response::ProducerOpened { producer, registration })
     }
 
     /// If a client holds its maximum of idempotency keys, closes the producer of the least recently used one, unless

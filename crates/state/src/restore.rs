@@ -1,15 +1,15 @@
 //! Rewrites checkpoint records when a backup is restored into a new cluster.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::checkpoint::Change;
-use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
-use restante_proto::{Epoch, Time};
-
-/// Added to every epoch on restore. Larger than any plausible number of attachments since the backup.
-const EPOCH_JUMP: u64 = 1 << 32;
-/// Added to every receipt index on restore. Larger than any plausible number of receipts since the backup.
-const RECEIPT_INDEX_JUMP: u64 = 1 << 32;
+use super::delayed::Destination;
+use super::records::{
+    self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord, ScheduledRecord, TrackedRecord,
+};
+use restante_proto::{Id, IdBase, ProducerId, Time};
 
 /// The log index and time of a stored state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
 
 /// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.
 ///
-/// Server, disk and batch records are dropped. All consumers are fenced, because offsets they saw after the backup may
-/// now name other messages. All pending messages are marked as redelivered.
+/// Server, disk and batch records are dropped, consumers are detached, and all pending messages are marked as
+/// redelivered. Ids stay as they are until the new cluster is bootstrapped; see [`IdRenewal`].
 ///
 /// # Errors
 /// [`BadRecord`] if the key or value cannot be decoded.
@@ -49,27 +49,9 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let record = records::decode_all::<MetaRecord>(value)?;
             records::encode(&MetaRecord { applied, ..record })
         }
-        // Skip ahead, or a client that collected more receipts after the backup would discard new ones unseen.
-        Kind::Producer => {
-            let record = records::decode_all::<OwnedProducerRecord>(value)?;
-            records::encode(&ProducerRecord {
-                registration: record.registration,
-                request_id: record.request_id,
-                confirmed: record.confirmed,
-                last_used: record.last_used,
-                last_checked: record.last_checked,
-                outcomes: &record.outcomes,
-                unreached: &record.unreached,
-                // The loader rejects larger counts.
-                collected: record.collected.saturating_add(RECEIPT_INDEX_JUMP).min(u64::MAX / 2),
-                receipts: &record.receipts,
-            })
-        }
         Kind::Inbox => {
             let record = records::decode_all::<InboxRecord<'_>>(value)?;
-            let epoch = Epoch(record.epoch.0.saturating_add(EPOCH_JUMP));
             records::encode(&InboxRecord {
-                epoch,
                 consumer: None,
                 redelivered_up_to: record.end,
                 possibly_seen_up_to: 0,
@@ -77,6 +59,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             })
         }
         Kind::Registration
+        | Kind::Producer
         | Kind::Message
         | Kind::Slot
         | Kind::Topic
@@ -90,4 +73,105 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         }
     };
     Ok(Some(Change::Put { key: key.to_vec(), head, content: Bytes::new() }))
+}
+
+/// Moves the registrations and producers of a restored checkpoint to the new cluster's [`IdBase`].
+///
+/// The new cluster reuses the offsets, epochs, sequences and receipt indexes that the old one issued after the backup.
+/// Clients send each of them with a registration or producer id, so replacing those ids invalidates them all.
+///
+/// Stored messages, and receipts for closed producers, keep the old producer id, because that is the one clients know.
+#[derive(Debug)]
+pub struct IdRenewal {
+    from: IdBase,
+    to: IdBase,
+    /// The old ids of the open producers.
+    producers: BTreeSet<ProducerId>,
+    removals: Vec<Change>,
+    puts: Vec<Change>,
+}
+
+impl IdRenewal {
+    /// Starts a renewal to the base `to`.
+    pub fn new(to: IdBase) -> Self {
+        Self { from: to, to, producers: BTreeSet::new(), removals: Vec::new(), puts: Vec::new() }
+    }
+
+    /// Reads the checkpoint's next record. Records must arrive in key order.
+    ///
+    /// # Errors
+    /// [`BadRecord`] if the key or value cannot be decoded.
+    pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        let (kind, ids) = records::split_key(key)?;
+        // The position in the key of the id to renew, if there is one, and the new value.
+        let (position, head) = match kind {
+            Kind::Meta => {
+                let record = records::decode_all::<MetaRecord>(value)?;
+                self.from = record.id_base;
+                (None, records::encode(&MetaRecord { id_base: self.to, ..record }))
+            }
+            Kind::Registration | Kind::Slot | Kind::Subscription | Kind::Settings | Kind::Retained => {
+                (Some(0), value.to_vec())
+            }
+            Kind::Subscriber => (Some(1), value.to_vec()),
+            Kind::Inbox => {
+                let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
+                // Revisions count up from the registration id.
+                record.config.iter_mut().for_each(|config| config.revision = self.renew(Id(config.revision)).0);
+                (Some(0), records::encode(&record))
+            }
+            Kind::Producer => {
+                self.producers.insert(Id(records::id_at(ids, 0)));
+                let record = records::decode_all::<OwnedProducerRecord>(value)?;
+                let renewed = ProducerRecord {
+                    registration: self.renew(record.registration),
+                    request_id: record.request_id,
+                    confirmed: record.confirmed,
+                    last_used: record.last_used,
+                    last_checked: record.last_checked,
+                    outcomes: &record.outcomes,
+                    unreached: &record.unreached,
+                    collected: record.collected,
+                    receipts: &record.receipts,
+                };
+                (Some(0), records::encode(&renewed))
+            }
+            Kind::Tracked => {
+                let mut record = records::decode_all::<TrackedRecord>(value)?;
+                record.sender = self.renew(record.sender);
+                if self.producers.contains(&record.producer) {
+                    record.producer = self.renew(record.producer);
+                }
+                (None, records::encode(&record))
+            }
+            Kind::Scheduled => {
+                let mut record = records::decode_all::<ScheduledRecord>(value)?;
+                record.sender = self.renew(record.sender);
+                if let Destination::Clients(recipients) = &mut record.to {
+                    recipients.iter_mut().for_each(|recipient| *recipient = self.renew(*recipient));
+                }
+                (None, records::encode(&record))
+            }
+            Kind::Message | Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
+        };
+        let mut new_key = key.to_vec();
+        if let Some(position) = position {
+            let renewed = self.renew(Id(records::id_at(ids, position)));
+            let at = key.len() - ids.len() + position * 8;
+            new_key[at..at + 8].copy_from_slice(&renewed.0.to_be_bytes());
+            self.removals.push(Change::Remove { key: key.to_vec() });
+        }
+        self.puts.push(Change::Put { key: new_key, head, content: Bytes::new() });
+        Ok(())
+    }
+
+    /// Returns the changes, which must be applied atomically and in order: a new key may equal an old one.
+    pub fn finish(mut self) -> Vec<Change> {
+        self.removals.append(&mut self.puts);
+        self.removals
+    }
+
+    fn renew(&self, id: Id) -> Id {
+        self.to.apply(self.from.strip(id))
+    }
 }

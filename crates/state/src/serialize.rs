@@ -78,8 +78,13 @@ fn put_key(buffer: &mut Vec<u8>, kind: Kind, id: Id<'_>) {
 }
 
 pub(super) fn meta(state: &StateMachine, to: &mut impl Records) {
-    let record =
-        MetaRecord { applied: state.applied, time: state.stamp(), quotas: state.quotas, malformed: state.malformed };
+    let record = MetaRecord {
+        applied: state.applied,
+        time: state.stamp(),
+        quotas: state.quotas,
+        malformed: state.malformed,
+        id_base: state.id_base,
+    };
     to.put(Kind::Meta, Id::Numbers(&[]), &record, Bytes::new());
 }
 

@@ -6,13 +6,14 @@
 //! presence, fan-out, timing and request/reply.
 //!
 //! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
-//! linearizable reads, elapsed time, the effects of each entry, backups, resource limits, and the preconditions of
-//! promotion and quarantine.
+//! linearizable reads, elapsed time, the effects of each entry, backups, cursors, resource limits, and the
+//! preconditions of promotion and quarantine.
 
 mod available;
 mod backups;
 mod bounded;
 mod clock;
+pub(crate) mod cursors;
 mod deduplicated;
 mod durable;
 mod exclusive;

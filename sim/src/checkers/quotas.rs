@@ -33,7 +33,7 @@ mod tests {
         let plan: Plan = "clients 3\ninboxes 2\nspare-clients 1\ninbox-messages 5".parse().unwrap();
         let read = |applied, quotas: Option<Quotas>| {
             let quotas = quotas.map(|quotas| frame::encode(&quotas).to_vec());
-            read(&plan, "a", &Event::MembershipApplying { applied, quotas, members: Vec::new() })
+            read(&plan, "a", &Event::MembershipApplying { applied, id_base: 0, quotas, members: Vec::new() })
         };
         assert_eq!(read(0, Some(Quotas { clients: 7, inbox_messages: 5, ..Quotas::default() })), Ok(()));
         assert!(read(0, Some(Quotas::default())).is_err());

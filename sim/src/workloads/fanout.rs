@@ -11,7 +11,7 @@ use restante_client::{
     SendError, TrackedSend,
 };
 use restante_proto::client::SendFailure;
-use restante_proto::{ErrorCode, Name, Offset, SendRejection, Timestamp};
+use restante_proto::{ErrorCode, Name, SendRejection, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
 use restante_runtime::{BoxFuture, Instant};
@@ -312,10 +312,10 @@ impl FanoutWorkload {
         let (client, name) = (&self.client, &self.profile.name);
         let Some((_, before)) = self.with_retry(|| client.inbox_settings(name)).await? else { return Ok(None) };
         let mut messages = Vec::new();
-        let mut next = Some(Offset(1));
-        while let Some(from) = next {
-            let Some(page) = self.with_retry(|| client.retained(name, from, 50)).await? else { return Ok(None) };
-            next = page.next;
+        let mut next = Some(None);
+        while let Some(after) = next {
+            let Some(page) = self.with_retry(|| client.retained(name, after, 50)).await? else { return Ok(None) };
+            next = page.next.map(Some);
             messages.extend(page.messages.iter().map(|message| {
                 let (send, digest) = SendKey::from_payload(&message.payload);
                 (message.offset.0, send, digest)

@@ -147,16 +147,18 @@ impl InboxViewer {
         let sent = self.http.request("POST", "/v1/messages?receipt=delivered", Some(&body), REQUEST_TIMEOUT).await;
         let Some((201, ack)) = sent else { return Ok(()) };
         let until = runtime::now() + Duration::from(self.http.ctx.plan.service_timeout).max(MIN_CLOSE_TIMEOUT);
-        let mut after = ack["offset"].clone();
+        let mut cursor = String::new();
         while runtime::now() < until {
-            let target = format!("/v1/clients/{}/inbox?after={after}", self.name);
+            let target = format!("/v1/clients/{}/inbox{cursor}", self.name);
             let (status, page) = self.http.request_with_retry("GET", &target, &Value::Null).await;
             let messages = page["messages"].as_array().map_or(&[][..], Vec::as_slice);
             // A late deregistration closes the producer too.
             if status != 200 || messages.iter().any(|message| message["receipt"]["producer"] == ack["producer"]) {
                 return Ok(());
             }
-            after = messages.last().map_or(after, |last| last["offset"].clone());
+            if let Some(last) = messages.last() {
+                cursor = format!("?after={}&registration={}", last["offset"], page["registration"]);
+            }
             runtime::sleep(POLL_INTERVAL).await;
         }
         Err(format!("a producer of {} is still open after the request that opened it has finished", self.name))

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::future::join3;
 use rand::RngExt;
-use restante_client::{Client, Error, InboxSettings};
-use restante_proto::{ErrorCode, Name, Offset};
+use restante_client::{Client, Cursor, Error, InboxSettings};
+use restante_proto::{ErrorCode, Id, Name, Offset};
 use restante_runtime as runtime;
 use restante_runtime::Connection;
 use serde_json::{Value, json};
@@ -143,9 +143,10 @@ impl PrivateInbox {
         let body = json!({ "registration": self.registration, "epoch": 0, "up_to": self.last_offset });
         let target = format!("/v1/clients/{}/inbox/acks", self.name);
         let Some((200, _)) = self.http.request("POST", &target, Some(&body), REQUEST_TIMEOUT).await else { return };
-        let is_retained = match self.client.retained(&self.name, Offset(self.last_offset), 1).await {
+        let cursor = Cursor { registration: Id(self.registration), after: Offset(self.last_offset - 1) };
+        let is_retained = match self.client.retained(&self.name, Some(cursor), 1).await {
             Ok(page) => page.messages.first().is_some_and(|retained| retained.offset.0 == self.last_offset),
-            Err(Error::Rejected(ErrorCode::NotRegistered)) => false,
+            Err(Error::Rejected(ErrorCode::NotRegistered | ErrorCode::RegistrationEnded)) => false,
             // Without a response there is nothing to check.
             Err(_) => true,
         };
@@ -169,7 +170,8 @@ impl PrivateInbox {
         }
         let Some((server, connection)) = self.connect().await else { return };
         let (at, inbox) = (address(&server), format!("/v1/clients/{}/inbox", self.name));
-        let target = format!("{inbox}?after={}&wait=60", before["offset"]);
+        let cursor = format!("after={}&registration={}", before["offset"], self.registration);
+        let target = format!("{inbox}?{cursor}&wait=60");
         let due = Duration::from_millis(delay);
         let timeout = due + Duration::from(self.http.ctx.plan.service_timeout);
         let network = self.http.ctx.host.network.clone();
@@ -179,7 +181,7 @@ impl PrivateInbox {
             // Only the side effects of the peek matter.
             drop(runtime::timeout(REQUEST_TIMEOUT, request).await);
         };
-        let events = format!("{inbox}/events?after={}", before["offset"]);
+        let events = format!("{inbox}/events?{cursor}");
         let listening = async {
             if let Ok(mut feed) = EventSource::open(network.connect(&at).await?, &at, &events, None).await? {
                 // Skip the initial event that describes the inbox.
@@ -202,15 +204,15 @@ impl PrivateInbox {
             return;
         }
         let mut texts = Vec::new();
-        let mut next = Some(Offset(1));
-        while let Some(from) = next {
-            let Ok(page) = self.client.retained(&self.name, from, 100).await else { return };
+        let mut next = Some(None);
+        while let Some(after) = next {
+            let Ok(page) = self.client.retained(&self.name, after, 100).await else { return };
             texts.extend(page.messages.iter().map(|retained| String::from_utf8_lossy(&retained.payload).into_owned()));
-            next = page.next;
+            next = page.next.map(Some);
         }
         let mut after = 0;
         loop {
-            let target = format!("/v1/clients/{}/inbox?after={after}", self.name);
+            let target = format!("/v1/clients/{}/inbox?after={after}&registration={}", self.name, self.registration);
             let Some((200, answer)) = self.http.request("GET", &target, None, REQUEST_TIMEOUT).await else { break };
             let messages = answer["messages"].as_array().map_or(&[][..], Vec::as_slice);
             texts.extend(messages.iter().filter_map(|message| message["payload"].as_str().map(str::to_owned)));

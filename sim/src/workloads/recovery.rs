@@ -50,9 +50,9 @@ pub(super) async fn restart(
         Err(error) => return Err(error.to_string()),
     };
     let Some(identity) = directory.identity() else { return Ok(Recovery::Unjoined) };
-    let (replica_id, bootstrap, here) = (identity.replica_id, identity.bootstrap.clone(), disk.clone());
+    let (replica_id, here) = (identity.replica_id, disk.clone());
     let starting = async {
-        let stored = broker::RecoveredState::open(disk.clone(), &settings, directory.restore_info(), bootstrap).await?;
+        let stored = broker::RecoveredState::open(disk.clone(), &settings, directory.restore_info(), identity).await?;
         recover(stored, disk, &settings, replica_id, is_committed).await
     };
     let started = starting.await;

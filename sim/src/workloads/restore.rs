@@ -1,4 +1,5 @@
-//! Checks that a cluster restored from a backup has all of the old cluster's data and none of its servers or consumers.
+//! Checks that a cluster restored from a backup has all of the old cluster's data and none of its servers, consumers
+//! or ids.
 
 use std::sync::Arc;
 
@@ -9,28 +10,52 @@ use restante_broker::{self as broker, Settings};
 use restante_proto::backup::{Header, Parser, Part};
 use restante_proto::client::ClientInfo;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
-use restante_proto::{ClusterId, Epoch, Offset, ServerAddress};
+use restante_proto::{ClusterId, Id, Offset, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
 use restante_state::{ConsumerKind, PendingMessage, StateMachine};
-use restante_storage::{DataDirectory, Wal, WalSettings};
+use restante_storage::{DataDirectory, Identity, Wal, WalSettings};
 
 use super::recovery::{contents, quarantine};
+use crate::checkers::cursors::Held;
 use crate::env::disk::Drive;
-use crate::scenario::Restored;
+use crate::scenario::{Restored, StoredMessage};
 
-/// Restore must advance epochs and log indexes by at least this much, more than the old cluster can have used after the
-/// backup.
+/// Restore must advance the log index by at least this much, more than the old cluster can have used after the backup.
 const ID_GAP: u64 = 1 << 30;
+/// The share of backups that are restored twice.
+const SECOND_RESTORE_PROBABILITY: f64 = 0.2;
 
-/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with the backup. Also
-/// checks that a corrupted copy of the backup is rejected.
+/// Restores a backup once or twice, and checks each new cluster's state and that it rejects the cursors of all earlier
+/// ones. Also checks that a corrupted copy of the backup is rejected.
 ///
 /// # Errors
 /// Returns a description of the first failed check.
 pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
-    let (header, before) = read(backup)?;
+    let (header, mut before) = read(backup)?;
     check_corruption_is_detected(backup)?;
+    let (first, contents) = restore_cluster(backup, &before, settings).await?;
+    let mut clusters = vec![first];
+    if runtime::rng().random_bool(SECOND_RESTORE_PROBABILITY) {
+        clusters.push(restore_cluster(backup, &before, settings).await?.0);
+    }
+    let restored = Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents };
+    let mut earlier = vec![Held::after_progress(&mut before)];
+    for mut state in clusters {
+        let held = Held::after_progress(&mut state);
+        earlier.iter().try_for_each(|held| held.check_rejected_by(&mut state))?;
+        earlier.push(held);
+    }
+    Ok(restored)
+}
+
+/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with `before`. Returns
+/// that state, and its pending messages under their old registrations.
+async fn restore_cluster(
+    backup: &[u8],
+    before: &StateMachine,
+    settings: &Settings,
+) -> Result<(StateMachine, Vec<StoredMessage>), String> {
     let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
     restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
     drive.power_cut();
@@ -39,15 +64,22 @@ pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Res
     // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
     let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
     Wal::open(disk.clone(), log).await.map_err(to_message)?;
-    let bootstrap = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
-    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), Some(bootstrap)).await;
+    let identity = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
+    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), &identity).await;
     let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
-    compare(&before, &stored.state_machine)?;
-    let contents = contents(&stored.state_machine, &stored.checkpoint).map_err(to_message)?;
+    let broker::RecoveredState { state_machine: after, checkpoint, log, .. } = stored;
+    compare(before, &after)?;
+    let mut contents = contents(&after, &checkpoint).map_err(to_message)?;
+    contents.iter_mut().for_each(|message| message.registration = renewed(Id(message.registration), &after, before).0);
     // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
-    drop(stored);
+    drop((log, checkpoint));
     quarantine(directory, disk, "simulated corruption")?;
-    Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents })
+    Ok((after, contents))
+}
+
+/// Translates a registration or producer id of the cluster `from` to the cluster `to`.
+fn renewed(id: Id, from: &StateMachine, to: &StateMachine) -> Id {
+    to.id_base().apply(from.id_base().strip(id))
 }
 
 fn to_message(error: impl std::fmt::Display) -> String {
@@ -95,15 +127,15 @@ fn check_corruption_is_detected(backup: &[u8]) -> Result<(), String> {
 }
 
 /// Writes the identity of a new single-server cluster.
-fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<BootstrapRecord> {
+fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<Identity> {
     let name = settings.name.clone();
     let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
     let members = vec![BootstrapMember { server, replica_id: 1, disk: directory.disk_id() }];
     let bootstrap = BootstrapRecord { members, quotas: settings.quotas };
     let (cluster, bootstrap) = (ClusterId(runtime::rng().random()), Some(bootstrap));
-    let identity = restante_storage::Identity { cluster, name, replica_id: 1, bootstrap };
+    let identity = Identity { cluster, name, replica_id: 1, bootstrap };
     directory.set_identity(identity.clone())?;
-    Ok(identity.bootstrap.unwrap_or_else(|| unreachable!("the bootstrap record was set above")))
+    Ok(identity)
 }
 
 /// Checks that all clients and pending messages survived, that no consumer is attached, and that pending messages are
@@ -117,7 +149,7 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     expect_equal("topics", &before.list_topics(None, usize::MAX), &after.list_topics(None, usize::MAX))?;
     if after.applied() < before.applied() + ID_GAP {
         return Err(format!(
-            "ids may be reused: the restored cluster continues at entry {}, too close to {}",
+            "message ids may be reused: the restored cluster continues at entry {}, too close to {}",
             after.applied(),
             before.applied()
         ));
@@ -127,7 +159,9 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
         return Err(format!("a restored single-server cluster lists {listed} servers"));
     }
     let rows = |state: &StateMachine| -> Vec<ClientInfo> {
-        state.list_clients(None, usize::MAX).0.into_iter().map(|row| ClientInfo { online: false, ..row }).collect()
+        let rows = state.list_clients(None, usize::MAX).0.into_iter();
+        rows.map(|row| ClientInfo { online: false, registration: renewed(row.registration, state, before), ..row })
+            .collect()
     };
     expect_equal("clients", &rows(before), &rows(after))?;
     rows(before).iter().try_for_each(|client| compare_inboxes(client, before, after))
@@ -135,11 +169,11 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
 
 fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     let (name, id) = (&client.name, client.registration);
-    let (Some(old), Some(new)) = (before.consumer(id), after.consumer(id)) else {
+    let (Some(old), Some(new)) = (before.consumer(id), after.consumer(renewed(id, before, after))) else {
         return Err(format!("{name} has no inbox"));
     };
-    if new.attached || new.kind != ConsumerKind::None || new.epoch < Epoch(old.epoch.0 + ID_GAP) {
-        return Err(format!("an old consumer of {name} may not be fenced: {old:?} before the restore, {new:?} after"));
+    if new.attached || new.kind != ConsumerKind::None {
+        return Err(format!("an old consumer of {name} is still attached: {old:?} before the restore, {new:?} after"));
     }
     expect_equal(&format!("ack floor and end offset of {name}"), &(old.acked, old.end), &(new.acked, new.end))?;
     if new.redelivered_below <= new.end {
@@ -149,19 +183,24 @@ fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMach
             new.redelivered_below
         ));
     }
-    expect_equal(&format!("subscriptions of {name}"), &before.subscriptions(name), &after.subscriptions(name))?;
+    let subscriptions = |state: &StateMachine| state.subscriptions(name).map(|(_, topics, filters)| (topics, filters));
+    expect_equal(&format!("subscriptions of {name}"), &subscriptions(before), &subscriptions(after))?;
     expect_equal(
         &format!("inbox settings of {name}"),
         &before.inbox_settings_of(name),
         &after.inbox_settings_of(name),
     )?;
     let waiting = |state: &StateMachine| -> Vec<PendingMessage> {
-        let mut all = state.backlog(id, Offset(1), usize::MAX, usize::MAX);
+        let mut all = state.backlog(renewed(id, before, state), Offset(1), usize::MAX, usize::MAX);
         all.iter_mut().for_each(|waiting| waiting.delivery.redelivered = false);
         all
     };
     expect_equal(&format!("backlog of {name}"), &waiting(before), &waiting(after))?;
-    let retained = |state: &StateMachine| state.retained(name, Offset(1), usize::MAX, usize::MAX);
+    for producer in waiting(before).iter().map(|message| message.delivery.producer) {
+        let last = |state: &StateMachine| state.producer(renewed(producer, before, state)).map(|open| open.last);
+        expect_equal(&format!("last sequence of producer {producer}"), &last(before), &last(after))?;
+    }
+    let retained = |state: &StateMachine| state.retained(name, Offset(1), usize::MAX, usize::MAX).map(|page| page.1);
     expect_equal(&format!("retained messages of {name}"), &retained(before), &retained(after))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_client::{Client, ClientSettings, Error, Message};
-use restante_proto::{Offset, Timestamp};
+use restante_proto::Timestamp;
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 use restante_sim::checkers;
@@ -96,7 +96,7 @@ async fn send_and_look(
     for at in looks_ms {
         sleep_until(at).await;
         let reader = connect(ctx, None).await?;
-        let messages = reader.peek("alice", Offset(0), 10).await?.messages;
+        let messages = reader.peek("alice", None, 10).await?.messages;
         let payloads: Vec<_> = messages.iter().map(|message| String::from_utf8_lossy(&message.payload)).collect();
         let leader = connect(ctx, reader.admin().status().await?.leader).await?;
         let status = leader.admin().status().await?;

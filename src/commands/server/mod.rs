@@ -15,7 +15,7 @@ use crate::commands::status::{self, Server as Row, View, role, serving};
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{Output, printable};
+use crate::common::output::{Output, counted, printable};
 use crate::common::table::{Align, render};
 use crate::common::values;
 
@@ -188,12 +188,7 @@ async fn with_client(
     connection: &ConnectArgs,
     request: impl AsyncFnOnce(&Client) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let client = Client::connect_with(crate::common::connection::settings(
-        connection.servers.0.clone(),
-        None,
-        connection.timeout,
-    ))
-    .await?;
+    let client = Client::connect_with(connection.settings(None)).await?;
     let done = request(&client).await;
     client.close().await;
     done
@@ -373,7 +368,10 @@ async fn drain(connection: &ConnectArgs, server: &Name, wait: bool, output: Outp
                 Ok(Some(row)) if row.serving == Some(true) && row.role.as_deref() == Some("leader") => {
                     format!("{server} is drained, but keeps leading and serving until another server can take over")
                 }
-                Ok(Some(row)) => format!("{server} still has {} clients", row.sessions.unwrap_or(0)),
+                Ok(Some(row)) => match row.sessions {
+                    Some(sessions @ 1..) => format!("{server} still has {}", counted(sessions, "client")),
+                    _ => format!("waiting for {server} to stop accepting clients"),
+                },
                 Ok(None) => format!("{server} is not in the member list"),
                 Err(failure) => failure.text.clone(),
             };

@@ -7,6 +7,7 @@ mod watch;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::join_all;
 use restante_client::StatusDetail;
 
 use crate::common::connection::ConnectArgs;
@@ -17,8 +18,8 @@ use crate::common::status_query::{self, StatusResult};
 pub use text::{role, serving};
 pub use view::{Server, View};
 
-/// Caps the per-server timeout, so one unresponsive server does not delay the output by the full `--timeout`.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Connecting, the handshake and the request take one round trip each, and one more is spare.
+const STATUS_ROUND_TRIPS: u32 = 4;
 
 /// Show cluster health: leader, replication lag, disks, quarantined data and problems.
 ///
@@ -72,8 +73,22 @@ impl Status {
 
 /// Queries all servers and merges their statuses. Fails if none is reachable.
 pub async fn fetch_view(connection: &ConnectArgs, detail: StatusDetail) -> Result<View, Failure> {
-    let timeout = if detail.digest { connection.timeout } else { connection.timeout.min(STATUS_TIMEOUT) };
-    let results = status_query::survey(&connection.servers.0, timeout, detail).await;
+    let (timeout, quick) = (connection.round_trips(STATUS_ROUND_TRIPS), StatusDetail { digest: false, ..detail });
+    let mut results = status_query::survey(&connection.servers.0, timeout, quick).await;
+    if detail.digest {
+        // A digest may take all of `--timeout`, so ask only the servers that have just responded.
+        let with_digest = async |result: StatusResult| {
+            let Ok(first) = &result.status else { return result };
+            let again = status_query::query(&result.address, connection.timeout, detail).await;
+            match again.status {
+                Ok(other) if other.server != first.server => {
+                    StatusResult { status: Err(format!("redirects clients to {}", other.server)), ..result }
+                }
+                _ => again,
+            }
+        };
+        results = join_all(results.into_iter().map(with_digest)).await;
+    }
     if results.iter().all(|results| results.status.is_err()) {
         return Err(unreachable_failure(&results));
     }

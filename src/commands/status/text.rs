@@ -1,7 +1,7 @@
 //! The text output of `restante status`.
 
 use super::view::{Server, View};
-use crate::common::output::{grouped, human_size, printable, timestamp};
+use crate::common::output::{counted, human_size, printable, timestamp};
 use crate::common::table::{Align, render_columns};
 
 /// Formats the headline, the server table, and any problems and quarantined data.
@@ -25,7 +25,7 @@ fn headline(view: &View) -> String {
         (None, Some(_)) => "no leader: messages cannot be accepted until one is elected".to_owned(),
         (None, None) => "not bootstrapped yet: every server in --cluster must be running".to_owned(),
     };
-    text.push_str(&format!("; {} clients, {} pending messages", grouped(view.clients), grouped(view.backlog)));
+    text.push_str(&format!("; {}, {}", counted(view.clients, "client"), counted(view.backlog, "pending message")));
     if let Some(cluster) = &view.cluster {
         text.push_str(&format!("; cluster {cluster}"));
     }
@@ -86,8 +86,7 @@ pub fn serving(server: &Server) -> String {
     match (server.drained, server.serving, server.sessions) {
         (true, Some(true), _) => "drained, serving as fallback".to_owned(),
         (true, ..) => "drained".to_owned(),
-        (false, Some(true), Some(1)) => "1 client".to_owned(),
-        (false, Some(true), sessions) => format!("{} clients", grouped(sessions.unwrap_or(0))),
+        (false, Some(true), sessions) => counted(sessions.unwrap_or(0), "client"),
         (false, Some(false), _) => "no".to_owned(),
         (false, None, _) => "-".to_owned(),
     }

@@ -19,8 +19,8 @@ use crate::common::interrupt::Interrupt;
 use crate::common::output;
 use restante_runtime as runtime;
 
-/// Caps the per-server timeout, so one unresponsive server does not delay a refresh by the full `--timeout`.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Connecting and the request take one round trip each.
+const STATUS_ROUND_TRIPS: u32 = 2;
 /// Width in columns of the plain-text output.
 const TEXT_WIDTH: u16 = 140;
 
@@ -48,7 +48,7 @@ impl Top {
     /// Runs the dashboard until the user quits. Prints a single frame with `--once`, or if stdout is not a terminal.
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let interval = self.interval.max(Duration::from_millis(100));
-        let timeout = connection.timeout.min(STATUS_TIMEOUT);
+        let timeout = connection.round_trips(STATUS_ROUND_TRIPS);
         let mut view = View::new(connection.servers.0.clone());
         if self.once || !io::stdout().is_terminal() {
             self.refresh(&mut view, timeout).await;

@@ -14,14 +14,34 @@ use crate::registry::presence::PresenceChanges;
 const BATCHING_DELAY: Duration = Duration::from_millis(100);
 
 impl Session {
-    /// Waits up to `wait` for changes after `since`. Returns no events on timeout or if the server is unavailable. A
-    /// resync index is taken after a read barrier, so that the watcher does not see old changes again.
+    /// Waits up to `wait` for changes after the cursor `since`. Returns no events on timeout or if the server is
+    /// unavailable, and asks for a resync if the cursor is too old or from another cluster.
     pub async fn presence(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
+        // A cursor is a log index plus the id base. Another cluster's cursor therefore lies far outside this log.
+        let base = self.node.replica.me.cluster.id_base().0;
+        let mut changes = self.presence_after_index(since.map(|cursor| cursor.wrapping_sub(base)), wait).await;
+        changes.up_to = changes.up_to.wrapping_add(base);
+        changes.events.iter_mut().flatten().for_each(|event| event.index += base);
+        changes
+    }
+
+    /// A resync index is taken after a read barrier, so that the watcher does not see old changes again.
+    async fn presence_after_index(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
         let node = &self.node;
         if check(Operation::Query(Resource::AllClients)).is_err() {
             return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
         }
         let deadline = runtime::now() + wait.min(PRESENCE_WAIT_MAX);
+        let last_index = || node.registry.lock().journal.last_index();
+        if let Some(since) = since.filter(|since| *since > last_index()) {
+            // Only a barrier tells whether this server is behind or the cursor is from another cluster.
+            if self.read_barrier(Resource::AllClients).await.is_err() {
+                return PresenceChanges { up_to: since, events: Some(Vec::new()) };
+            }
+            if since > last_index() {
+                return PresenceChanges { up_to: last_index(), events: None };
+            }
+        }
         loop {
             // Register for the notification before checking, so that no wakeup is lost.
             let changed = node.registry.presence.notified();
@@ -49,7 +69,7 @@ impl Session {
                 // The poll may have outlasted this session's deadline, so the barrier gets its own.
                 let session = Session::pipelined(self.broker.clone(), node.clone());
                 return match session.read_barrier(Resource::AllClients).await {
-                    Ok(()) => PresenceChanges { up_to: node.registry.lock().journal.last_index(), events: None },
+                    Ok(()) => PresenceChanges { up_to: last_index(), events: None },
                     _ => PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) },
                 };
             }

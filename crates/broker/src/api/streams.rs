@@ -27,9 +27,15 @@ impl Drop for OnlineGuard {
 
 impl Session {
     /// Attaches a consumer that reads over a stream, fencing the current one. A client that was online stays online.
-    pub async fn attach_stream(&self, name: &Name, prefetch: u32) -> Result<(Attachment, OnlineGuard), RequestError> {
+    /// Fails if `registration` is given and has ended.
+    pub async fn attach_stream(
+        &self,
+        name: &Name,
+        registration: Option<RegistrationId>,
+        prefetch: u32,
+    ) -> Result<(Attachment, OnlineGuard), RequestError> {
         let server = Some(self.node.replica.me.name.as_str());
-        let attached = self.attach_with(name, new_request_id(), (None, None), prefetch, server).await?;
+        let attached = self.attach_with(name, new_request_id(), (registration, None), prefetch, server).await?;
         Ok((attached, self.open_stream((attached.registration, attached.epoch))))
     }
 

@@ -45,6 +45,11 @@ impl Session {
         subscribers.ok_or(RequestError::Rejected(ErrorCode::NoSuchTopic))
     }
 
+    /// Whether `registration` exists in this server's state. Call it after a linearizable read.
+    pub fn has_registration(&self, registration: RegistrationId) -> bool {
+        self.state().consumer(registration).is_some()
+    }
+
     /// Returns the topics and filters that a client subscribes to.
     pub async fn subscriptions(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), RequestError> {
         self.read_barrier(Resource::Client(name)).await?;

@@ -66,11 +66,12 @@ impl OfflineRecovery {
     ///
     /// # Errors
     /// As for [`Self::open`]. The checkpoint must be intact or absent.
-    pub async fn open_damaged(disk: Arc<dyn Disk>) -> io::Result<Self> {
+    pub async fn open_damaged(disk: Arc<dyn Disk>, cluster: ClusterId) -> io::Result<Self> {
         let task_disk = disk.clone();
         let read = runtime::blocking(move || {
             let checkpoint = Checkpoint::open(task_disk.clone())?;
-            let state_machine = load(&checkpoint)?;
+            let mut state_machine = load(&checkpoint)?;
+            state_machine.init_id_base(cluster.id_base());
             let meta = checkpoint.meta()?.map(|bytes| CheckpointMeta::decode(&bytes)).transpose()?;
             let next = meta.and_then(|meta| meta.applied).map_or(0, |id| id.index + 1);
             let entries = salvage(&*task_disk, 0, next)?;

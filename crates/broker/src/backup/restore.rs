@@ -7,7 +7,8 @@
 //! The old cluster's servers, replica ids and batch sequences are dropped. Client state stays valid or is rejected:
 //!
 //! * Sends contained in the backup keep their outcomes.
-//! * Ids and epochs jump far past any that the old cluster could have issued after the backup, so they never collide.
+//! * Registrations and producers get new ids at bootstrap, so every cursor from another cluster is rejected.
+//! * The log index jumps ahead, so message ids issued after the backup are not reused.
 //! * Every pending message is marked as redelivered, because the old cluster may have delivered it.
 
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use restante_runtime::{Disk, File};
 use restante_state::{Change, restored_record};
 use restante_storage::{Checkpoint, RestoreGuard, RestoreInfo};
 
-/// How far a restore advances the log index. Ids derive from log indexes, so the gap must exceed the old cluster's
+/// How far a restore advances the log index. Message ids derive from it, so the gap must exceed the old cluster's
 /// progress after the backup: this is 20 days at 10,000 entries per second. It allows 8,000 restores, and ids stay
 /// exact in JavaScript (below 2^53) for the first seven.
 const RESTORE_INDEX_GAP: u64 = 1 << 34;

@@ -15,10 +15,10 @@ use crate::raft::{CheckpointMeta, load, restored_at};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, ProducerId, SendOutcome, Sequence, Time};
+use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
+use restante_proto::{ClusterId, Epoch, Id, IdBase, Name, Offset, Origin, ProducerId, SendOutcome, Sequence, Time};
 use restante_runtime::{Disk, File, OpenMode};
-use restante_state::{Effect, Response, StateMachine};
+use restante_state::{Effect, IdRenewal, Response, StateMachine};
 use restante_storage::testing::{FaultDisk, SplitMix64, TestRuntime};
 use restante_storage::{Checkpoint, DataDirectory, OpenError};
 
@@ -210,7 +210,7 @@ fn open(disk: &FaultDisk) -> Result<DataDirectory, OpenError> {
 }
 
 #[test]
-fn restore_keeps_client_state_and_rejects_later_ids() {
+fn restore_keeps_client_state() {
     let (state, producer) = sample_state();
     let before = state.applied();
     let backup = file(&encode_parts(state).concat());
@@ -244,40 +244,51 @@ fn restore_keeps_client_state_and_rejects_later_ids() {
     assert_eq!(send(&mut state, ORIGIN, producer, 2, b"another"), Err(SendFailure::ContentMismatch));
     assert_eq!(send(&mut state, ORIGIN, producer, 5, b"message 5"), Err(SendFailure::Gap { expected: Sequence(4) }));
     assert_eq!(send(&mut state, ORIGIN, producer, 4, b"message 4"), Ok(SendOutcome::Accepted(Offset(4))));
-    // Consumers of the old cluster cannot ack, even with an epoch issued after the backup.
-    for epoch in 1..5 {
-        let late = Command::Ack { registration: bob, epoch: Epoch(epoch), up_to: Offset(4), ranges: vec![] };
-        run(&mut state, ORIGIN, &late, b"");
+    // New message ids are beyond any that the old cluster could have issued.
+    let message = state.backlog(bob, Offset(4), 1, 10_000)[0].delivery.message;
+    assert!(message > Id::at(before + (1 << 33), 0), "{message}");
+}
+
+#[test]
+fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
+    let (mut old, old_producer) = sample_state();
+    let old_bob = old.registration("bob").unwrap().registration;
+    let options = SendOptions { receipt: true, ..SendOptions::default() };
+    for (sequence, options) in [(4, options), (5, SendOptions { delay_ms: 1, ..SendOptions::default() })] {
+        let (producer, sequence, confirmed, to) =
+            (old_producer, Sequence(sequence), Sequence(0), Target::Client("bob"));
+        run(&mut old, ORIGIN, &Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"");
     }
+    run(&mut old, ORIGIN, &Command::CreateTopic { request_id: 6, topic: "news" }, b"");
+    let change = ClientUpdate::Subscribe("news");
+    run(&mut old, ORIGIN, &Command::UpdateClient { request_id: 7, name: "bob", expected: old_bob.0, change }, b"");
+    let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
+    checkpoint.flush(&old.take_changes(), &CheckpointMeta::default().encode()).unwrap();
+    let renew = |base| {
+        let mut renewal = IdRenewal::new(base);
+        for record in checkpoint.snapshot().unwrap().records(None).unwrap() {
+            let (key, value) = record.unwrap();
+            renewal.record(&key, &value).unwrap();
+        }
+        checkpoint.flush(&renewal.finish(), &CheckpointMeta::default().encode()).unwrap();
+        load(&checkpoint).unwrap()
+    };
+    // With the first base, alice's new id is bob's old one.
+    assert_eq!(renew(IdBase(1 << 16)).totals().backlog, 3);
+    assert_eq!(renew(IdBase(0)).digest(), old.digest());
+    let base = IdBase(1 << 40);
+    let (mut state, bob, producer) = (renew(base), base.apply(old_bob), base.apply(old_producer));
+
+    assert_eq!(send(&mut state, ORIGIN, old_producer, 6, b""), Err(SendFailure::ProducerClosed));
+    assert_eq!(send(&mut state, ORIGIN, producer, 2, b"message 2"), Ok(SendOutcome::Accepted(Offset(2))));
+    assert_eq!(state.subscriptions("bob"), Some((bob.0 + 1, vec![Name::new("news").unwrap()], Vec::new())));
+    let ack = |registration| Command::Ack { registration, epoch: Epoch(1), up_to: Offset(4), ranges: vec![] };
+    run(&mut state, ORIGIN, &ack(old_bob), b"");
     assert_eq!(state.totals().backlog, 3);
-    let attach = |expected| Command::Attach {
-        request_id: 5,
-        name: "bob",
-        server: "a",
-        expected: Epoch(expected),
-        resumes: None,
-        prefetch: 10,
-    };
-    let (answers, _) = run(&mut state, ORIGIN, &attach(1), b"");
-    let Response::Rejected(restante_proto::ErrorCode::EpochMismatch { current }) = answers[0] else {
-        panic!("{answers:?}")
-    };
-    let (answers, _) = run(&mut state, ORIGIN, &attach(current.0), b"");
-    assert!(matches!(answers[0], Response::Attached { .. }));
-    // A receipt position collected in the old cluster must not discard a new delivery receipt.
-    let (to, options) = (Target::Client("bob"), SendOptions { receipt: true, ..SendOptions::default() });
-    let send_command =
-        Command::SendWithOptions { producer, sequence: Sequence(5), confirmed: Sequence(0), to, options };
-    run(&mut state, ORIGIN, &send_command, b"message 5");
-    let epoch = state.consumer(bob).unwrap().epoch;
-    let ack = Command::Ack { registration: bob, epoch, up_to: Offset(5), ranges: vec![] };
-    run(&mut state, ORIGIN, &ack, b"");
-    run(&mut state, ORIGIN, &Command::CollectReceipts { producer, up_to: 9 }, b"");
-    assert!(matches!(state.delivery_receipts(producer, 9, 10).as_deref(), Some([(_, Sequence(5), _)])));
-    // New ids are beyond any that the old cluster could have issued.
-    let (answers, _) = run(&mut state, ORIGIN, &Command::OpenProducer { request_id: 9, name: "alice" }, b"");
-    let Response::ProducerOpened { producer, .. } = answers[0] else { panic!("{answers:?}") };
-    assert!(producer > Id::at(before + (1 << 33), 0), "{producer}");
+    run(&mut state, ORIGIN, &ack(bob), b"");
+    assert!(matches!(state.delivery_receipts(producer, 0, 10).as_deref(), Some([(1, Sequence(4), _)])));
+    state.apply_entry(state.applied() + 1, &encode_entry(Time(2000), &[]), &mut |_| {}).unwrap();
+    assert!(state.is_pending(bob, Offset(5)), "the delayed message reaches bob");
 }
 
 /// Returns a backup whose header claims log index `applied`.

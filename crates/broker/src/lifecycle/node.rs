@@ -74,8 +74,7 @@ impl Node {
         directory: &DataDirectory,
         identity: &Identity,
     ) -> Result<Arc<Self>, StartError> {
-        let recovered =
-            RecoveredState::open(disk.clone(), settings, directory.restore_info(), identity.bootstrap.clone()).await?;
+        let recovered = RecoveredState::open(disk.clone(), settings, directory.restore_info(), identity).await?;
         let RecoveredState { log, boot, checkpoint, state_machine } = recovered;
         let origin = Origin { replica_id: identity.replica_id, boot };
         runtime::observe(|| Event::ReplicaStarted {

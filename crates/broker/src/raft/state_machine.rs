@@ -324,7 +324,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
                             runtime::probe(Probe::JointMembership);
                         }
                         let quotas = membership.nodes().find_map(|(_, member)| member.quotas);
-                        runtime::observe(|| describe_bootstrap(state_machine.applied(), quotas, &membership));
+                        runtime::observe(|| describe_bootstrap(&state_machine, quotas, &membership));
                         state_machine.bootstrap(members_of(&membership), quotas);
                         state.applied_state.lock().membership = StoredMembership::new(Some(id), membership);
                         servers_changed = true;
@@ -491,10 +491,10 @@ fn describe_entry(state: &StateMachine, entry: &Bytes, effects: Vec<String>) -> 
 }
 
 /// Builds an event with a membership's servers and quotas. `applied` is the state's last applied index.
-fn describe_bootstrap(applied: u64, quotas: Option<Quotas>, membership: &Membership) -> Event {
+fn describe_bootstrap(state: &StateMachine, quotas: Option<Quotas>, membership: &Membership) -> Event {
     let quotas = quotas.map(|quotas| frame::encode(&quotas).to_vec());
     let members = members_of(membership).map(|(id, name, address)| (id, name.to_string(), address)).collect();
-    Event::MembershipApplying { applied, quotas, members }
+    Event::MembershipApplying { applied: state.applied(), id_base: state.id_base().0, quotas, members }
 }
 
 fn members_of(membership: &Membership) -> impl Iterator<Item = (ReplicaId, Name, String)> {

@@ -5,18 +5,17 @@ mod restored;
 use std::sync::Arc;
 
 use restante_proto::frame;
-use restante_proto::peer::BootstrapRecord;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::StateMachine;
-use restante_storage::{Checkpoint, MetaKey, RestoreInfo, Wal, WalSettings};
+use restante_storage::{Checkpoint, Identity, MetaKey, RestoreInfo, Wal, WalSettings};
 
 use crate::config::settings::Settings;
 use crate::error::StartError;
 use crate::raft;
 use crate::raft::{CheckpointMeta, LogId};
 
-use self::restored::{initialize_log, install_membership};
+use self::restored::{bootstrap_restored, initialize_log};
 
 /// A WAL and checkpoint that are consistent with each other.
 #[derive(Debug)]
@@ -33,7 +32,7 @@ pub struct RecoveredState {
 
 impl RecoveredState {
     /// Opens the WAL and checkpoint and increments the boot counter. `restore_info` is the backup that the directory
-    /// was restored from, and `bootstrap_record` is present if this disk is an initial member.
+    /// was restored from.
     ///
     /// # Errors
     /// [`StartError::Damaged`] if the directory must be quarantined, or an I/O error.
@@ -41,7 +40,7 @@ impl RecoveredState {
         disk: Arc<dyn Disk>,
         settings: &Settings,
         restore_info: Option<&RestoreInfo>,
-        bootstrap_record: Option<BootstrapRecord>,
+        identity: &Identity,
     ) -> Result<Self, StartError> {
         let here = disk.clone();
         if runtime::blocking(move || here.list("log")).await?.is_empty() {
@@ -56,11 +55,12 @@ impl RecoveredState {
             None => 1,
         };
         log.put(MetaKey::Boot, frame::encode(&boot)).await?;
-        let cache_bytes = settings.checkpoint_cache_bytes;
+        let (cache_bytes, identity) = (settings.checkpoint_cache_bytes, identity.clone());
         let loaded = runtime::blocking(move || {
             let checkpoint = Checkpoint::open_with_cache(disk, cache_bytes)?;
-            install_membership(&checkpoint, bootstrap_record.as_ref())?;
-            let state_machine = raft::load(&checkpoint)?;
+            bootstrap_restored(&checkpoint, &identity)?;
+            let mut state_machine = raft::load(&checkpoint)?;
+            state_machine.init_id_base(identity.cluster.id_base());
             Ok::<_, StartError>((checkpoint, state_machine))
         });
         let loaded = loaded.await.and_then(|(checkpoint, state_machine)| {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use restante_proto::peer::{BootstrapMember, BootstrapRecord};
+use restante_proto::peer::BootstrapMember;
 use restante_proto::{ReplicaId, frame};
-use restante_storage::{Checkpoint, MetaKey, RestoreInfo, Wal};
+use restante_state::IdRenewal;
+use restante_storage::{Checkpoint, Identity, MetaKey, RestoreInfo, Wal};
 
 use crate::error::StartError;
 use crate::raft::{CheckpointMeta, Member, Membership, StoredMembership, restored_at};
@@ -22,15 +23,13 @@ pub(crate) async fn initialize_log(log: &Wal, restore_info: &RestoreInfo) -> io:
 }
 
 /// Writes the initial membership into a restored checkpoint, which has none. This replaces the first log entry of a
-/// normal bootstrap; the quotas come from the restored state. Idempotent and blocking.
+/// normal bootstrap; the quotas come from the restored state. The same flush renews all ids, which has to wait until
+/// now because only the cluster id tells two restores of one backup apart. Idempotent and blocking.
 ///
 /// # Errors
 /// The checkpoint is damaged, or the disk failed.
-pub(crate) fn install_membership(
-    checkpoint: &Checkpoint,
-    bootstrap_record: Option<&BootstrapRecord>,
-) -> Result<(), StartError> {
-    let (Some(bootstrap_record), Some(meta)) = (bootstrap_record, checkpoint.meta()?) else { return Ok(()) };
+pub(crate) fn bootstrap_restored(checkpoint: &Checkpoint, identity: &Identity) -> Result<(), StartError> {
+    let (Some(bootstrap_record), Some(meta)) = (&identity.bootstrap, checkpoint.meta()?) else { return Ok(()) };
     let meta = CheckpointMeta::decode(&meta)?;
     let Some(applied) = meta.applied else { return Ok(()) };
     if meta.membership.membership().nodes().next().is_some() {
@@ -44,6 +43,12 @@ pub(crate) fn install_membership(
     let membership = Membership::new(vec![voters], nodes)
         .map_err(|error| StartError::Damaged(format!("the bootstrap record has an invalid membership: {error}")))?;
     let meta = CheckpointMeta { applied: Some(applied), membership: StoredMembership::new(Some(applied), membership) };
-    checkpoint.flush(&[], &meta.encode())?;
+    let mut renewal = IdRenewal::new(identity.cluster.id_base());
+    for record in checkpoint.snapshot()?.records(None)? {
+        let (key, value) = record?;
+        let renewed = renewal.record(&key, &value);
+        renewed.map_err(|error| StartError::Damaged(format!("cannot read a restored record: {error}")))?;
+    }
+    checkpoint.flush(&renewal.finish(), &meta.encode())?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::message::Delivery;
 use crate::session::{ClientChange, Query, Response};
 use restante_proto::limits;
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Name, Offset, RegistrationId};
+use restante_proto::{ErrorCode, Name, Offset, RegistrationId};
 
 impl Client {
     /// Sets an inbox's overflow policy and its retention of acked messages. The settings last as long as the
@@ -34,57 +34,59 @@ impl Client {
         }
     }
 
-    /// Reads an inbox's unacked messages after the offset `after`, in offset order, without consuming them or marking
-    /// them as delivered. Returns at most `limit` messages, or fewer if they are large.
+    /// Reads an inbox's unacked messages in offset order, from the cursor `after` or else from the start, without
+    /// consuming them or marking them as delivered. Returns at most `limit` messages, or fewer if they are large.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn peek(&self, name: &str, after: Offset, limit: u32) -> Result<PeekPage, Error> {
-        let query = Query::Peek { client: Name::new(name)?, after, limit };
-        match self.request(|session, now, token| session.query(now, query, token)).await? {
-            Response::Peeked { registration, messages, remaining } => {
-                Ok(PeekPage { registration, messages, remaining })
-            }
-            other => unexpected(&other),
-        }
+    /// [`Error::Rejected`] if the name is not registered or the cursor's registration has ended, or a timeout.
+    pub async fn peek(&self, name: &str, after: Option<Cursor>, limit: u32) -> Result<InboxPage, Error> {
+        let offset = after.map_or(Offset(0), |cursor| cursor.after);
+        self.read_page(Query::Peek { client: Name::new(name)?, after: offset, limit }, after).await
     }
 
-    /// Reads an inbox's retained messages in offset order, starting at `from`. Returns at most `limit` messages, or
-    /// fewer if they are large. Does not affect the consumer.
+    /// Reads an inbox's retained messages in offset order, from the cursor `after` or else from the start. Returns at
+    /// most `limit` messages, or fewer if they are large. Does not affect the consumer.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the name is not registered, or a timeout.
-    pub async fn retained(&self, name: &str, from: Offset, limit: u32) -> Result<RetainedPage, Error> {
-        let name = Name::new(name)?;
-        let query = Query::Retained { client: name, from, limit };
-        match self.request(|session, now, token| session.query(now, query, token)).await? {
-            Response::Retained { messages, more } => {
-                // An empty page has no successor, so callers cannot loop forever.
-                let last = messages.last().filter(|_| more);
-                let next = last.map(|message| Offset(message.offset.0 + 1));
-                Ok(RetainedPage { messages, next })
-            }
-            other => unexpected(&other),
+    /// [`Error::Rejected`] if the name is not registered or the cursor's registration has ended, or a timeout.
+    pub async fn retained(&self, name: &str, after: Option<Cursor>, limit: u32) -> Result<InboxPage, Error> {
+        let from = Offset(after.map_or(1, |cursor| cursor.after.0.saturating_add(1)));
+        self.read_page(Query::Retained { client: Name::new(name)?, from, limit }, after).await
+    }
+
+    async fn read_page(&self, query: Query, cursor: Option<Cursor>) -> Result<InboxPage, Error> {
+        let response = self.request(|session, now, token| session.query(now, query, token)).await?;
+        let Response::Messages { registration, messages, more, remaining } = response else {
+            return unexpected(&response);
+        };
+        if cursor.is_some_and(|cursor| cursor.registration != registration) {
+            return Err(Error::Rejected(ErrorCode::RegistrationEnded));
         }
+        // An empty page has no successor, so callers cannot loop forever.
+        let next = messages.last().filter(|_| more).map(|last| Cursor { registration, after: last.offset });
+        Ok(InboxPage { registration, messages, next, remaining })
     }
 }
 
-/// One page of [`Client::peek`].
+/// A position in an inbox. It is safe to store: after a restore or a new registration, when the same offset may name a
+/// different message, it is rejected with [`ErrorCode::RegistrationEnded`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Cursor {
+    /// The registration that the offset belongs to.
+    pub registration: RegistrationId,
+    /// The last offset already read.
+    pub after: Offset,
+}
+
+/// One page of [`Client::peek`] or [`Client::retained`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeekPage {
-    /// The registration that the offsets belong to. If it differs between two pages, they are of different inboxes.
+pub struct InboxPage {
+    /// The registration that the offsets belong to.
     pub registration: RegistrationId,
     /// The messages, in offset order.
     pub messages: Vec<Delivery>,
-    /// Number of unacked messages after these.
-    pub remaining: u64,
-}
-
-/// One page of [`Client::retained`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RetainedPage {
-    /// The messages, in offset order.
-    pub messages: Vec<Delivery>,
-    /// The offset at which the next page starts, if there is one.
-    pub next: Option<Offset>,
+    /// The cursor for the next page, if more messages follow.
+    pub next: Option<Cursor>,
+    /// Number of messages after these. Only [`Client::peek`] counts them.
+    pub remaining: Option<u64>,
 }

@@ -15,7 +15,7 @@ pub use self::admin::Admin;
 pub use self::backup::{Backup, BackupError};
 pub use self::client::Client;
 pub use self::consumer::Consumer;
-pub use self::inbox::{PeekPage, RetainedPage};
+pub use self::inbox::{Cursor, InboxPage};
 pub use self::presence::{Presence, PresenceChange};
 pub use self::producer::{Producer, PublishAckFuture, ReceiptFuture, TrackedSend};
 pub use self::requester::{CORRELATION_ID, DEADLINE_MS, REPLY_TO, RequestError, Requester};

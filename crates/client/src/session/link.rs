@@ -174,8 +174,8 @@ impl Link {
 impl Session {
     /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
-        let Phase::Connecting { deadline } = self.link.phase else { return };
-        self.link.phase = Phase::Handshake { deadline };
+        let Phase::Connecting { .. } = self.link.phase else { return };
+        self.link.phase = Phase::Handshake { deadline: now + self.settings.connect_timeout };
         self.link.last_received(now);
         self.link.bandwidth.begin(now);
         self.control.clear();

@@ -96,14 +96,12 @@ pub enum Response {
         subscribers: Vec<Subscriber>,
         more: bool,
     },
-    Retained {
-        messages: Vec<Delivery>,
-        more: bool,
-    },
-    Peeked {
+    /// A page of pending or retained messages.
+    Messages {
         registration: restante_proto::RegistrationId,
         messages: Vec<Delivery>,
-        remaining: u64,
+        more: bool,
+        remaining: Option<u64>,
     },
     Inbox {
         registration: restante_proto::RegistrationId,
@@ -310,8 +308,9 @@ impl Session {
                     Response::Subscribers { subscribers, more },
                 )?;
             }
-            Reply::Retained { request_id, messages, more, .. } => {
-                let retained = Response::Retained { messages: consumers::unpack_all(messages, contents)?, more };
+            Reply::Retained { request_id, registration, messages, more } => {
+                let messages = consumers::unpack_all(messages, contents)?;
+                let retained = Response::Messages { registration, messages, more, remaining: None };
                 self.respond_to(
                     request_id,
                     |kind| matches!(kind, RequestKind::Query(Query::Retained { .. })),
@@ -319,8 +318,9 @@ impl Session {
                 )?;
             }
             Reply::Peeked { request_id, registration, messages, remaining } => {
+                let messages = consumers::unpack_all(messages, contents)?;
                 let page =
-                    Response::Peeked { registration, messages: consumers::unpack_all(messages, contents)?, remaining };
+                    Response::Messages { registration, messages, more: remaining > 0, remaining: Some(remaining) };
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Peek { .. })), page)?;
             }
             Reply::Inbox { request_id, registration, settings, retained } => {

@@ -300,7 +300,8 @@ export class Inbox {
     this.server = state.current;
     const server = state.servers.get(this.server);
     if (!server) { this.timer = setTimeout(() => this.open(), 500); return; }
-    const source = new EventSource(`${origin(server.address)}/v1/clients/${encodeURIComponent(this.client)}/inbox/events?after=${this.after}`);
+    const cursor = this.after ? `?after=${this.after}&registration=${this.registration}` : "";
+    const source = new EventSource(`${origin(server.address)}/v1/clients/${encodeURIComponent(this.client)}/inbox/events${cursor}`);
     this.source = source;
     source.addEventListener("inbox", (event) => {
       const inbox = JSON.parse(event.data);
@@ -320,7 +321,11 @@ export class Inbox {
       if (problem.code === "registration_ended") this.ended();
       again();
     });
-    source.onerror = again;
+    source.onerror = () => {
+      // The browser gives up only on a permanent error, which means that the cursor was rejected.
+      if (source.readyState === EventSource.CLOSED && this.after) this.ended();
+      again();
+    };
   }
   /** Pauses the stream until `go` resumes it. */
   hold() { this.held = true; this.open(); }

@@ -94,6 +94,8 @@ export function topicView(name) {
       lost = false;
     } catch (error) {
       if (over || turn !== asked) return;
+      // The cursor is no longer valid, so return to the first page.
+      if (error instanceof Rejected && error.problem.code === "registration_ended") { stack = [0]; return load(); }
       lost = true;
       const gone = error instanceof Rejected && error.problem.code === "no_such_topic";
       say(note, gone ? `Topic ${name} does not exist. Create it on the Topics page.` : error.message, true);

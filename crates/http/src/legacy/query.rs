@@ -16,7 +16,7 @@ pub struct QueryError {
 /// Parses the query of `GET /inbox/NAME`. Unknown parameters are ignored, and `wait` is capped rather than rejected.
 ///
 /// # Errors
-/// If a value is invalid, or only one of `registration` and `epoch` is given.
+/// If a value is invalid, or `after` or `epoch` is given without `registration`.
 pub fn parse_peek_query(query: &str) -> Result<PeekOptions, QueryError> {
     let error = |name: &str, reason| QueryError { name: name.to_owned(), reason };
     let mut options = PeekOptions::default();
@@ -40,11 +40,13 @@ pub fn parse_peek_query(query: &str) -> Result<PeekOptions, QueryError> {
             _ => {}
         }
     }
-    options.consumer = match (registration, epoch) {
-        (None, Some(_)) => return Err(error("epoch", "requires `registration`")),
-        (Some(_), None) => return Err(error("registration", "requires `epoch`")),
-        _ => registration.zip(epoch),
-    };
+    if registration.is_none() && epoch.is_some() {
+        return Err(error("epoch", "requires `registration`"));
+    }
+    if registration.is_none() && options.after > Offset(0) {
+        return Err(error("after", "requires the `registration` of the response that the offset came from"));
+    }
+    (options.registration, options.consumer) = (registration, registration.zip(epoch));
     Ok(options)
 }
 
@@ -55,12 +57,12 @@ mod tests {
     #[test]
     fn query_selects_what_to_peek() {
         let (wait, consumer) = (Duration::from_millis(1500), Some((Id(5), Epoch(1))));
-        let all = PeekOptions { after: Offset(3), limit: 2, wait, consumer, registration: None };
+        let all = PeekOptions { after: Offset(3), limit: 2, wait, consumer, registration: Some(Id(5)) };
         assert_eq!(parse_peek_query("after=3&limit=2&wait=1.5&registration=5&epoch=1&_=9"), Ok(all));
         assert_eq!(parse_peek_query("wait=1e300").map(|options| options.wait), Ok(limits::HTTP_WAIT_MAX));
         assert_eq!(parse_peek_query("&&"), Ok(PeekOptions::default()));
         for invalid in
-            ["after=x", "after=-1", "wait=-1", "wait=NaN", "limit=", "limit=0", "epoch=1", "registration=1", "after"]
+            ["after=x", "after=-1", "wait=-1", "wait=NaN", "limit=", "limit=0", "epoch=1", "after=1", "after"]
         {
             assert!(parse_peek_query(invalid).is_err(), "{invalid}");
         }

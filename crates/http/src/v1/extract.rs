@@ -90,6 +90,20 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
     }
 }
 
+/// Like [`Json`], for a type whose fields are all optional: an empty body counts as `{}`.
+pub(super) struct OptionalJson<T>(pub T, pub BufferPermit);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for OptionalJson<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        let (head, body) = request.into_parts();
+        guard::check_content_type(&head)?;
+        let (bytes, permit) = budget::read_body(&Context::of(&head).broker, body).await?;
+        Ok(Self(parse_json(if bytes.is_empty() { b"{}" } else { &bytes })?, permit))
+    }
+}
+
 /// Parses a JSON request body.
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     // serde would also accept an array, taking its elements as the fields in order.

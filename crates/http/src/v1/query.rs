@@ -20,6 +20,11 @@ const PAGE_SIZE_DEFAULT: usize = 100;
 pub(super) enum QueryError {
     #[error("query parameter `{0}` is required")]
     Missing(&'static str),
+    #[error(
+        "query parameter `{0}` requires `registration`: an offset names a different message after a restore or a new \
+         registration. Pass the `registration` of the response that the offset came from"
+    )]
+    OffsetWithoutRegistration(&'static str),
     #[error("query parameter `{0}` appears more than once")]
     Duplicate(&'static str),
     #[error("query parameter `{name}` must be {what}")]
@@ -109,8 +114,26 @@ impl Query {
         Ok(Duration::from_secs_f64(seconds))
     }
 
+    /// Returns `after`, which needs `registration` unless it is 0.
     pub fn after(&self) -> Result<Offset, QueryError> {
-        Ok(Offset(self.integer("after")?.unwrap_or(0)))
+        self.offset("after", Offset(0))
+    }
+
+    /// Returns `after` on a route that also takes `consumer`, which includes the registration.
+    pub fn after_for_consumer(&self) -> Result<Offset, QueryError> {
+        match self.consumer()? {
+            Some(_) => Ok(Offset(self.integer("after")?.unwrap_or(0))),
+            None => self.after(),
+        }
+    }
+
+    /// Returns an offset that defaults to `start`. A later one needs `registration`, because it may skip messages.
+    pub fn offset(&self, name: &'static str, start: Offset) -> Result<Offset, QueryError> {
+        let offset = self.integer(name)?.map_or(start, Offset);
+        if offset > start && self.registration()?.is_none() {
+            return Err(QueryError::OffsetWithoutRegistration(name));
+        }
+        Ok(offset)
     }
 
     pub fn registration(&self) -> Result<Option<RegistrationId>, QueryError> {
@@ -141,6 +164,9 @@ mod tests {
         assert_eq!(query("").required_name("from"), Err(QueryError::Missing("from")));
         assert!(matches!(query("from=a+b").name("from"), Err(QueryError::Name { .. })));
         assert_eq!(query("after=1&after=2").after(), Err(QueryError::Duplicate("after")));
+        assert_eq!(query("after=1").after(), Err(QueryError::OffsetWithoutRegistration("after")));
+        assert_eq!(query("after=1&registration=7").after(), Ok(Offset(1)));
+        assert_eq!(query("after=1&consumer=7:1").after_for_consumer(), Ok(Offset(1)));
         for invalid in ["limit=0", "limit=1001", "limit=", "limit=-1", "limit=%2B1", "limit=1.0"] {
             assert!(query(invalid).count("limit", 1000).is_err(), "{invalid}");
         }

@@ -169,6 +169,8 @@ pub struct Producer {
 
 #[derive(Debug, Clone, Default)]
 pub struct Model {
+    /// Added to registration and producer ids.
+    pub id_base: u64,
     pub time: u64,
     pub utc: u64,
     pub quotas: Quotas,

@@ -66,6 +66,7 @@ impl Model {
         let name_is_good = |name: &str| Name::new(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
         match *command {
             Command::Register { request_id, name, server } => {
+                let id = Id(id.0 + self.id_base);
                 name_is_good(name)?;
                 name_is_good(server)?;
                 match self.named(name) {
@@ -125,6 +126,7 @@ impl Model {
                 Ok(Response::Deregistered)
             }
             Command::OpenProducer { request_id, name } => {
+                let id = Id(id.0 + self.id_base);
                 let owner = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let open: Vec<_> = self.producers.iter().filter(|s| s.owner == owner).collect();
                 if let Some(known) = open.iter().find(|s| s.request_id == request_id) {

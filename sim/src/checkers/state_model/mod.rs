@@ -72,8 +72,8 @@ impl ModelChecker {
         self.pooled.read(host, event);
         match event {
             // A cluster that has applied nothing may be replaced by a second bootstrap.
-            Event::MembershipApplying { applied: 0, quotas, members } if self.last == 0 => {
-                self.bootstrap(quotas.as_deref(), members);
+            Event::MembershipApplying { applied: 0, id_base, quotas, members } if self.last == 0 => {
+                self.bootstrap(*id_base, quotas.as_deref(), members);
                 Ok(())
             }
             // Only the first server to apply an entry is checked here. The Raft checker compares the others' digests.
@@ -183,9 +183,9 @@ impl ModelChecker {
         Ok(())
     }
 
-    /// Initializes the model with the quotas and servers of a new cluster.
-    fn bootstrap(&mut self, quotas: Option<&[u8]>, members: &[(u64, String, String)]) {
-        let mut model = Model::default();
+    /// Initializes the model with the id base, quotas and servers of a new cluster.
+    fn bootstrap(&mut self, id_base: u64, quotas: Option<&[u8]>, members: &[(u64, String, String)]) {
+        let mut model = Model { id_base, ..Model::default() };
         if let Some(quotas) = quotas {
             model.quotas = postcard::from_bytes::<Quotas>(quotas).expect("the server has just encoded these quotas");
         }
@@ -394,7 +394,12 @@ mod tests {
     }
 
     fn bootstrap(applied: u64) -> Event {
-        Event::MembershipApplying { applied, quotas: None, members: vec![(1, "a".to_owned(), "a:1".to_owned())] }
+        Event::MembershipApplying {
+            applied,
+            id_base: 0,
+            quotas: None,
+            members: vec![(1, "a".to_owned(), "a:1".to_owned())],
+        }
     }
 
     fn applied(entry: &EntryEffects) -> Event {

@@ -35,6 +35,7 @@ pub(super) async fn peeks(episode: &mut Episode) -> Step {
     episode
         .expect(peek(&format!("after=2&registration={ended}")), 409, json!({ "code": "registration_ended" }))
         .await?;
+    episode.expect(peek("after=2"), 400, json!({ "code": "invalid" })).await?;
     episode.expect_wait(peek(&format!("after=4&registration={registration}&wait=1")), page(&[])).await?;
     for (after, offsets, remaining) in [(1, &[2, 3][..], 1), (3, &[4][..], 0)] {
         let request = |request_id| Request::Peek { request_id, client: name(&a), after: Offset(after), limit: 2 };
@@ -59,7 +60,7 @@ pub(super) async fn streams(episode: &mut Episode) -> Step {
     let mut socket = episode.socket(&a, &query).await?;
     verify(&query, &exchange(&mut socket, Value::Null, "inbox").await?, &json!({ "consumer": "none" }))?;
     verify(&query, &exchange(&mut socket, Value::Null, "message").await?, &json!({ "offset": 3 }))?;
-    let query = format!("after=2&registration={ended}");
+    let query = format!("attach=true&after=2&registration={ended}");
     let first = exchange(&mut episode.socket(&a, &query).await?, Value::Null, "inbox").await?;
     verify(&query, &first, &json!({ "problem": { "code": "registration_ended" } }))
 }

@@ -46,6 +46,19 @@ fn every_connection_failure_moves_to_the_next_server() {
 }
 
 #[test]
+fn defaults_skip_silent_servers_and_connect_over_a_slow_link() {
+    let mut harness = Harness::new(ClientSettings { timeout: ms(300_000), ..settings() });
+    assert_eq!([harness.next_address(), harness.next_address(), harness.next_address()], ["a:1", "b:1", "c:1"]);
+    assert!(harness.now < ms(1100), "two dropped connects took {:?} on the session's clock", harness.now);
+    let round_trip = ms(400);
+    harness.advance(round_trip);
+    harness.session.connected(harness.now);
+    harness.advance(round_trip);
+    harness.reply(&Reply::Welcome { cluster: Some(ClusterId(7)), server: name("c"), servers: vec![address("c")] });
+    assert!(harness.session.link.is_up());
+}
+
+#[test]
 fn leaderless_preferred_server_is_retried_until_connect_timeout() {
     let mut settings = settings();
     settings.preferred_server = Some(name("a"));

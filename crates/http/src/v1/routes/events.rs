@@ -127,15 +127,15 @@ impl ClusterWatcher {
 ///
 /// Events: `inbox` when the inbox's state changes; `message` for each message; `end` with the reason when the stream
 /// ends. Like `GET …/inbox`, it removes nothing. `Last-Event-ID` is the id of the last message received,
-/// `REGISTRATION:OFFSET`. If the name has been registered again since, the new inbox is streamed from its start.
+/// `REGISTRATION:OFFSET`. After a restore or a new registration, the inbox is streamed from its start.
 ///
 /// With `consumer`, the client is online while the stream is open.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/events", tag = "inbox", operation_id = "watchInbox",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("after" = Option<u64>, Query, description = "Return only messages after this offset.", minimum = 0),
-        ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Fails with 409 if the name has been registered again.", minimum = 0),
+        ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration` or `consumer`.", minimum = 0),
+        ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Fails with 409 after a restore or a new registration.", minimum = 0),
         ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
         ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
     ),
@@ -153,7 +153,7 @@ pub(super) async fn inbox(
     head: Parts,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (after, registration) = (query.after()?, query.registration()?);
+    let (after, registration) = (query.after_for_consumer()?, query.registration()?);
     let mut options = PeekOptions { after, registration, consumer: query.consumer()?, ..PeekOptions::default() };
     let last = last_message_id(&head);
     if let Some((registration, offset)) = last {

@@ -10,10 +10,10 @@ use restante_proto::limits;
 use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
 
 use super::messages::request_id;
-use crate::v1::extract::{ClientPath, Json, OffsetPath};
+use crate::v1::extract::{ClientPath, Json, OffsetPath, OptionalJson};
 use crate::v1::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range};
 use crate::v1::problem::Problem;
-use crate::v1::query::Query;
+use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
 /// Returns unacked messages without removing them.
@@ -24,9 +24,9 @@ use crate::v1::reply::Reply;
     get, path = "/v1/clients/{name}/inbox", tag = "inbox", operation_id = "getInbox",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("after" = Option<u64>, Query, description = "Return only messages after this offset.", minimum = 0),
-        ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Offsets restart when a name is registered again; \
-             the request then fails with 409 instead of skipping messages.", minimum = 0),
+        ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration` or `consumer`.", minimum = 0),
+        ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Offsets are reused after a restore or a new \
+             registration; the request then fails with 409 instead of skipping messages.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Maximum number of messages. A response holds at most 1 MiB of payloads, or a single message.", minimum = 1, maximum = 1000),
         ("wait" = Option<u32>, Query, description = "Seconds to wait for a message if there is none.", minimum = 0, maximum = 60),
         ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
@@ -46,7 +46,7 @@ pub(super) async fn get(
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
     let options = PeekOptions {
-        after: query.after()?,
+        after: query.after_for_consumer()?,
         limit: query.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(0),
         wait: query.wait()?,
         consumer: query.consumer()?,
@@ -63,11 +63,13 @@ pub(super) async fn get(
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("offset" = u64, Path, description = "The message's offset.", minimum = 0),
+        ("registration" = u64, Query, description = "The registration that the offset belongs to.", minimum = 0),
     ),
     responses(
         (status = 200, description = "The payload.", content_type = "application/octet-stream", headers(("Restante-From" = String, description = "The sender's name."))),
-        (status = 400, description = "Invalid offset.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`; `no_such_message`: the message was acked or never existed.", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "Invalid offset or registration.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_message`: the message was acked or never existed.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`registration_ended`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
@@ -75,10 +77,12 @@ pub(super) async fn message(
     Extension(broker): Extension<Broker>,
     ClientPath(name): ClientPath,
     OffsetPath(offset): OffsetPath,
+    query: Query,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
     let after = Offset(offset.0.saturating_sub(1));
-    let page = session.peek(&name, PeekOptions { after, limit: 1, ..PeekOptions::default() }).await?;
+    let registration = Some(query.registration()?.ok_or(QueryError::Missing("registration"))?);
+    let page = session.peek(&name, PeekOptions { after, registration, limit: 1, ..PeekOptions::default() }).await?;
     let found = page.messages.first().filter(|(delivery, _)| delivery.offset == offset);
     let Some((delivery, content)) = found else {
         let detail = format!("the inbox of {name} has no unacked message at offset {offset}");
@@ -99,7 +103,7 @@ pub(super) async fn message(
 #[utoipa::path(
     post, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "attachConsumer",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
-    request_body(content = AttachRequest, content_type = "application/json"),
+    request_body(content = Option<AttachRequest>, content_type = "application/json"),
     responses(
         (status = 200, description = "The attached consumer.", body = AttachResponse),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
@@ -114,7 +118,7 @@ pub(super) async fn message(
 pub(super) async fn attach(
     Extension(broker): Extension<Broker>,
     ClientPath(name): ClientPath,
-    Json(body, _permit): Json<AttachRequest>,
+    OptionalJson(body, _permit): OptionalJson<AttachRequest>,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
     let prefetch = body.prefetch.unwrap_or(u64::from(limits::PREFETCH_DEFAULT));

@@ -46,8 +46,8 @@ impl From<PresenceChanges> for Presence {
 
 /// Streams presence changes.
 ///
-/// Events: `presence` for each change, where the last change of a log entry has the entry's index as its id; `unknown`
-/// if the cursor is too old, in which case list all clients again; `end` when the server stops.
+/// Events: `presence` for each change, where the last change of a log entry has a cursor as its id; `unknown` if
+/// the cursor is too old or from another cluster, in which case list all clients again; `end` when the server stops.
 #[utoipa::path(
     get, path = "/v1/presence/events", tag = "clients", operation_id = "watchPresence",
     params(

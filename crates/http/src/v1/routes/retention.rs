@@ -4,8 +4,8 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Broker;
 use restante_broker::RequestError;
-use restante_proto::Offset;
 use restante_proto::sharing::ClientUpdate;
+use restante_proto::{ErrorCode, Offset};
 
 use crate::v1::extract::{ClientPath, Json};
 use crate::v1::model::{InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages};
@@ -63,13 +63,15 @@ pub(super) async fn set(
     get, path = "/v1/clients/{name}/inbox/retained", tag = "inbox", operation_id = "getRetained",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("from" = Option<u64>, Query, description = "The first offset to return.", minimum = 0),
+        ("from" = Option<u64>, Query, description = "The first offset to return. Requires `registration`.", minimum = 0),
+        ("registration" = Option<u64>, Query, description = "The registration that `from` belongs to.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),
     ),
     responses(
         (status = 200, description = "A page of retained messages.", body = RetainedMessages),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`registration_ended`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
@@ -79,9 +81,12 @@ pub(super) async fn retained(
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    let from = Offset(query.integer("from")?.unwrap_or(0));
+    let (from, expected) = (query.offset("from", Offset(1))?, query.registration()?);
     let limit = query.limit()?;
     let (registration, retained, more, permit) = session.retained(&name, from, limit).await?;
+    if expected.is_some_and(|expected| expected != registration) {
+        return Err(ErrorCode::RegistrationEnded.into());
+    }
     let next = retained.last().filter(|_| more).map(|(delivery, _)| delivery.offset.0 + 1);
     let messages = retained.iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
     Ok(Reply::json(StatusCode::OK, &RetainedMessages { registration: registration.0, messages, next })

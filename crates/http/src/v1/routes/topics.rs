@@ -91,11 +91,12 @@ pub(super) async fn delete(
     get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("after" = Option<u64>, Query, description = "Return only registration ids after this one.", minimum = 0),
+        ("after" = Option<u64>, Query, description = "Continue after this registration, the last one of the previous page.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
     responses(
         (status = 200, description = "A page of subscribers.", body = Subscribers),
+        (status = 409, description = "`registration_ended`: start again without `after`.", body = Problem, content_type = "application/problem+json"),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
@@ -110,6 +111,11 @@ pub(super) async fn subscribers(
     let after = query.integer("after")?.map(Id);
     let limit = query.limit()?;
     let (rows, more) = session.subscribers(&topic, after, limit).await?;
+    // A restore renews all ids, so an unknown one says nothing about where the previous page ended.
+    if after.is_some_and(|after| !session.has_registration(after)) {
+        let detail = "the registration in `after` has ended; list the subscribers again from the start";
+        return Err(Problem::new(StatusCode::CONFLICT, "registration_ended", detail));
+    }
     let subscriber = |row: restante_proto::client::Subscriber| Subscriber {
         client: row.name.to_string(),
         registration: row.registration.0,

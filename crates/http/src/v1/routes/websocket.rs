@@ -15,7 +15,7 @@ use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
 use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
 use hyper_util::rt::TokioIo;
-use restante_broker::{Broker, InboxPage, OnlineGuard, PeekOptions, PushPermit, RequestError, Session};
+use restante_broker::{Broker, InboxPage, OnlineGuard, PeekOptions, PushPermit, Session};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
@@ -109,9 +109,9 @@ pub struct SocketFrames {
     get, path = "/v1/clients/{name}/inbox/socket", tag = "inbox", operation_id = "openSocket",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("after" = Option<u64>, Query, description = "Return only messages after this offset.", minimum = 0),
-        ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. If the name has been registered again, the new \
-             inbox is sent from its start.", minimum = 0),
+        ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration`.", minimum = 0),
+        ("registration" = Option<u64>, Query, description = "The registration that `after` and acks of earlier messages belong to. If it has \
+             ended, the socket sends the problem `registration_ended` and closes.", minimum = 0),
         ("attach" = Option<bool>, Query, description = "Attach as the inbox's consumer."),
         ("prefetch" = Option<u32>, Query, description = "With `attach`, the maximum number of unacked messages to deliver. Defaults to 1024.", minimum = 1, maximum = 65536),
     ),
@@ -137,9 +137,24 @@ pub(super) async fn upgrade(
     }
     // Validate the handshake before attaching, so that a rejected request changes nothing.
     let (response, upgraded) = hyper_tungstenite::upgrade(&mut request, Some(config())).map_err(Problem::invalid)?;
-    let socket = prepare(&context.broker, &name, &query).await?;
-    context.upgrade.set(socket.serve(upgraded));
+    match prepare(&context.broker, &name, &query).await {
+        Ok(socket) => context.upgrade.set(socket.serve(upgraded)),
+        // Browsers hide why a handshake failed, and would retry with the same cursor forever.
+        Err(problem) if problem == ErrorCode::RegistrationEnded.into() => {
+            context.upgrade.set(reject(context.broker.clone(), upgraded, problem));
+        }
+        Err(problem) => return Err(problem),
+    }
     Ok(response.into_response())
+}
+
+/// Completes the upgrade only to send `problem`. It reads no frames, which may be acks for other messages.
+async fn reject(broker: Broker, upgraded: HyperWebsocket, problem: Problem) {
+    let Ok(socket) = upgraded.await else { return };
+    let stream = MeteredStream::new(broker, socket.into_inner());
+    let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
+    // An error means that the client has left.
+    let _ = close_with_problem(&mut socket, problem).await;
 }
 
 /// Attaches if the query asks for it, and reads the first page of the inbox.
@@ -153,20 +168,12 @@ async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, 
     let mut online = None;
     if query.flag("attach")? {
         let prefetch = prefetch.map_or(limits::PREFETCH_DEFAULT, |prefetch| prefetch as u32);
-        let (attached, stream) = session.attach_stream(name, prefetch).await?;
+        let (attached, stream) = session.attach_stream(name, options.registration, prefetch).await?;
         online = Some(stream);
         options.consumer = Some((attached.registration, attached.epoch));
         guard.consumer = Some((attached.registration, attached.epoch, attached.acked));
     }
-    let page = match session.peek(name, options).await {
-        // Browsers hide why a handshake failed. Serve the new registration from its start; the `inbox` frame reveals
-        // the change.
-        Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if options.registration.is_some() => {
-            (options.registration, options.after) = (None, Offset(0));
-            session.peek(name, options).await
-        }
-        page => page,
-    };
+    let page = session.peek(name, options).await;
     // A successful attach has already fenced the previous consumer, so the error must not claim that nothing was done.
     let page =
         page.map_err(|failure| if options.consumer.is_some() { failure.after_partial_success() } else { failure })?;
@@ -302,11 +309,7 @@ impl Socket {
                     socket.send(Frame::Ping(bytes::Bytes::new())).await?;
                 }
                 Ok(page) => self.send_updates(socket, &page).await?,
-                Err(problem) => {
-                    let text = problem.code.clone();
-                    send_frame(socket, &ServerFrame::Problem { id: serde_json::Value::Null, problem }).await?;
-                    return close(socket, CloseCode::Again, &text).await;
-                }
+                Err(problem) => return close_with_problem(socket, problem).await,
             }
         }
     }
@@ -397,6 +400,12 @@ async fn send(
 async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {
     let text = serde_json::to_string(frame).unwrap_or_default();
     socket.send(Frame::Text(text.into())).await
+}
+
+async fn close_with_problem(socket: &mut Stream, problem: Problem) -> Result<(), Error> {
+    let code = problem.code.clone();
+    send_frame(socket, &ServerFrame::Problem { id: serde_json::Value::Null, problem }).await?;
+    close(socket, CloseCode::Again, &code).await
 }
 
 async fn close(socket: &mut Stream, code: CloseCode, reason: &str) -> Result<(), Error> {
