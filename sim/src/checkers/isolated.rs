@@ -1,5 +1,5 @@
-//! P7 (bounded): slow and greedy clients slow only themselves. On a healthy cluster, a well-behaved client beside them is
-//! not rejected for capacity, starved or disconnected.
+//! P7 (bounded): slow and greedy clients slow only themselves. On a healthy cluster, a well-behaved client beside them
+//! is not rejected for capacity, starved or disconnected.
 
 use std::time::Duration;
 

@@ -287,7 +287,7 @@ impl Session {
             return Ok(());
         }
         self.metrics().hit(Limit::Pending);
-        self.with_deadline(self.node.registry.wait_for_capacity_unordered()).await.map_err(|_| RequestError::Busy)
+        self.with_deadline(self.node.registry.wait_for_capacity()).await.map_err(|_| RequestError::Busy)
     }
 }
 

@@ -28,12 +28,6 @@ impl SessionRegistry {
     /// The future must be polled to completion or dropped, because it blocks the waiters behind it.
     pub async fn wait_for_capacity(&self) {
         let _first = self.capacity_queue.lock().await;
-        self.wait_for_capacity_unordered().await;
-    }
-
-    /// Waits for capacity without joining the queue. For callers that may stop polling, such as a WebSocket that
-    /// suspends a peek while it writes.
-    pub async fn wait_for_capacity_unordered(&self) {
         loop {
             let freed = self.capacity_freed.notified();
             if self.lock().has_capacity() {
@@ -117,17 +111,5 @@ mod tests {
         assert!(futures::poll!(&mut second).is_ready());
         drop(second);
         assert!(registry.has_capacity());
-    }
-
-    #[tokio::test]
-    async fn unpolled_unordered_waiter_does_not_block_others() {
-        let (registry, origin) = full();
-        let mut by_http = Box::pin(registry.wait_for_capacity_unordered());
-        let mut session = Box::pin(registry.wait_for_capacity());
-        assert!(futures::poll!(&mut by_http).is_pending());
-        assert!(futures::poll!(&mut session).is_pending());
-        registry.effect(&Effect::Batch { origin, sequence: 1, outcome: BatchOutcome::Applied });
-        registry.notify_capacity();
-        assert!(futures::poll!(&mut session).is_ready());
     }
 }

@@ -20,8 +20,8 @@ use crate::config::settings::Settings;
 const BYTES_PER_SECOND: u64 = 8 << 20;
 /// Upper bound on one send's delay. With very many waiters the rate is exceeded instead.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// Sends pass without queueing until they add up to this many bytes. The one that reaches it waits for all of them, so a
-/// sender of small messages rarely queues behind bulk senders.
+/// Sends pass without queueing until they add up to this many bytes. The one that reaches it waits for all of them, so
+/// a sender of small messages rarely queues behind bulk senders.
 const QUANTUM_BYTES: u64 = 32 << 10;
 
 /// A rate limiter for sends, active only under memory pressure.

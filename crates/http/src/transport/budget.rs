@@ -1,7 +1,7 @@
 //! Reads request bodies and WebSocket messages within their size, memory and time limits.
 //!
-//! A body that outgrows [`limits::HTTP_SMALL_BYTES`] reserves memory once, for its declared length or else for the largest
-//! allowed. Reserving piece by piece would let many half-received bodies fill the pool and wait for each other.
+//! A body that outgrows [`limits::HTTP_SMALL_BYTES`] reserves memory once, for its declared length or else for the
+//! largest allowed. Reserving piece by piece would let half-received bodies fill the pool and wait for each other.
 
 use std::io;
 use std::pin::Pin;
