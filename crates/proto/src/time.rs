@@ -84,6 +84,13 @@ impl Stamp {
     pub fn plus_ms(self, millis: u64) -> Self {
         Self { elapsed: Time(self.elapsed.0.saturating_add(millis)), utc: self.utc.plus_ms(millis), ..self }
     }
+
+    /// The stamp `millis` milliseconds earlier.
+    #[must_use]
+    pub fn minus_ms(self, millis: u64) -> Self {
+        let (elapsed, utc) = (self.elapsed.0.saturating_sub(millis), self.utc.0.saturating_sub(millis));
+        Self { elapsed: Time(elapsed), utc: Timestamp(utc), ..self }
+    }
 }
 
 /// The stamp of a cluster that was bootstrapped at the Unix epoch, where both clocks read the same.

@@ -83,7 +83,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
             .await
         }
         Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
-        Purpose::ReadIndex => serve_read_index(&node.replica.raft, link).await,
+        Purpose::ReadIndex => serve_read_index(&node.replica, link).await,
         Purpose::LeaderRequest => {
             let Ok(request) =
                 runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<LeaderRequest>(peer::LEADER_REQUEST)).await

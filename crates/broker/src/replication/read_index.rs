@@ -33,6 +33,9 @@ const ROUNDS_MAX: usize = 4;
 /// A round that the leader has not confirmed within this time, plus an allowance for the link's latency, is repeated on
 /// a new connection.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a round waits for overdue timers to fire. Reads must keep working when nothing can be written.
+const OVERDUE_TIMERS_TIMEOUT: Duration = Duration::from_millis(500);
+const OVERDUE_TIMERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay before retrying after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -116,7 +119,7 @@ pub(crate) async fn run_read_index(replica: Arc<Replica>, reads: Arc<ReadIndex>)
 }
 
 /// Runs rounds with one leader, until a round or the connection fails.
-async fn run_rounds(replica: &Replica, reads: &ReadIndex, leader: ReplicaId) -> io::Result<Infallible> {
+async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId) -> io::Result<Infallible> {
     // The last read that a round covers.
     let mut covered = reads.last_passed.load(Ordering::SeqCst);
     reads.arrival_after(covered).await;
@@ -144,7 +147,7 @@ async fn run_rounds(replica: &Replica, reads: &ReadIndex, leader: ReplicaId) -> 
             () = reads.arrival_after(covered), if confirmed.len() + unconfirmed.len() < ROUNDS_MAX => {
                 covered = reads.last_arrived.load(Ordering::SeqCst);
                 unconfirmed.push_back((covered, runtime::now() + leader.timeout()));
-                leader.start_round(&replica.raft).await?;
+                leader.start_round(replica).await?;
             }
             () = runtime::sleep_until(deadline.unwrap_or_else(runtime::now)), if deadline.is_some() => {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -168,13 +171,29 @@ type Confirmations = FuturesOrdered<BoxFuture<'static, io::Result<u64>>>;
 /// Confirms that this server leads, and returns the index that a read must wait for.
 ///
 /// openraft sends heartbeats at once. If they time out, any later heartbeat or append that a majority acks also counts.
-fn confirm(raft: &Raft) -> BoxFuture<'static, io::Result<u64>> {
-    let raft = raft.clone();
+fn confirm(replica: &Arc<Replica>) -> BoxFuture<'static, io::Result<u64>> {
+    let replica = replica.clone();
     Box::pin(async move {
-        let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let linearizer = replica.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
         let linearizer = linearizer.map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(linearizer.read_log_id().index())
+        let index = linearizer.read_log_id().index();
+        if !has_overdue_timers(&replica) {
+            return Ok(index);
+        }
+        // Without this wait, the first reads after an outage would see messages that expired long ago.
+        let deadline = runtime::now() + OVERDUE_TIMERS_TIMEOUT;
+        while has_overdue_timers(&replica) && replica.can_append(0) && runtime::now() < deadline {
+            runtime::sleep(OVERDUE_TIMERS_POLL_INTERVAL).await;
+        }
+        Ok(index.max(replica.store.state_machine.lock().applied()))
     })
+}
+
+/// Whether a timer has been due for longer than a heartbeat interval, or this leader cannot tell yet.
+fn has_overdue_timers(replica: &Replica) -> bool {
+    let Some(now) = replica.leader_time() else { return true };
+    let earlier = now.minus_ms(replica.settings.heartbeat.as_millis() as u64);
+    replica.store.state_machine.lock().is_timer_due(earlier)
 }
 
 /// The server that confirms rounds.
@@ -202,9 +221,9 @@ impl Leader {
         }
     }
 
-    async fn start_round(&mut self, raft: &Raft) -> io::Result<()> {
+    async fn start_round(&mut self, replica: &Arc<Replica>) -> io::Result<()> {
         match self {
-            Self::Local(confirmations) => confirmations.push_back(confirm(raft)),
+            Self::Local(confirmations) => confirmations.push_back(confirm(replica)),
             // The write cannot block for long, because at most `ROUNDS_MAX` small frames are unread.
             Self::Remote(link) => link.writer.put(peer::READ_INDEX, &()).await?,
         }
@@ -224,7 +243,7 @@ impl Leader {
 }
 
 /// Confirms a follower's rounds while this server leads.
-pub(crate) async fn serve_read_index(raft: &Raft, mut link: Link) -> io::Result<()> {
+pub(crate) async fn serve_read_index(replica: &Arc<Replica>, mut link: Link) -> io::Result<()> {
     let mut confirmations = Confirmations::new();
     loop {
         tokio::select! {
@@ -235,7 +254,7 @@ pub(crate) async fn serve_read_index(raft: &Raft, mut link: Link) -> io::Result<
             },
             request = link.read_response::<()>(peer::READ_INDEX), if confirmations.len() < ROUNDS_MAX => {
                 request?;
-                confirmations.push_back(confirm(raft));
+                confirmations.push_back(confirm(replica));
             }
             () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
         }
