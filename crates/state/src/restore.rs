@@ -9,6 +9,7 @@ use super::delayed::Destination;
 use super::records::{
     self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord, ScheduledRecord, TrackedRecord,
 };
+use super::revisions::Revisions;
 use restante_proto::{Id, IdBase, ProducerId, Time};
 
 /// The log index and time of a stored state.
@@ -116,8 +117,9 @@ impl IdRenewal {
             Kind::Subscriber => (Some(1), value.to_vec()),
             Kind::Inbox => {
                 let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
-                // Revisions count up from the registration id.
-                record.config.iter_mut().for_each(|config| config.revision = self.renew(Id(config.revision)).0);
+                // Revisions count up from the registration id, so they start again.
+                let registration = self.renew(Id(records::id_at(ids, 0)));
+                record.config = record.config.map(|_| Revisions::new(registration));
                 (Some(0), records::encode(&record))
             }
             Kind::Producer => {

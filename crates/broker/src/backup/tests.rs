@@ -275,13 +275,12 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
     };
     // With the first base, alice's new id is bob's old one.
     assert_eq!(renew(IdBase(1 << 16)).totals().backlog, 3);
-    assert_eq!(renew(IdBase(0)).digest(), old.digest());
     let base = IdBase(1 << 40);
     let (mut state, bob, producer) = (renew(base), base.apply(old_bob), base.apply(old_producer));
 
     assert_eq!(send(&mut state, ORIGIN, old_producer, 6, b""), Err(SendFailure::ProducerClosed));
     assert_eq!(send(&mut state, ORIGIN, producer, 2, b"message 2"), Ok(SendOutcome::Accepted(Offset(2))));
-    assert_eq!(state.subscriptions("bob"), Some((bob.0 + 1, vec![Name::new("news").unwrap()], Vec::new())));
+    assert_eq!(state.subscriptions("bob"), Some((bob.0, vec![Name::new("news").unwrap()], Vec::new())));
     let ack = |registration| Command::Ack { registration, epoch: Epoch(1), up_to: Offset(4), ranges: vec![] };
     run(&mut state, ORIGIN, &ack(old_bob), b"");
     assert_eq!(state.totals().backlog, 3);
