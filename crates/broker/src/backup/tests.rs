@@ -261,7 +261,12 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
     }
     run(&mut old, ORIGIN, &Command::CreateTopic { request_id: 6, topic: "news" }, b"");
     let change = ClientUpdate::Subscribe("news");
-    run(&mut old, ORIGIN, &Command::UpdateClient { request_id: 7, name: "bob", expected: old_bob.0, change }, b"");
+    run(
+        &mut old,
+        ORIGIN,
+        &Command::UpdateClient { request_id: 7, name: "bob", expected: old_bob.0, writer: 1, change },
+        b"",
+    );
     let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
     checkpoint.flush(&old.take_changes(), &CheckpointMeta::default().encode()).unwrap();
     let renew = |base| {
