@@ -67,7 +67,7 @@ class Cluster:
         try:
             return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout)
         except subprocess.TimeoutExpired:
-            raise Failure(f"`restante {' '.join(arguments)[:80]}` did not finish within {timeout} s") from None
+            raise Failure(f"`restante {arguments[0]}` did not finish within {timeout} s") from None
 
     def request(self, server, path, body=None):
         """Returns the status code and the body of the response, or `None` and no bytes if there is none."""
@@ -107,7 +107,11 @@ class Cluster:
     def await_sends(self, servers):
         """Waits until each of `servers` accepts sends, twice in a row, and returns the seconds that this took."""
         start = time.monotonic()
-        until(f"{' and '.join(servers)} accept sends", lambda: all(self.send(server) for server in [*servers] * 2))
+
+        def all_accept():
+            # Try every server even if one fails: a server notices some faults only when it has something to forward.
+            return all([self.send(server) for server in servers])
+        until(f"{' and '.join(servers)} accept sends", lambda: all_accept() and all_accept())
         return time.monotonic() - start
 
     def await_unhealthy(self):
