@@ -13,7 +13,7 @@ use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
 use crate::metrics::sampler::{Sample, Sender};
 use crate::monitoring::prometheus::render_page;
-use crate::monitoring::status::{member_status, startup_status};
+use crate::monitoring::status::{member_status, readiness, startup_status};
 use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder};
 
@@ -171,14 +171,14 @@ impl Broker {
         }
     }
 
-    /// Whether the server is serving clients.
+    /// Whether the server is serving clients and can get their commands committed.
     ///
     /// # Errors
     /// A sentence that explains why it is not.
     pub fn readiness(&self) -> Result<(), String> {
         let process = &self.0.process;
         match process.node() {
-            Some(node) => node.registry.lock().unavailable.as_ref().map_or(Ok(()), |reason| Err(reason.to_string())),
+            Some(node) => readiness(&node.replica, &node.registry),
             None if process.bootstrapper.state().is_some() => Err("the server belongs to no cluster yet".to_owned()),
             None => Err("the server is starting".to_owned()),
         }

@@ -114,6 +114,9 @@ impl<'a> Elections<'a> {
                 tracing::info!("this leader is committing again");
             }
         }
+        if is_stalled {
+            replica.failed_leaders.lock().record(view.vote.leader_id.term, runtime::now());
+        }
         if replica.disk.stalled() {
             return Ok(());
         }
@@ -175,6 +178,9 @@ impl<'a> Elections<'a> {
         let evidence = contact.evidence(vote.leader_id.term);
         let suspicion = self.detector.judge(&evidence, runtime::now(), elapsed);
         contact.set_suspicion(evidence.term, suspicion);
+        if suspicion.is_some_and(Suspicion::is_leader_alive) {
+            self.replica.failed_leaders.lock().record(evidence.term, runtime::now());
+        }
         if let Some(suspicion) = suspicion.filter(|_| evidence.suspicion.is_none()) {
             match suspicion {
                 Suspicion::Refused => runtime::probe(Probe::LeaderRefusedConnection),
@@ -190,7 +196,7 @@ impl<'a> Elections<'a> {
     fn may_campaign(&self, suspicion: Option<Suspicion>, leaderless_for: Duration) -> bool {
         let replica = self.replica;
         // A server with a full disk would do no better than a leader that is alive, and every election uses disk space.
-        let is_leader_alive = matches!(suspicion, Some(Suspicion::Stalled | Suspicion::Unreachable));
+        let is_leader_alive = suspicion.is_some_and(Suspicion::is_leader_alive);
         if replica.disk.stalled() || (is_leader_alive && replica.wal.disk_full()) {
             return false;
         }

@@ -133,6 +133,7 @@ impl Node {
             reachability,
             metrics: metrics.clone(),
             led_since: Mutex::default(),
+            failed_leaders: Mutex::default(),
             leaving: AtomicBool::new(false),
         });
         publish_server_list(&replica, &registry);

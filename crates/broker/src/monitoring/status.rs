@@ -28,6 +28,23 @@ const DIGEST_SLICE_PAUSE: Duration = Duration::from_millis(1);
 /// The digest is abandoned after this long if the state keeps changing.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const LEADERS_KEEP_FAILING: &str =
+    "one leader after another cannot commit or be reached; check firewalls and the MTU between the servers";
+
+/// Whether this server serves clients and can get their commands committed.
+///
+/// # Errors
+/// A sentence that explains why not.
+pub(crate) fn readiness(replica: &Replica, registry: &SessionRegistry) -> Result<(), String> {
+    let unavailable = registry.lock().unavailable.clone();
+    match unavailable {
+        Some(reason) => Err(reason.to_string()),
+        // These two do not redirect clients, because reads still work and other servers may be no better off.
+        None if !replica.can_append(0) => Err(ErrorCode::DiskFull.to_string()),
+        None if replica.leaders_keep_failing() => Err(LEADERS_KEEP_FAILING.to_owned()),
+        None => Ok(()),
+    }
+}
 
 /// The status of a server that belongs to no cluster yet. `bootstrap` is `None` while it is starting.
 pub(crate) async fn startup_status(
@@ -190,6 +207,9 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         });
         problems.extend(replica.slow_link());
     }
+    if replica.leaders_keep_failing() {
+        problems.push(LEADERS_KEEP_FAILING.to_owned());
+    }
     // A follower talks only to the leader, so its knowledge of other servers may be stale.
     let has_fresh_view = metrics.state == ServerState::Leader || leader.is_none();
     for row in servers.iter().filter(|_| has_fresh_view) {
@@ -245,8 +265,7 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         servers,
         problems,
         sessions: registry.sessions() as u64,
-        // A server whose WAL is out of space stays reachable for reads, but commits nothing.
-        ready: unavailable.is_none() && replica.can_append(0),
+        ready: readiness(replica, registry).is_ok(),
         disk: None,
     }
 }

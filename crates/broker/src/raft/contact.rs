@@ -25,6 +25,13 @@ pub enum Suspicion {
     Unreachable,
 }
 
+impl Suspicion {
+    /// Whether the leader still sends heartbeats.
+    pub fn is_leader_alive(self) -> bool {
+        matches!(self, Self::Stalled | Self::Unreachable)
+    }
+}
+
 impl fmt::Display for Suspicion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

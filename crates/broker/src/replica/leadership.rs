@@ -6,7 +6,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use restante_proto::ReplicaId;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Probe};
+use restante_runtime::{Event, Instant, Probe};
 
 use crate::raft::{Suspicion, TypeConfig};
 use crate::replica::Replica;
@@ -33,7 +33,13 @@ impl Replica {
             return self.reachability.is_leader_stalled().then_some(Suspicion::Stalled);
         }
         let suspicion = self.leader_contact.evidence(self.leader().term()).suspicion;
-        suspicion.filter(|suspicion| matches!(suspicion, Suspicion::Stalled | Suspicion::Unreachable))
+        suspicion.filter(|suspicion| suspicion.is_leader_alive())
+    }
+
+    /// Whether one leader after another is of no use. Each starts out looking healthy, so judging only the current one
+    /// would report a cluster that commits nothing as ready most of the time.
+    pub fn leaders_keep_failing(&self) -> bool {
+        self.failed_leaders.lock().keep_failing(runtime::now(), self.settings.progress_timeout() * 2)
     }
 
     /// Describes a link that is too slow for elections, if there is one. A vote request takes three round trips and
@@ -110,6 +116,29 @@ impl Replica {
     }
 }
 
+/// The last two terms whose leaders were alive but of no use, each with the last time that this was observed.
+#[derive(Debug, Default)]
+pub(crate) struct FailedLeaders {
+    previous: Option<(u64, Instant)>,
+    latest: Option<(u64, Instant)>,
+}
+
+impl FailedLeaders {
+    pub fn record(&mut self, term: u64, now: Instant) {
+        if self.latest.is_some_and(|(known, _)| known != term) {
+            self.previous = self.latest;
+        }
+        self.latest = Some((term, now));
+    }
+
+    /// Whether two leaders failed within `window` of each other, the second within `window` of `now`.
+    fn keep_failing(&self, now: Instant, window: Duration) -> bool {
+        self.previous
+            .zip(self.latest)
+            .is_some_and(|((_, previous), (_, latest))| latest <= previous + window && now <= latest + window)
+    }
+}
+
 /// Watches the leader and term. It uses the server metrics, because the full metrics change several times per entry and
 /// are published later.
 pub(crate) struct LeaderWatch {
@@ -149,5 +178,25 @@ impl LeaderWatch {
                 return false;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_leaders_that_fail_in_quick_succession_keep_failing() {
+        let begin = runtime::now();
+        let (at, window) = (|seconds| begin + Duration::from_secs(seconds), Duration::from_secs(6));
+        let mut failed = FailedLeaders::default();
+        failed.record(1, at(0));
+        failed.record(1, at(1));
+        assert!(!failed.keep_failing(at(2), window), "one leader failed");
+        failed.record(2, at(4));
+        assert!(failed.keep_failing(at(10), window));
+        assert!(!failed.keep_failing(at(11), window), "the third leader has proved itself");
+        failed.record(3, at(60));
+        assert!(!failed.keep_failing(at(60), window), "an unrelated failure");
     }
 }

@@ -27,6 +27,7 @@ use crate::metrics::Metrics;
 use crate::raft::{LeaderContact, LocalServer, Member, Raft, Reachability, StateStore, TypeConfig};
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
+use crate::replica::leadership::FailedLeaders;
 
 /// Timeout for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,6 +49,7 @@ pub(crate) struct Replica {
     pub metrics: Arc<Metrics>,
     /// When this server became leader, if it leads.
     pub led_since: Mutex<Option<Instant>>,
+    pub failed_leaders: Mutex<FailedLeaders>,
     /// Set before self-quarantine. Peer handshakes then get `NotReady`.
     pub leaving: AtomicBool,
 }
