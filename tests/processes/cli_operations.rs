@@ -105,11 +105,7 @@ async fn every_server_is_drained_restarted_and_undrained_under_traffic() {
         assert_eq!(cluster.run(&["server", "drain", &name, "--json"]).json()["state"], "drained");
         let status = cluster.status().expect("a status");
         let drained = row(&status, &name);
-        assert_eq!(
-            (&drained["drained"], &drained["serving"]),
-            (&Value::from(true), &Value::from(false)),
-            "{drained:#}"
-        );
+        assert_eq!((&drained["drained"], &drained["ready"]), (&Value::from(true), &Value::from(false)), "{drained:#}");
         assert_eq!(drained["sessions"], 0);
         assert_ne!(status["leader"], name.as_str());
         traffic.wait_for_progress(50);
@@ -125,7 +121,7 @@ async fn every_server_is_drained_restarted_and_undrained_under_traffic() {
             "a restart does not undrain a server"
         );
         cluster.run(&["server", "undrain", &name]).ok();
-        cluster.wait_until("the server to accept clients", |status| row(status, &name)["serving"] == true);
+        cluster.wait_until("the server to accept clients", |status| row(status, &name)["ready"] == true);
         traffic.wait_for_progress(50);
     }
     traffic.finish().await;
@@ -258,7 +254,7 @@ fn drained_server_serves_only_as_last_resort() {
     cluster.run(&send).ok();
     cluster.wait_until("a drained server to lead and serve", |status| {
         let leads = row(status, status["leader"].as_str().unwrap_or_default());
-        leads["drained"] == true && leads["serving"] == true
+        leads["drained"] == true && leads["ready"] == true
     });
     // The undrained server takes over as soon as it returns.
     cluster.start_server(last);
@@ -275,7 +271,7 @@ fn drained_server_serves_only_as_last_resort() {
         cluster.run(&["server", "undrain", &cluster.name(index)]).ok();
     }
     // Leadership can move only after the leader has reconnected to the restarted server.
-    cluster.wait_until("the server to serve again", |status| row(status, &name)["serving"] == true);
+    cluster.wait_until("the server to serve again", |status| row(status, &name)["ready"] == true);
     cluster.run(&["server", "transfer", &name]).ok();
     // Each of the three messages was stored exactly once.
     cluster.run(&["consume", "alice", "--count", "3"]).ok();

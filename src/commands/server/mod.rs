@@ -134,7 +134,7 @@ struct ListRow<'a> {
     role: String,
     voter: bool,
     drained: bool,
-    serving: Option<bool>,
+    ready: Option<bool>,
     sessions: Option<u64>,
     lag: Option<u64>,
     replica_id: Option<u64>,
@@ -241,7 +241,7 @@ async fn list(connection: &ConnectArgs, output: Output) -> Result<(), Failure> {
         role: role(row),
         voter: row.voter == Some(true),
         drained: row.drained,
-        serving: row.serving,
+        ready: row.ready,
         sessions: row.sessions,
         lag: row.lag,
         replica_id: row.replica_id,
@@ -361,11 +361,11 @@ async fn drain(connection: &ConnectArgs, server: &Name, wait: bool, output: Outp
                     break;
                 }
                 Ok(Some(row)) if !row.reachable => format!("{server} is unreachable"),
-                Ok(Some(row)) if row.serving == Some(false) && row.sessions == Some(0) => {
+                Ok(Some(row)) if row.ready == Some(false) && row.sessions == Some(0) => {
                     warning = view.as_ref().ok().and_then(|view| quorum_warning(view, server));
                     break;
                 }
-                Ok(Some(row)) if row.serving == Some(true) && row.role.as_deref() == Some("leader") => {
+                Ok(Some(row)) if row.ready == Some(true) && row.role.as_deref() == Some("leader") => {
                     format!("{server} is drained, but keeps leading and serving until another server can take over")
                 }
                 Ok(Some(row)) => match row.sessions {

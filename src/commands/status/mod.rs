@@ -24,7 +24,7 @@ const STATUS_ROUND_TRIPS: u32 = 4;
 /// Show cluster health: leader, replication lag, disks, quarantined data and problems.
 ///
 /// Each server is queried directly. If there is no leader, the command lists which servers cannot reach each other and
-/// exits with 4.
+/// exits with 4. It also exits with 4 if no server is ready, as when nothing can be committed.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Columns:
@@ -53,15 +53,17 @@ pub struct Status {
 }
 
 impl Status {
-    /// Prints the status. Fails if no server is reachable or there is no leader.
+    /// Prints the status. Fails if there is no leader, or no server is reachable and ready.
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         if self.watch {
             return watch::watch(self.output, self.interval, || self.fetch_view(connection)).await;
         }
         let view = self.fetch_view(connection).await?;
         self.output.print(&view, text::text)?;
+        let is_usable = |server: &view::Server| server.ready == Some(true) || (server.reachable && server.drained);
         match view.leader {
-            Some(_) => Ok(()),
+            Some(_) if view.servers.iter().any(is_usable) => Ok(()),
+            Some(_) => Err(Failure::new(Exit::Unavailable, "no server is ready")),
             None => Err(Failure::new(Exit::Unavailable, "there is no leader")),
         }
     }

@@ -83,7 +83,7 @@ pub fn role(server: &Server) -> String {
 
 /// Formats the SERVING column.
 pub fn serving(server: &Server) -> String {
-    match (server.drained, server.serving, server.sessions) {
+    match (server.drained, server.ready, server.sessions) {
         (true, Some(true), _) => "drained, serving as fallback".to_owned(),
         (true, ..) => "drained".to_owned(),
         (false, Some(true), sessions) => counted(sessions.unwrap_or(0), "client"),
@@ -116,7 +116,7 @@ mod tests {
             address: "127.0.0.1:8081".to_owned(),
             reachable: true,
             role: Some("follower".to_owned()),
-            serving: Some(true),
+            ready: Some(true),
             sessions: Some(2),
             ..Server::default()
         }
@@ -156,10 +156,10 @@ mod tests {
     #[test]
     fn serving_column_shows_clients_or_reason() {
         assert_eq!(serving(&server()), "2 clients");
-        assert_eq!(serving(&Server { drained: true, serving: Some(false), ..server() }), "drained");
+        assert_eq!(serving(&Server { drained: true, ready: Some(false), ..server() }), "drained");
         assert_eq!(serving(&Server { drained: true, ..server() }), "drained, serving as fallback");
-        assert_eq!(serving(&Server { serving: Some(false), ..server() }), "no");
-        let silent = Server { role: None, serving: None, voter: Some(false), ..server() };
+        assert_eq!(serving(&Server { ready: Some(false), ..server() }), "no");
+        let silent = Server { role: None, ready: None, voter: Some(false), ..server() };
         assert_eq!((role(&silent).as_str(), serving(&silent).as_str()), ("not started yet", "-"));
     }
 }

@@ -38,8 +38,8 @@ pub struct Server {
     pub log_bytes: Option<u64>,
     /// Whether an operator has drained the server.
     pub drained: bool,
-    /// Whether the server currently accepts clients.
-    pub serving: Option<bool>,
+    /// Whether the server accepts clients and can get their sends committed.
+    pub ready: Option<bool>,
     /// Number of connected clients.
     pub sessions: Option<u64>,
     pub disk: Option<Disk>,
@@ -168,7 +168,7 @@ impl Server {
             checkpoint_index: Some(answer.checkpoint_index),
             log_bytes: Some(answer.log_bytes),
             drained: row.is_some_and(|row| row.drained),
-            serving: Some(answer.ready),
+            ready: Some(answer.ready),
             sessions: Some(answer.sessions),
             disk: answer.disk.as_ref().map(Disk::new),
         }

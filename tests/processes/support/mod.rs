@@ -192,7 +192,7 @@ impl Cluster {
         cluster.start_all();
         cluster.wait_until("all servers to follow one leader", |status| {
             let Some(servers) = status["servers"].as_array() else { return false };
-            let is_up = |server: &Value| server["leader"] == status["leader"] && server["serving"] == true;
+            let is_up = |server: &Value| server["leader"] == status["leader"] && server["ready"] == true;
             status["leader"].is_string() && servers.iter().all(is_up)
         });
         cluster
