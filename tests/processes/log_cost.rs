@@ -22,8 +22,8 @@ const BURST: usize = 600;
 
 fn metric(address: &str, metric: &str) -> u64 {
     let page = ask(address, "GET", "/metrics", None).text;
-    let value = page.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or_else(|| panic!("no {metric} in {page}"))
+    let value = page.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse::<f64>().ok());
+    value.unwrap_or_else(|| panic!("no {metric} in {page}")) as u64
 }
 
 /// The last log index, as of a linearizable read.
@@ -37,7 +37,8 @@ async fn reads_write_nothing_on_any_server() {
     let cluster = ready_cluster(3, &["alice", "bob"], &[]);
     let opened = expect_status(&call(&cluster.address(0), "POST", "/producers", Some(json!({ "client": "bob" }))), 201);
     let producer = Id(opened["producer"].as_u64().expect("a producer id"));
-    let before = last_index(&cluster);
+    let term = || metric(&cluster.address(0), "restante_term");
+    let (first_term, before) = (term(), last_index(&cluster));
     for (index, address) in cluster.addresses().iter().enumerate() {
         let receipts = format!("/producers/{}/receipts?wait=0", producer.0);
         let inbox = ["", "?wait=0.05", "/settings", "/retained"].map(|rest| format!("/clients/bob/inbox{rest}"));
@@ -60,10 +61,9 @@ async fn reads_write_nothing_on_any_server() {
         raw.request(&Request::Inbox { request_id: 1, client: name("bob") });
         raw.until("the settings", |reply, _| matches!(reply, Reply::Inbox { .. }).then_some(()));
     }
-    // A busy machine can cause an election, whose leader writes one entry.
-    let elections = cluster.addresses().iter().map(|address| metric(address, "restante_term")).max().unwrap_or(1) - 1;
     let written = last_index(&cluster) - before;
-    assert!(written <= elections, "reads wrote {written} entries");
+    // A busy machine can cause an election, whose winner writes one entry.
+    assert!(written <= term() - first_term, "reads wrote {written} entries");
 }
 
 #[test]
@@ -122,6 +122,7 @@ async fn concurrent_native_operations_of_one_client_share_entries() {
     let mut check = |what: &str| {
         let entries = last_index(&cluster) - before;
         before += entries;
+        println!("{BURST} {what}: {entries} entries");
         assert!(entries < BURST as u64 / 2, "{BURST} {what} took {entries} entries");
     };
     try_join_all(each().map(|name| client.register(name))).await.unwrap();
