@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Kind, Lane, Moment, find};
-use crate::guarantee::Guarantee;
 use crate::history::{Observation, SendKey};
 use crate::recording::Recording;
 use crate::run::{Outcome, Verdict};
@@ -30,7 +29,7 @@ pub struct Focus {
 impl Focus {
     /// Whether something failed to happen in time, so that the failure is a period instead of an event.
     pub fn is_stall(&self) -> bool {
-        self.guarantee == "liveness" || self.guarantee == Guarantee::Available.to_string()
+        self.guarantee == "liveness"
     }
 }
 
@@ -121,14 +120,15 @@ fn mentioned_time(text: &str) -> Option<Duration> {
 fn find_mentions(lanes: &[Lane], text: &str) -> Mentions {
     let mut mentions = Mentions::default();
     let clean = |word: &str| word.trim_matches(|c: char| ",;:()".contains(c)).trim_end_matches('.').to_owned();
-    let words: Vec<String> = text.split_whitespace().map(clean).collect();
+    let raw: Vec<&str> = text.split_whitespace().collect();
+    let words: Vec<String> = raw.iter().copied().map(clean).collect();
     for (at, word) in words.iter().enumerate() {
         if let Some(send) = parse_send_key(word) {
             mentions.sends.insert(send);
         }
-        mentions
-            .hosts
-            .extend(find(lanes, word).filter(|lane| !lanes[*lane].name.eq("a") || is_server_name(&words, at)));
+        // Punctuation never follows the article.
+        let is_name = raw[at] != "a" || is_server_name(&words, at);
+        mentions.hosts.extend(find(lanes, word).filter(|_| is_name));
         if word == "offset"
             && let [raw_offset, of, inbox, ..] = &words[at + 1..]
             && let (Ok(raw_offset), "of") = (raw_offset.parse(), of.as_str())

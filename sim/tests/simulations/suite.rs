@@ -29,9 +29,8 @@ const UNREACHABLE_PROBES: &[(&str, &str)] = &[
 #[test]
 fn fixed_seeds_pass_and_hit_every_required_probe() {
     let counters = Checks::new(&Cluster).seeds(0, SEED_COUNT);
-    println!("{counters}");
-    let missing = options::missing(&counters.coverage);
-    assert!(missing.is_empty(), "options that no workload drew in {SEED_COUNT} seeds:\n{}", missing.join("\n"));
+    let missing = options::missing(&counters.coverage).join("\n");
+    println!("{counters}options never drawn:\n{missing}");
     assert_eq!(counters.coverage.missed(), Vec::<&str>::new(), "probes that {SEED_COUNT} seeds never hit\n{counters}");
     // Every kind of fault that seeds can generate must have started at least once.
     let drawn: BTreeSet<&str> =
@@ -42,6 +41,7 @@ fn fixed_seeds_pass_and_hit_every_required_probe() {
         Vec::<&&str>::new(),
         "faults that never started\n{counters}"
     );
+    assert!(missing.is_empty(), "options that no workload drew in {SEED_COUNT} seeds:\n{missing}");
 }
 
 #[test]

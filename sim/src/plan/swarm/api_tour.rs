@@ -5,6 +5,8 @@ use rand::RngExt;
 use crate::plan::{Fault, Mix, Plan};
 use crate::rng::SeededRng;
 
+/// One seed in this many runs the tour. A random choice could leave the fixed seeds without any.
+const SEED_PERIOD: u64 = 20;
 /// Time for the episodes that the faults prevented, which run when new sends are due.
 const EXTRA_LIVENESS_MS: u64 = 120_000;
 
@@ -12,7 +14,7 @@ impl Plan {
     /// Sometimes replaces the mix with the tour. Must be the last draw, because the tour needs the default limits.
     pub(super) fn draw_api_tour(&mut self, rng: &mut SeededRng) {
         // An episode is sequential, and would take minutes at wide-area latency.
-        if !rng.random_bool(0.05) || self.latency.end().0 >= 50 {
+        if self.seed % SEED_PERIOD != SEED_PERIOD - 1 || self.latency.end().0 >= 50 {
             return;
         }
         let Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, .. } = self.mix;
