@@ -47,7 +47,7 @@ impl Plan {
     /// that the quarantine has to wait.
     fn draw_damaged_cold_reads(&mut self, rng: &mut SeededRng) {
         // An earlier fault would often restart the victim, which then finds the damage at startup.
-        self.faults.retain(|interval| interval.at >= Millis(4500));
+        self.faults.retain(|interval| interval.at >= Millis(5500));
         let candidates = match self.disk_losses() < self.max_disk_losses() {
             true => self.servers.clone(),
             false => self.damaged_servers().into_iter().filter(|name| self.servers.contains(name)).collect(),
@@ -56,15 +56,15 @@ impl Plan {
         let Mix { http, http_v1, selective_ack, backup, .. } = self.mix;
         let no_ack = rng.random_range(70..=100);
         self.mix = Mix { http, http_v1, selective_ack, backup, no_ack, takeover: 100, ..self.basic_mix() };
-        (self.clients, self.messages) = (self.clients.max(4), rng.random_range(20..=40));
+        (self.clients, self.messages) = (6, rng.random_range(15..=30));
         (self.payload, self.send_interval) = (*self.payload.start()..=4000, Millis(0)..=Millis(40));
         (self.payload_cache, self.cache_bytes, self.segment_bytes) = (0, 0, self.segment_bytes.max(128 << 10));
 
-        let at = rng.random_range(2000..=3000);
+        let at = rng.random_range(3000..=4000);
         let mut push = |at: u64, duration: u64, fault: Fault| {
             self.faults.push(Interval { at: Millis(at), duration: Millis(duration), fault });
         };
-        if rng.random_bool(0.75) {
+        if rng.random_bool(0.85) {
             (0..FLIP_COUNT)
                 .for_each(|n| push(at + n, 1, Fault::Disk(DiskFault::Flip(victim.clone(), Files::Checkpoint))));
         } else {
