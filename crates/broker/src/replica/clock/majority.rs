@@ -132,7 +132,7 @@ impl MajorityClock {
     pub fn update(&mut self, own: &ClockReading, reports: &[(ReplicaId, Report)], voter_count: usize, max_age_ms: u64) {
         self.now_ms = own.uptime_ms;
         let quorum = voter_count / 2 + 1;
-        let (updated, largest_gain) = self.absorb(reports);
+        let (updated, largest_gain) = self.absorb(reports, max_age_ms);
         let mut heard: Vec<&Voter> = self.voters.values().collect();
         heard.sort_by_key(|voter| std::cmp::Reverse(voter.report.received_ms));
         let recent = heard.iter().filter(|voter| voter.report.received_ms + max_age_ms >= own.uptime_ms).count();
@@ -162,8 +162,9 @@ impl MajorityClock {
         }
     }
 
-    /// Takes in the reports. Returns the voters whose report is new, and the largest gain that any of them proves.
-    fn absorb(&mut self, reports: &[(ReplicaId, Report)]) -> (Vec<ReplicaId>, i64) {
+    /// Takes in the reports. Returns the voters whose report is new, and the largest gain that any of them proves
+    /// over at most `max_age_ms`.
+    fn absorb(&mut self, reports: &[(ReplicaId, Report)], max_age_ms: u64) -> (Vec<ReplicaId>, i64) {
         self.voters.retain(|id, voter| {
             reports.iter().any(|(other, report)| other == id && report.reading.boot == voter.report.reading.boot)
         });
@@ -172,7 +173,11 @@ impl MajorityClock {
             let voter =
                 self.voters.entry(id).or_insert(Voter { report, offset: report.offset(), gain_ms: self.gain_ms });
             if voter.report != report {
-                largest_gain = voter.absorb(report).max(largest_gain);
+                let was_away = report.received_ms > voter.report.received_ms + max_age_ms;
+                let gain = voter.absorb(report);
+                if !was_away {
+                    largest_gain = largest_gain.max(gain);
+                }
                 updated.push(id);
             }
         }
