@@ -278,7 +278,7 @@ fn false_list_lengths_do_not_overallocate() {
         check("outcomes", &with(&[6, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
         check("deliveries", &with(&[10, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
         check("an agent", &with(&[0, 1, 0]), |b| frame::take::<Request>(b).map(drop).map_err(text));
-        check("an entry's batches", &with(&[1]), |b| decode_entry(b).map(drop).map_err(text));
+        check("an entry's batches", &with(&[1, 1, 0]), |b| decode_entry(b).map(drop).map_err(text));
         check("a batch's bytes", &with(&[1, 1, 1]), |b| take_batch(&mut b.clone()).map(drop).map_err(text));
     }
 }
