@@ -136,7 +136,7 @@ async fn execute_over_http(
         let response = http.request(method, &format!("/v1/{target}"), body.as_ref(), SINGLE_ATTEMPT_TIMEOUT).await;
         if let Some((status, problem)) = response {
             match (status, problem["code"].as_str().unwrap_or_default()) {
-                (204, _) => return Ok("done over HTTP".to_owned()),
+                (204, _) => return Ok("done".to_owned()),
                 (503 | 504, _) => {}
                 (_, "last_server" | "cannot_lead" | "no_such_server" | "no_other_server" | "drained_cannot_lead") => {}
                 (_, "would_lose_quorum") if !force => {}
