@@ -70,6 +70,9 @@ impl Plan {
         if plan.election_timeout.is_none() {
             plan.stall_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
             plan.service_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
+            // A stage must outlast a request that nobody answers, which waits for two service timeouts.
+            plan.core_liveness.0 += 2 * DEFAULT_TIMEOUTS_EXTENSION_MS;
+            plan.liveness.0 += 2 * DEFAULT_TIMEOUTS_EXTENSION_MS;
         }
         plan.draw_slow_clients(&mut seeded_rng(seed, "plan: slow clients"));
         if plan.mix.client_bandwidth.min(plan.mix.peer_bandwidth) < u64::MAX || plan.latency.end().0 >= 50 {
