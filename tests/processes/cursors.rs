@@ -70,8 +70,8 @@ async fn check_rejected(cluster: &Cluster, held: &Held) {
         ("DELETE", format!("{inbox}/consumer?consumer={registration}:1"), None),
         ("DELETE", format!("/clients/bob?registration={registration}"), None),
     ] {
-        let response = call(address, method, &target, body);
-        assert_eq!((response.status, &response.json()["code"]), (409, &json!("registration_ended")), "{target}");
+        let problem = expect_status(&call(address, method, &target, body), 409);
+        assert_eq!(problem["code"], "registration_ended", "{target}");
     }
     expect_status(&call(address, "GET", &format!("{inbox}?after={offset}"), None), 400);
     ask(address, "GET", &format!("/inbox/bob?after={offset}"), None).expect_status(400);

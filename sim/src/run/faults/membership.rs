@@ -74,6 +74,11 @@ impl Runner<'_> {
     /// Checks that every removed server has noticed and exited. Otherwise it would campaign forever and misdirect
     /// clients.
     pub(in crate::run) fn check_removed_servers_exited(&self, view: &ClusterView) -> Result<(), String> {
+        // Nobody tells a removed server about new addresses, so it needs one member that cannot have moved.
+        let mut members = self.hosts.running().filter(|host| self.scenario.is_member(view, &host.name));
+        if self.plan.mix.port_change > 0 && members.all(|member| member.generation() > 1) {
+            return Ok(());
+        }
         let is_member = |server: &str| view.observed.get(server).is_some_and(|state| state.is_member);
         match self.hosts.running().find(|host| {
             host.should_leave
