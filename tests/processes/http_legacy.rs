@@ -459,7 +459,7 @@ fn bodies_are_limited_and_may_be_chunked_or_pipelined() {
     http.write(b"GET /inbox/bob?limit=1 HTTP/1.1\r\nConnection: close\r\n\r\n");
     http.read(true).expect("a response").expect_status(200);
     assert!(http.is_closed());
-    assert_eq!(inbox(&address, "bob")["messages"].as_array().map(Vec::len), Some(6));
+    assert_eq!(inbox(&address, "bob")["backlog"], 6);
 }
 
 #[test]
