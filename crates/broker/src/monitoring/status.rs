@@ -201,7 +201,8 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     };
     let mut problems = Vec::new();
     if leader.is_none() {
-        problems.push(match metrics.current_leader.and_then(name_of).zip(replica.leader_problem()) {
+        let other_leader = metrics.current_leader.filter(|id| *id != replica.me.replica_id).and_then(name_of);
+        problems.push(match other_leader.zip(replica.leader_problem()) {
             Some((leader, problem)) => format!("{} is not serving: the leader, {leader}, {problem}", replica.me.name),
             None => explain_no_leader(replica, &servers),
         });
@@ -285,7 +286,9 @@ fn explain_no_leader(replica: &Replica, servers: &[ServerInfo]) -> String {
     let needed = voters.len() / 2 + 1;
     let (reached, missing): (Vec<_>, Vec<_>) = voters.into_iter().partition(|s| s.reachable);
     let names = |rows: &[&ServerInfo]| rows.iter().map(|r| r.server.name.as_str()).collect::<Vec<_>>().join(", ");
-    if reached.len() >= needed {
+    if reached.len() >= needed && replica.reachability.is_leader_stalled() {
+        format!("{} leads and reaches a quorum, but cannot commit; it has asked to be replaced", replica.me.name)
+    } else if reached.len() >= needed {
         format!(
             "no leader: {} reaches {} servers and a quorum is {needed}; election in progress",
             replica.me.name,
