@@ -182,11 +182,12 @@ async fn internal_objects_are_invisible_on_every_protocol() {
     let status = get(&address, "/status");
     assert_eq!((&status["clients"], &status["backlog"]), (&json!(2), &json!(3)), "{status}");
     let metrics = ask(&address, "GET", "/metrics", None).text;
-    for sample in ["restante_clients 2", "restante_producers 1", "restante_backlog_messages 3"] {
+    for sample in ["restante_clients 2.0", "restante_producers 1.0", "restante_backlog_messages 3.0"] {
         assert!(metrics.lines().any(|line| line == sample), "no {sample} in {metrics}");
     }
     let file = cluster.directory().join("backup").display().to_string();
-    let backup = cluster.run(&["backup", &file, "--json"]).json();
+    cluster.run(&["backup", &file]).ok();
+    let backup = cluster.run(&["backup", "--verify", &file, "--json"]).json();
     assert_eq!([&backup["clients"], &backup["producers"], &backup["backlog"]], [2, 1, 3], "{backup}");
     let broadcast = json!({ "from": "alice", "to": { "all": "clients" }, "payload": "x" });
     assert_eq!(expect_status(&call(&address, "POST", "/messages", Some(broadcast)), 201)["inboxes"], 2);

@@ -65,6 +65,7 @@ fn reply_for(effect: Effect<'_>) -> Option<Reply> {
                 Reply::Attached { request_id, registration, epoch, acked }
             }
             Response::Detached => Reply::Detached { request_id },
+            Response::Clock(time) => Reply::Clock { request_id, time },
             Response::Rejected(error_code) => Reply::Rejected { request_id: Some(request_id), error_code },
             _ => Reply::Done { request_id },
         },

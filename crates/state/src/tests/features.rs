@@ -56,7 +56,7 @@ impl Fixture {
 
     fn advance_to(&mut self, time: u64) {
         self.time = time;
-        self.run(&[(Command::Tick, b"")]);
+        self.entry(&[]);
     }
 
     fn pending(&self, registration: RegistrationId) -> Vec<PendingMessage> {
@@ -197,7 +197,7 @@ fn message_that_is_stored_or_due_after_its_deadline_expires() {
     let producer = fixture.open(1, "a");
     fixture.time = 100;
     assert_eq!(fixture.request(Command::ReadClock { request_id: 1 }), Response::Clock(Time(100)));
-    for (sequence, deadline, delay_ms) in [(1, 90, 0), (2, 110, 20)] {
+    for (sequence, deadline, delay_ms) in [(1, 110, 20), (2, 90, 0)] {
         let options = SendOptions { ttl_ms: 9000, delay_ms, deadline: Some(Time(deadline)), ..SendOptions::default() };
         let (sequence, confirmed, to) = (Sequence(sequence), Sequence(0), Target::Client("a"));
         fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);

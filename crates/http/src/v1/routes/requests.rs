@@ -29,7 +29,7 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// wait ends, and is not delivered after that.
 #[utoipa::path(
     post, path = "/v1/requests", tag = "messages", operation_id = "request",
-    params(("wait" = Option<u32>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60)),
+    params(("wait" = Option<f64>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60)),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
         (status = 200, description = "The reply.", body = Message),
@@ -56,7 +56,7 @@ pub(super) async fn request(
     }
     let session = broker.connect()?;
     let from = message.from()?;
-    let deadline = match query.integer("wait")? {
+    let deadline = match query.text("wait")? {
         None => REPLY_TIMEOUT_DEFAULT,
         Some(_) => query.wait()?,
     };
