@@ -131,10 +131,6 @@ impl SocketConsumer {
                         return Ok(exit);
                     }
                 }
-                Ok(Ok(Incoming::Heartbeat)) if !is_recorded && stages.current() == Stage::Service => {
-                    is_recorded = true;
-                    self.write(Observation::Streaming { session: self.session, inbox: self.profile.name.to_string() });
-                }
                 Ok(Ok(Incoming::Heartbeat)) => {}
                 Ok(Ok(Incoming::Closed) | Err(_)) => {
                     runtime::observe(|| Event::ClientConnection { server: None });
@@ -151,6 +147,11 @@ impl SocketConsumer {
                     self.act()?;
                     continue;
                 }
+            }
+            // Before the service stage, a frame may have been held up, or its server may be taken for down.
+            if !is_recorded && stages.current() == Stage::Service {
+                is_recorded = true;
+                self.write(Observation::Streaming { session: self.session, inbox: self.profile.name.to_string() });
             }
             missed_pings = 0;
             self.act()?;
