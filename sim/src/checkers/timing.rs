@@ -2,8 +2,8 @@
 //!
 //! A message is enqueued when it is accepted or, if delayed, when it is due.
 //!
-//! * On time: a timestamp lies between the send and its publish ack, no message arrives before it is due, and a consumer
-//!   gets no message that expired before it attached. `available` checks that a due message arrives.
+//! * On time: a timestamp lies between the send and its publish ack, no message arrives before it is due, and a
+//!   consumer gets no message that expired before it attached. `available` checks that a due message arrives.
 //! * Ordered: an inbox is sorted by enqueue time.
 //! * Honest: every retained message was delivered and acked.
 

@@ -15,9 +15,9 @@ pub(super) struct Tolerance {
 }
 
 impl Tolerance {
-    /// With correct clocks, only rounding is allowed, whatever else fails. Wrong clocks on a minority add what the leader
-    /// cannot measure. They can also make timers late, but only together with other faults. Wrong clocks on a majority
-    /// add their whole error.
+    /// With correct clocks, only rounding is allowed, whatever else fails. Wrong clocks on a minority add what the
+    /// leader cannot measure. They can also make timers late, but only together with other faults. Wrong clocks on a
+    /// majority add their whole error.
     pub(super) fn of(plan: &Plan) -> Self {
         let rounding = 50 + 10 * plan.tick.0;
         let (clocks, others): (Vec<&Interval>, Vec<&Interval>) =

@@ -185,8 +185,8 @@ impl MajorityClock {
     }
 }
 
-/// A lower bound on the milliseconds since `last`, provided that the clocks in `reading` are correct. The monotonic clock
-/// covers the time since the server applied the stamp; only the wall clock covers a restart.
+/// A lower bound on the milliseconds since `last`, provided that the clocks in `reading` are correct. The monotonic
+/// clock covers the time since the server applied the stamp; only the wall clock covers a restart.
 pub(super) fn time_since(last: Stamp, reading: &ClockReading) -> u64 {
     if last == Stamp::default() {
         // Elapsed time starts with the first stamp.
