@@ -218,7 +218,7 @@ impl HttpConsumer {
     async fn poll(&mut self, leaves: Option<Instant>) -> Option<(u64, Value)> {
         // Unacked messages may have filled the prefetch, and then a long wait would return nothing.
         let max_wait = if self.all_acked { POLL_WAIT } else { Duration::from_millis(200) };
-        let wait = leaves.map_or(max_wait, |moment| moment.saturating_duration_since(runtime::now()).min(max_wait));
+        let mut wait = leaves.map_or(max_wait, |moment| moment.saturating_duration_since(runtime::now()).min(max_wait));
         // Opening and closing a stream changes presence, which writes to the log, so it stops when the faults end.
         let may_stream = self.profile.consumes_v1 && !self.http.ctx.stages.have_reached(Stage::Core);
         // Before an idle period, half of the consumers open one last stream and keep it. An older one may be half open.
@@ -227,7 +227,12 @@ impl HttpConsumer {
             (self.keeps_stream, self.events) = (true, None);
         }
         if self.keeps_stream || self.events.is_some() || may_stream && self.http.ctx.rng.random_bool(0.1) {
-            return self.next_event(wait).await;
+            let event = self.next_event(wait).await;
+            if event.is_some() || self.events.is_some() || !self.keeps_stream {
+                return event;
+            }
+            // The stream failed. One poll shows whether the consumer was fenced or must use another server.
+            wait = Duration::ZERO;
         }
         let (registration, epoch, after) = (self.registration, self.epoch, self.last_offset);
         let target = match self.profile.consumes_v1 {
