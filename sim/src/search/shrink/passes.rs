@@ -44,20 +44,22 @@ fn smaller(number: u64, min: u64) -> Vec<u64> {
     numbers
 }
 
-/// Proposes smaller odd cluster sizes. Servers that faults name are removed last.
+/// Proposes smaller odd cluster sizes. Servers that faults name are removed last. Each server is also tried
+/// alone, because a failure may depend on one server's random draws.
 fn fewer_servers(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
     (item == 0).then(|| {
         let named: Vec<String> = plan.faults.iter().flat_map(|interval| interval.fault.hosts()).collect();
         let mut order: Vec<&String> = plan.servers.iter().collect();
         order.sort_by_key(|server| !named.contains(server));
-        let with = |count: usize| {
-            changed(plan, |candidate| candidate.servers.retain(|server| order[..count].contains(&server)))
-        };
+        let with =
+            |kept: &[&String]| changed(plan, |candidate| candidate.servers.retain(|server| kept.contains(&server)));
+        let alone = order.chunks(1).filter(|_| order.len() > 1);
+        let larger = (3..order.len()).step_by(2).map(|count| &order[..count]);
         // A smaller cluster tolerates fewer disk losses. Exceeding that limit would fail without any bug.
         let survivable = |candidate: &Plan| {
             candidate.disk_losses() <= candidate.max_disk_losses() || plan.disk_losses() > plan.max_disk_losses()
         };
-        (1..plan.servers.len()).step_by(2).map(with).filter(survivable).collect()
+        alone.chain(larger).map(with).filter(survivable).collect()
     })
 }
 
