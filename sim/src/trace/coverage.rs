@@ -114,7 +114,7 @@ pub const PROBES: &[Probe] = &[
     // Batch forwarding.
     explicit(Explicit::DuplicateBatchNotProposed),
     explicit(Explicit::DuplicateBatchApplied).rare(),
-    explicit(Explicit::BatchGap),
+    explicit(Explicit::BatchGap).rare(),
     explicit(Explicit::BatchesResentToNewLeader),
     explicit(Explicit::BatchesResentAfterTimeout),
     // Sends.

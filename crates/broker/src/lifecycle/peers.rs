@@ -65,6 +65,10 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     let replica = node.replica.clone();
                     move |bytes: usize, committed: bool| replica.accept_entries(bytes as u64, committed)
                 },
+                is_disk_full: {
+                    let wal = node.replica.wal.clone();
+                    move || wal.disk_full()
+                },
                 is_member: {
                     let replica = node.replica.clone();
                     move || replica.check_hello(&hello).is_none()

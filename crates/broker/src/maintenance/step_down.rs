@@ -53,7 +53,8 @@ impl StalledDisk {
     }
 }
 
-/// Gives up leadership when the disk is full, since another server may have space.
+/// Gives up leadership when the disk is full and another server has space. Elections among full servers would use up
+/// the space that their WALs reserve for votes.
 #[derive(Debug, Default)]
 pub(crate) struct FullDisk {
     backoff: Backoff,
@@ -64,7 +65,8 @@ impl FullDisk {
     pub async fn tick(&mut self, replica: &Replica) {
         let led_since = *replica.led_since.lock();
         let settled = led_since.is_some_and(|since| runtime::now() > since + replica.settings.election_timeout.1);
-        if settled && self.backoff.should_retry(replica.wal.disk_full(), runtime::now()) {
+        let would_help = replica.wal.disk_full() && replica.successor_has_space();
+        if settled && self.backoff.should_retry(would_help, runtime::now()) {
             runtime::probe(Probe::DiskFullLeadershipTransfer);
             tracing::warn!("disk full; transferring leadership");
             replica.transfer_leadership().await;

@@ -38,7 +38,8 @@ struct AppendHead {
     is_stalled: bool,
 }
 
-/// A follower's response to an append. Its frame also carries a [`super::ClockReading`].
+/// A follower's response to an append. Its frame also carries a [`super::ClockReading`], and whether the follower's
+/// disk is full.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum AppendReply {
     /// The log is durable up to this entry.

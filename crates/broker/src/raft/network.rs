@@ -67,6 +67,8 @@ struct Contact {
     /// The last connection attempt was refused, and the peer has not responded since.
     refuses: bool,
     sending: Sending,
+    /// What the peer reported in its last reply to an append.
+    is_disk_full: bool,
 }
 
 /// The state of the transfer of entries to a peer.
@@ -89,7 +91,22 @@ impl Reachability {
     fn record_success(&self, server: ReplicaId) {
         let mut servers = self.servers.lock();
         let contact = servers.entry(server).or_default();
-        *contact = Contact { reached: Some(runtime::now()), sending: contact.sending, ..Contact::default() };
+        *contact = Contact {
+            reached: Some(runtime::now()),
+            snapshot_progress: None,
+            problem: None,
+            refuses: false,
+            ..*contact
+        };
+    }
+
+    fn record_disk_full(&self, server: ReplicaId, is_disk_full: bool) {
+        self.servers.lock().entry(server).or_default().is_disk_full = is_disk_full;
+    }
+
+    /// Returns whether `server` last reported a full disk.
+    pub fn is_disk_full(&self, server: ReplicaId) -> bool {
+        self.servers.lock().get(&server).is_some_and(|contact| contact.is_disk_full)
     }
 
     fn update_sending(&self, server: ReplicaId, update: impl FnOnce(Sending) -> Sending) {
@@ -547,13 +564,14 @@ where
                 super::link::decode_payload(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
             return Err(network(&io::Error::new(io::ErrorKind::ConnectionAborted, text)));
         }
-        let (reply, clock): (AppendReply, ClockReading) =
+        let (reply, clock, is_disk_full): (AppendReply, ClockReading, bool) =
             super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
         // A rejection may answer a commit-only update, whose sending time is not recorded.
         if let (Some(request), AppendReply::Appended(_)) = (self.in_flight.pop_front(), &reply) {
             self.network.reachability.record_clock(self.network.target, clock, request.since);
         }
         self.network.reachability.record_success(self.network.target);
+        self.network.reachability.record_disk_full(self.network.target, is_disk_full);
         if self.is_sending_entries && self.in_flight.is_empty() {
             self.is_sending_entries = false;
             self.network.reachability.update_sending(self.network.target, |_| Sending::Idle);

@@ -36,10 +36,12 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks that run before a request reaches openraft.
-pub struct AdmissionChecks<R, M> {
+pub struct AdmissionChecks<R, F, M> {
     /// Returns whether the disk has space for this many bytes of entries, given whether some are already committed.
     /// Appends that do not fit are rejected here, because openraft treats a failed append as fatal.
     pub has_space: R,
+    /// Returns whether the disk is full. Replies tell the leader, so that it does not pick this server as its successor.
+    pub is_disk_full: F,
     /// Returns whether the peer is still a member. If not, it is disconnected and learns why in its next handshake.
     pub is_member: M,
 }
@@ -53,7 +55,11 @@ pub async fn serve_raft(
     link: Link,
     contact: Arc<LeaderContact>,
     clock: Arc<LocalClock>,
-    checks: AdmissionChecks<impl Fn(usize, bool) -> bool + Send + 'static, impl Fn() -> bool + Send + 'static>,
+    checks: AdmissionChecks<
+        impl Fn(usize, bool) -> bool + Send + 'static,
+        impl Fn() -> bool + Send + 'static,
+        impl Fn() -> bool + Send + 'static,
+    >,
 ) -> io::Result<()> {
     let Link { mut reader, mut writer, .. } = link;
     let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
@@ -104,7 +110,7 @@ pub async fn serve_raft(
                     Err(StreamAppendError::Conflict(id)) => AppendReply::Conflict(id),
                     Err(StreamAppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
                 };
-                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read()), &[]);
+                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read(), (checks.is_disk_full)()), &[]);
                 writer.send(&mut out).await?;
                 if !matches!(reply, AppendReply::Appended(_)) {
                     // A rejection ends the append stream and discards the requests pipelined after it.

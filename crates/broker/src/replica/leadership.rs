@@ -57,20 +57,27 @@ impl Replica {
         })
     }
 
-    /// Picks the most up-to-date voter as the next leader. A drained one is chosen only if no other is reachable.
+    /// Picks the most up-to-date voter as the next leader. One that is drained or has a full disk is chosen only if no other
+    /// is reachable.
     fn successor(&self) -> Option<ReplicaId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let progress = metrics.replication.as_ref();
         let membership = metrics.membership_config.membership();
         let state = self.store.state_machine.lock();
-        let some_drained = state.servers().any(|(_, server)| server.drained);
         let preference = |v: &ReplicaId| match membership.get_node(v) {
-            Some(member) if some_drained && self.is_reached(*v) => 2 - u8::from(state.is_drained(&member.name)),
-            _ => 0,
+            Some(member) if self.is_reached(*v) => {
+                Some((!self.reachability.is_disk_full(*v), !state.is_drained(&member.name)))
+            }
+            _ => None,
         };
         let others = membership.voter_ids().filter(|v| *v != self.me.replica_id);
         let matched = |v: &ReplicaId| progress.and_then(|p| p.get(v)).cloned().flatten().map(|id| id.index);
         others.max_by_key(|v| (!state.is_retired(*v), preference(v), matched(v)))
+    }
+
+    /// Whether the server that would take over has reported free disk space.
+    pub fn successor_has_space(&self) -> bool {
+        self.successor().is_some_and(|id| self.is_reached(id) && !self.reachability.is_disk_full(id))
     }
 
     /// Makes one attempt to transfer leadership. This server stops proposing and sending heartbeats, so if the target
