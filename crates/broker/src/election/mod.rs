@@ -9,6 +9,7 @@ mod campaign;
 mod detector;
 mod progress;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ struct RaftView {
     vote: Vote,
     leads: bool,
     voters: Vec<ReplicaId>,
+    /// The sets of voters of which a quorum needs a majority each: two during a membership change, otherwise one.
+    configs: Vec<BTreeSet<ReplicaId>>,
 }
 
 /// Runs heartbeats and elections until Raft stops.
@@ -97,6 +100,7 @@ impl<'a> Elections<'a> {
             vote: *state.vote_ref(),
             leads: state.server_state.is_leader(),
             voters: state.membership_state.effective().voter_ids().collect(),
+            configs: state.membership_state.effective().membership().get_joint_config().clone(),
         });
         view.await
     }
@@ -152,6 +156,11 @@ impl<'a> Elections<'a> {
             self.campaign = None;
             return Ok(None);
         }
+        if has_leader && self.has_won_pre_vote(view) {
+            let pre_vote = false;
+            replica.raft.trigger().elect(pre_vote).await?;
+            return Ok(None);
+        }
         let timing = self.timing();
         let campaign = self.campaign.get_or_insert_with(|| match (has_leader, is_only_voter) {
             (true, _) => Campaign::starting_after(vote, timing.stagger(rank(view, me))),
@@ -171,6 +180,18 @@ impl<'a> Elections<'a> {
             self.warn_of_slow_link(leaderless_for);
         }
         Ok(Some(wait))
+    }
+
+    /// Whether a quorum has just granted this server's pre-vote. openraft 0.10.0-alpha.37 discards its own tally whenever
+    /// an append arrives, so it never finishes a pre-vote against a leader that keeps sending.
+    fn has_won_pre_vote(&self, view: &RaftView) -> bool {
+        let Replica { me, reachability, settings, .. } = self.replica;
+        let term = view.vote.leader_id.term + 1;
+        let has_granted = |id: &ReplicaId| reachability.has_granted_pre_vote(*id, term, settings.election_timeout.0);
+        let is_majority = |voters: &BTreeSet<ReplicaId>| {
+            voters.iter().filter(|id| **id == me.replica_id || has_granted(id)).count() > voters.len() / 2
+        };
+        view.voters.iter().any(has_granted) && view.configs.iter().all(is_majority)
     }
 
     fn judge_leader(&mut self, vote: Vote, elapsed: Duration) -> Option<Suspicion> {

@@ -69,6 +69,8 @@ struct Contact {
     sending: Sending,
     /// What the peer reported in its last reply to an append.
     is_disk_full: bool,
+    /// The term for which the peer granted this server's last pre-vote, and when.
+    pre_vote: Option<(u64, Instant)>,
 }
 
 /// The state of the transfer of entries to a peer.
@@ -98,6 +100,16 @@ impl Reachability {
             refuses: false,
             ..*contact
         };
+    }
+
+    fn record_pre_vote(&self, server: ReplicaId, granted_term: Option<u64>) {
+        self.servers.lock().entry(server).or_default().pre_vote = granted_term.map(|term| (term, runtime::now()));
+    }
+
+    /// Returns whether `server` granted this server's last pre-vote, for `term` and at most `max_age` ago.
+    pub fn has_granted_pre_vote(&self, server: ReplicaId, term: u64, max_age: Duration) -> bool {
+        let granted = self.servers.lock().get(&server).and_then(|contact| contact.pre_vote);
+        granted.is_some_and(|(granted, at)| granted == term && runtime::now() <= at + max_age)
     }
 
     fn record_disk_full(&self, server: ReplicaId, is_disk_full: bool) {
@@ -345,7 +357,10 @@ impl NetVote<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request(peer::PRE_VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await
+        let response: VoteResponse<TypeConfig> =
+            self.request(peer::PRE_VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await?;
+        self.reachability.record_pre_vote(self.target, response.vote_granted.then_some(rpc.vote.leader_id.term));
+        Ok(response)
     }
 }
 
