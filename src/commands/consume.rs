@@ -22,9 +22,9 @@ Examples:
   restante consume alice --json | jq -r .payload
   restante consume alice --no-ack                leave the messages in the inbox
 
-Each --json line has offset, message_id, from, producer, sequence, timestamp, redelivered, headers, and
-payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. Delivery
-receipts, requested with `send --receipt delivered`, also have receipt.")]
+Each --json line has offset, message_id, from, producer, sequence, timestamp, redelivered, headers, \
+and payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. \
+Delivery receipts, requested with `send --receipt delivered`, also have receipt.")]
 pub struct Consume {
     /// Client name
     name: Name,

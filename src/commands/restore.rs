@@ -24,9 +24,9 @@ use crate::common::output::Output;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante restore monday.restante --data ./a                      run on each server before starting it
-  restante restore monday.restante --data ./new --for a,b,c        create ./new/a, ./new/b and ./new/c
-  restante cluster --data ./new                                    start those three servers")]
+  restante restore monday.restante --data ./a                  on each server, before starting it
+  restante restore monday.restante --data ./new --for a,b,c    create ./new/a, ./new/b and ./new/c
+  restante cluster --data ./new                                start those three servers")]
 pub struct Restore {
     /// Path of the backup file
     #[arg(value_name = "FILE")]

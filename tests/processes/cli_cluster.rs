@@ -224,6 +224,10 @@ fn without_a_majority_status_says_why_there_is_no_leader() {
         assert!(text.contains(&format!("{name} is unreachable")), "{text}");
         assert!(text.contains(&format!("{left} reports: no leader: a quorum is 2 of 3 servers")), "{text}");
     }
+    // The error gives the survivor's answer, not the refused connections of the others. A timeout that falls within a
+    // handshake reports neither.
+    let mut errors = (0..5).map(|_| cluster.run(&["clients", "--timeout", "500ms"]).stderr);
+    assert!(errors.any(|error| error.contains("no recent contact with a leader")));
 }
 
 #[test]

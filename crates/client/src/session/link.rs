@@ -42,8 +42,9 @@ pub(super) struct Link {
     /// Pings sent since the server last showed any activity.
     unanswered: u32,
     pings: u64,
-    /// Why the last connection or attempt ended.
+    /// Why the last connection or attempt ended. A recent redirect takes precedence over failed attempts.
     pub(super) cause: String,
+    redirected_at: Option<Duration>,
     /// The preferred server has been tried. The client does not go back to it afterwards.
     preferred_chosen: bool,
     /// Until when to retry a preferred server that has no leader, counted from its first `Welcome`.
@@ -52,6 +53,8 @@ pub(super) struct Link {
 
 /// A connection that lasts this long resets the reconnect backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// How long the reason for a redirect is reported instead of later connection errors.
+const REDIRECT_CAUSE_LIFETIME: Duration = Duration::from_secs(2);
 /// Maximum time between pings. It must stay well below the server's idle timeout.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
@@ -70,6 +73,7 @@ impl Link {
             unanswered: 0,
             pings: 0,
             cause: "no connection attempt has finished yet".to_owned(),
+            redirected_at: None,
             preferred_chosen: settings.preferred_server.is_none(),
             preferred_deadline: None,
         }
@@ -207,6 +211,7 @@ impl Session {
         let awaited = current == self.settings.preferred_server.as_ref()
             && self.link.preferred_deadline.is_some_and(|until| now < until);
         self.drop_link(now, format!("redirected by the server: {reason}"));
+        self.link.redirected_at = Some(now);
         if let Some(preferred) =
             self.settings.preferred_server.as_ref().filter(|_| awaited && *reason == ErrorCode::NoLeader)
         {
@@ -215,7 +220,10 @@ impl Session {
     }
 
     fn next_server(&mut self, now: Duration, cause: String) {
-        self.link.cause = format!("{}: {cause}", self.link.servers.address());
+        // Without a majority most addresses refuse connections, but the server that is up says what is wrong.
+        if self.link.redirected_at.is_none_or(|at| now > at + REDIRECT_CAUSE_LIFETIME) || self.link.is_up() {
+            self.link.cause = format!("{}: {cause}", self.link.servers.address());
+        }
         if let Phase::Up { since, .. } = self.link.phase {
             if now.saturating_sub(since) >= STABLE_AFTER {
                 self.link.servers.settled();
