@@ -16,19 +16,25 @@ use restante_proto::frame::Frame;
 /// The frames of a connection, in order, without those that overtook.
 pub(crate) struct Input {
     pub socket: FrameReader,
-    /// Frames that were read ahead. They precede those in `socket`.
+    /// Frames that were read ahead. They precede those in `socket`. Reading ahead stops at a command that blocks later
+    /// ones, so only the last of them can still overtake or block.
     parked: VecDeque<Frame>,
+    /// The memory that `parked` holds.
+    parked_bytes: usize,
 }
 
 impl Input {
     pub fn new(socket: FrameReader) -> Self {
-        Self { socket, parked: VecDeque::new() }
+        Self { socket, parked: VecDeque::new(), parked_bytes: 0 }
     }
 
     /// Returns the next frame if it has been received completely.
     pub fn buffered(&mut self) -> io::Result<Option<Frame>> {
         match self.parked.pop_front() {
-            Some(frame) => Ok(Some(frame)),
+            Some(frame) => {
+                self.parked_bytes -= memory_of(&frame);
+                Ok(Some(frame))
+            }
             None => {
                 self.parked.shrink_to_fit();
                 self.socket.buffered()
@@ -41,8 +47,11 @@ impl Input {
     pub fn overtake(&mut self, pipeline: &Pipeline, run: &mut Vec<Bytes>) -> bool {
         let mut is_open = true;
         run.retain(|command| keeps_its_place(pipeline, command, &mut is_open));
-        self.parked
-            .retain(|frame| frame.kind != command::KIND || keeps_its_place(pipeline, &frame.payload, &mut is_open));
+        let overtakes =
+            |frame: &mut Frame| frame.kind == command::KIND && !keeps_its_place(pipeline, &frame.payload, &mut is_open);
+        if let Some(frame) = self.parked.pop_back_if(overtakes) {
+            self.parked_bytes -= memory_of(&frame);
+        }
         is_open
     }
 
@@ -50,19 +59,17 @@ impl Input {
     /// other frames. Cancel-safe. It stalls at the pipeline's read-ahead limit, and at an error or the end of the
     /// input, which the next regular read reports.
     pub async fn read_ahead(&mut self, pipeline: &Pipeline, waiting_bytes: usize) -> Infallible {
-        let size = |frame: &Frame| size_of::<Frame>() + frame.payload.len();
-        let mut held = waiting_bytes + self.parked.iter().map(size).sum::<usize>();
         let mut is_open = true;
         while is_open {
             match self.socket.buffered() {
                 Ok(Some(frame)) => {
                     if frame.kind != command::KIND || keeps_its_place(pipeline, &frame.payload, &mut is_open) {
-                        held += size(&frame);
+                        self.parked_bytes += memory_of(&frame);
                         self.parked.push_back(frame);
                     }
                 }
                 Ok(None) => {
-                    let room = pipeline.read_ahead_bytes().saturating_sub(held);
+                    let room = pipeline.read_ahead_bytes().saturating_sub(waiting_bytes + self.parked_bytes);
                     let (length, buffered) = (self.socket.frame_len(), self.socket.buffered_len());
                     is_open = length <= room
                         && buffered < room
@@ -74,6 +81,10 @@ impl Input {
         }
         std::future::pending().await
     }
+}
+
+fn memory_of(frame: &Frame) -> usize {
+    size_of::<Frame>() + frame.payload.len()
 }
 
 /// Lets `command` overtake if it may, and returns whether it did not. Clears `is_open` once no later command may.
