@@ -74,12 +74,14 @@ impl Watcher {
 
     /// Keeps reading in a plan with an idle period, because reads must not write. Returns only on an error.
     async fn read_while_idle(&mut self, ctx: &ClientContext, client: &Client) -> Result<Infallible, String> {
-        while ctx.plan.mix.idle_period_ms > 0 {
+        if ctx.plan.mix.idle_period_ms == 0 {
+            return std::future::pending().await;
+        }
+        loop {
             while self.next_change(ctx, IDLE_READ_INTERVAL).await? {}
             list_clients(ctx, client).await?;
             query_status(ctx, client).await?;
         }
-        std::future::pending().await
     }
 
     /// Processes the next presence event. Returns `false` if none arrives within `timeout`.
