@@ -3,7 +3,7 @@
 //! openraft's own timers are switched off, because they only measure silence and are fixed at startup. Here a follower
 //! also reacts to a refused connection, which makes failover fast although the election timeout is long, and to a leader
 //! that sends heartbeats but is of no use. Every election starts with a pre-vote (Ongaro's dissertation, §9.6), and a
-//! server grants one only if it suspects the leader too, so a leader is replaced only if a majority agrees.
+//! server grants one only if it cannot use the leader either, so a leader is replaced only if a majority agrees.
 
 mod campaign;
 mod detector;

@@ -50,6 +50,7 @@ impl ContactMonitor {
         let committed = replica.leader_contact.committed();
         let applied = if leads { committed } else { replica.store.applied().0.map_or(0, |id| id.index) };
         let late = self.lag.is_late(committed, applied, runtime::now(), timeout.max(APPLY_LAG_MIN));
+        replica.leader_contact.set_late(late);
         let is_leader_unusable = replica.leader_problem().is_some();
         let in_contact = in_contact && !append_rejected && !late && !is_leader_unusable && !replica.disk.stalled();
         let current = registry.lock().unavailable.clone();

@@ -1,7 +1,7 @@
 //! What a follower knows about its leader. The peer connections write it, and the failure detector reads it.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use openraft::errors::Fatal;
 use openraft::raft::TransferLeaderRequest;
@@ -65,6 +65,7 @@ pub struct LeaderEvidence {
 pub struct LeaderContact {
     last: Mutex<Option<Instant>>,
     committed: AtomicU64,
+    is_late: AtomicBool,
     /// Evidence for the latest term only. What is reported about an earlier term is discarded.
     evidence: Mutex<LeaderEvidence>,
     /// Wakes the failure detector when its conclusion may have to change before its next tick.
@@ -78,6 +79,7 @@ impl Default for LeaderContact {
         Self {
             last: Mutex::default(),
             committed: AtomicU64::default(),
+            is_late: AtomicBool::default(),
             evidence: Mutex::default(),
             changed: Notify::new(),
             latest_snapshot: watch((0, 0)).0,
@@ -104,6 +106,16 @@ impl LeaderContact {
     /// Returns the highest commit index that any leader has reported.
     pub fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
+    }
+
+    /// Records whether this server has been failing to keep up with the commit index.
+    pub fn set_late(&self, is_late: bool) {
+        self.is_late.store(is_late, Ordering::Relaxed);
+    }
+
+    /// Returns whether this server has been failing to keep up with the commit index.
+    pub(super) fn is_late(&self) -> bool {
+        self.is_late.load(Ordering::Relaxed)
     }
 
     /// Returns the evidence about the leader of `term`.

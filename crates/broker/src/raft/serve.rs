@@ -168,8 +168,10 @@ async fn pre_vote(
     let (vote, leads) = raft.with_raft_state(|state| (*state.vote_ref(), state.server_state.is_leader())).await?;
     let evidence = contact.evidence(vote.leader_id.term);
     let follows = vote.committed && !leads && evidence.heard_at.is_some();
-    // A leader that asks for votes has restarted.
-    let has_failed = evidence.suspicion.is_some() || request.vote.leader_id.voted_for == vote.leader_id.voted_for;
+    let has_restarted = request.vote.leader_id.voted_for == vote.leader_id.voted_for;
+    // A server that falls behind cannot tell whether the leader is at fault, so it does not campaign. But it has no use
+    // for that leader either, so it must not block the others.
+    let has_failed = evidence.suspicion.is_some() || has_restarted || contact.is_late();
     if follows && has_failed {
         end_lease(raft, vote).await?;
     }
