@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rand::Rng;
+use restante_runtime::Event as ServerEvent;
 
 use self::faults::Faults;
 use self::hosts::Hosts;
@@ -263,8 +264,11 @@ impl Runner<'_> {
                     self.restarts.on_event(at, &observed.event);
                 }
             }
-            let has_undamaged_disk =
-                host.is_some_and(|at| self.hosts.at(at).drive.as_ref().is_some_and(Drive::is_undamaged));
+            let drive = host.and_then(|at| self.hosts.at(at).drive.as_ref());
+            if let (Some(drive), ServerEvent::DamageFound { .. }) = (drive, &observed.event) {
+                drive.mark_damaged_if_unreadable();
+            }
+            let has_undamaged_disk = drive.is_some_and(Drive::is_undamaged);
             self.oracle.check_event(
                 &observed,
                 EventContext { now: self.sim.elapsed(), is_idle: self.is_idle, has_undamaged_disk },

@@ -76,6 +76,18 @@ impl Drive {
         true
     }
 
+    /// Counts the disk as damaged from now on if the current process saw enough reads fail. A server cannot tell
+    /// repeated injected errors from an unreadable sector.
+    pub fn mark_damaged_if_unreadable(&self) {
+        /// A server must try a read this often before it reports damage.
+        const READ_ATTEMPTS: u32 = 3;
+
+        let failed_reads = self.0.state.lock().failed_reads;
+        if failed_reads >= READ_ATTEMPTS {
+            self.mark_damaged();
+        }
+    }
+
     fn mark_damaged(&self) {
         let mut state = self.0.state.lock();
         state.damaged_in = Some(state.process);

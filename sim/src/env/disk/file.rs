@@ -34,7 +34,11 @@ impl File for SimFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let result = self.disk.begin(Access::Read).and_then(|(mut state, _)| {
             let probability = state.faults.read_error;
-            if state.fails(probability) { Err(injected_error()) } else { self.node.content.lock().read(offset, buffer) }
+            if state.fails(probability) {
+                state.failed_reads += 1;
+                return Err(injected_error());
+            }
+            self.node.content.lock().read(offset, buffer)
         });
         let digest = if let Ok(false) = result { digest(buffer) } else { 0 };
         let fields = [("offset", offset), ("bytes", buffer.len() as u64), ("digest", digest)];

@@ -82,6 +82,8 @@ struct State {
     powered_off: bool,
     /// The current process received an injected I/O error.
     failed: bool,
+    /// Injected read errors that the current process received.
+    failed_reads: u32,
     /// The current process hit the size limit, or queried free space while a limit was set.
     full: bool,
     /// Stalled syncs: when each completes, and the node that becomes durable then.
@@ -121,6 +123,7 @@ impl Drive {
             power_cut_countdown: None,
             powered_off: false,
             failed: false,
+            failed_reads: 0,
             full: false,
             stalled_syncs: Vec::new(),
             copy_request: None,
@@ -254,7 +257,7 @@ impl State {
     fn end_process(&mut self) {
         self.process += 1;
         self.locked = false;
-        (self.failed, self.full) = (false, false);
+        (self.failed, self.failed_reads, self.full) = (false, 0, false);
     }
 
     fn free(&self) -> u64 {

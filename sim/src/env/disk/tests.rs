@@ -259,6 +259,18 @@ fn errors_are_injected_only_while_enabled() {
 }
 
 #[test]
+fn only_repeated_read_errors_count_as_damage() {
+    let drive = drive();
+    let file = write(&drive.attach(), "f", &[1; 8]);
+    drive.set_faults(DiskFaults { read_error: 1.0, ..DiskFaults::default() });
+    for attempt in 1..=3 {
+        assert!(file.read_at(0, &mut [0; 8]).is_err());
+        drive.mark_damaged_if_unreadable();
+        assert_eq!(drive.is_undamaged(), attempt < 3, "after {attempt} failed reads");
+    }
+}
+
+#[test]
 fn full_disk_rejects_growth_but_allows_overwrites() {
     let drive = drive();
     drive.set_limit(Some(8192));
