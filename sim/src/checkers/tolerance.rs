@@ -1,8 +1,6 @@
 //! How far the cluster's time may be from true time, given a plan's faults.
 
-use std::collections::BTreeSet;
-
-use crate::plan::{ClockFault, Fault, HostFault, Interval, LEADER, MembershipFault, Plan};
+use crate::plan::{ClockFault, Fault, HostFault, Interval, Plan};
 
 /// The largest drift that a leader remembers of a voter, and can pass on to elapsed time later.
 const DRIFT_MEMORY_MS: u64 = 1000;
@@ -29,7 +27,7 @@ impl Tolerance {
             errors.fold(0, u64::saturating_add)
         };
         let whole = total(&|_| u64::MAX).saturating_mul(repeats).saturating_add(rounding);
-        if !is_minority(plan, &clocks) {
+        if !plan.wrong_clocks_are_minority() {
             return Self { early_ms: whole, late_ms: whole };
         }
         let round_trip = longest_round_trip_ms(plan, &others);
@@ -66,25 +64,6 @@ fn error_ms(interval: &Interval) -> u64 {
         Fault::Clock(ClockFault::Drift { by, .. }) => (by.probability() * interval.duration.0 as f64).ceil() as u64,
         _ => 0,
     }
-}
-
-/// Whether the clock faults affect only servers, and fewer than half of the smallest possible membership.
-fn is_minority(plan: &Plan, clocks: &[&Interval]) -> bool {
-    let (mut named, mut leaders) = (BTreeSet::new(), 0);
-    for interval in clocks {
-        let Fault::Clock(ClockFault::Jump { host, .. } | ClockFault::Drift { host, .. }) = &interval.fault else {
-            continue;
-        };
-        if host == LEADER {
-            leaders += 1;
-        } else if plan.servers.contains(host) {
-            named.insert(host);
-        } else {
-            return false;
-        }
-    }
-    let is_removal = |interval: &&Interval| matches!(interval.fault, Fault::Membership(MembershipFault::Remove(_)));
-    2 * (named.len() + leaders) + plan.faults.iter().filter(is_removal).count() < plan.servers.len()
 }
 
 /// An upper bound on the time from an append to its reply.

@@ -27,6 +27,7 @@ mod parse;
 mod swarm;
 #[cfg(test)]
 mod tests;
+mod wrong_clocks;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -79,6 +79,7 @@ fn crossover(base: &Plan, other: &Plan) -> Plan {
         }
     }
     plan.faults.sort_by_key(|interval| interval.at);
+    plan.limit_majority_clock_jumps();
     plan
 }
 

@@ -85,6 +85,7 @@ impl Plan {
         }
         plan.draw_rare_path(&mut seeded_rng(seed, "plan: rare path"));
         plan.draw_api_tour(&mut seeded_rng(seed, "plan: tour"));
+        plan.limit_majority_clock_jumps();
         plan
     }
 
