@@ -14,7 +14,7 @@ pub(crate) enum Attempt {
     Starved(Duration),
     /// The connection broke although the server is ready.
     Disconnected,
-    /// The server does not serve anybody, for example because it was removed.
+    /// The server does not serve any client, for example because it was removed.
     Unavailable,
 }
 

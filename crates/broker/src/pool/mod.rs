@@ -8,7 +8,7 @@
 //! - **Slow transfers.** Permits that have waited for their client for [`SLOW_TRANSFER`] may keep half of the pool.
 //!   Beyond that their connections are evicted as far as the waiters need. The newest go first, so that the oldest
 //!   finish even if the evicted clients keep coming back.
-//! - **Slots** are held indefinitely, so nobody waits for one. See [`FairPool::try_acquire_slot`].
+//! - **Slots** are held indefinitely, so no request waits for one. See [`FairPool::try_acquire_slot`].
 
 mod holder;
 #[cfg(test)]

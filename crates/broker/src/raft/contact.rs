@@ -146,7 +146,7 @@ impl LeaderContact {
     }
 
     /// Records that the leader's address refused a connection.
-    pub fn record_refusal(&self, term: u64) {
+    pub fn record_refused_connection(&self, term: u64) {
         self.update(term, |evidence| {
             if !std::mem::replace(&mut evidence.refuses, true) {
                 self.changed.notify_one();
@@ -201,10 +201,10 @@ mod tests {
     #[test]
     fn evidence_about_a_deposed_leader_does_not_affect_its_successor() {
         let contact = LeaderContact::default();
-        contact.record_refusal(1);
+        contact.record_refused_connection(1);
         assert!(!contact.evidence(2).refuses);
         contact.record_heard(2, false);
-        contact.record_refusal(1);
+        contact.record_refused_connection(1);
         contact.record_heard(1, true);
         let evidence = contact.evidence(2);
         assert!(evidence.heard_at.is_some() && !evidence.refuses && !evidence.is_stalled);

@@ -120,7 +120,7 @@ impl Forwarder<'_> {
             Ok(_) => self.address = Some(address),
             // Any other address may be one that the leader has moved away from.
             Err(error) if error.is_connection_refused() && self.address == Some(address) => {
-                leader_contact.record_refusal(self.term);
+                leader_contact.record_refused_connection(self.term);
             }
             Err(_) => {}
         }

@@ -31,7 +31,7 @@ const MEAN_LATENCY_FRACTION: f64 = 0.2;
 
 /// What the network does with a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum PacketAction {
     Deliver,
     Hold,
     Drop,
@@ -97,14 +97,14 @@ impl Sockets {
                 return self.schedule(sender, *arrives);
             }
             let (bytes, is_syn) = (packet.payload_bytes(), matches!(packet, Packet::Syn));
-            let is_acked = self.fate(connection, sender.peer().side, 0, false) == Fate::Deliver;
+            let is_acked = self.action_for(connection, sender.peer().side, 0, false) == PacketAction::Deliver;
             let unacked_bytes = if is_acked { 0 } else { connection.pipes[sender.side].unacked_bytes + bytes };
-            match self.fate(connection, sender.side, bytes, is_syn) {
-                Fate::Hold => return self.schedule(sender, self.now + HOLD_INTERVAL),
-                Fate::Reject => return self.reset_both_ends(sender),
-                Fate::Drop => return self.on_loss(sender),
-                Fate::Deliver if unacked_bytes > CONGESTION_WINDOW_BYTES => return self.on_loss(sender),
-                Fate::Deliver => {}
+            match self.action_for(connection, sender.side, bytes, is_syn) {
+                PacketAction::Hold => return self.schedule(sender, self.now + HOLD_INTERVAL),
+                PacketAction::Reject => return self.reset_both_ends(sender),
+                PacketAction::Drop => return self.on_loss(sender),
+                PacketAction::Deliver if unacked_bytes > CONGESTION_WINDOW_BYTES => return self.on_loss(sender),
+                PacketAction::Deliver => {}
             }
             let loss = self.links.get(&hosts_of(connection, sender.side)).map_or(0.0, |link| link.loss);
             if std::mem::take(&mut may_be_lost) && loss > 0.0 && self.rng.random_bool(loss) {
@@ -121,21 +121,21 @@ impl Sockets {
     }
 
     /// What the faults do to a packet with `bytes` of payload that the end `side` sends.
-    fn fate(&self, connection: &Connection, side: usize, bytes: usize, is_syn: bool) -> Fate {
+    fn action_for(&self, connection: &Connection, side: usize, bytes: usize, is_syn: bool) -> PacketAction {
         let (from, to) = hosts_of(connection, side);
         if self.hosts[to].is_powered_off || self.now < connection.black_holed_until {
-            return Fate::Drop;
+            return PacketAction::Drop;
         }
-        let Some(link) = self.links.get(&(from, to)) else { return Fate::Deliver };
+        let Some(link) = self.links.get(&(from, to)) else { return PacketAction::Deliver };
         if link.is_cut || link.mtu.is_some_and(|mtu| bytes > mtu) {
-            return Fate::Drop;
+            return PacketAction::Drop;
         }
         let selects = |selector: Selector| connection.usage.matches(selector) || (selector == Selector::New && is_syn);
         match link.filters.iter().find(|(_, selector)| side == OPENER && selects(*selector)) {
-            Some((FilterAction::Drop, _)) => Fate::Drop,
-            Some((FilterAction::Reject, _)) => Fate::Reject,
-            None if link.is_held => Fate::Hold,
-            None => Fate::Deliver,
+            Some((FilterAction::Drop, _)) => PacketAction::Drop,
+            Some((FilterAction::Reject, _)) => PacketAction::Reject,
+            None if link.is_held => PacketAction::Hold,
+            None => PacketAction::Deliver,
         }
     }
 

@@ -29,7 +29,7 @@ pub enum NetworkFault {
     Delay(RangeInclusive<Millis>, Groups),
     /// Connections between groups are reset at the start and at the end of the fault.
     Reset(Groups),
-    /// Packets to a server's port are dropped, whoever sends them. The connections that the server opens still work.
+    /// Packets to a server's port are dropped, from any sender. The connections that the server opens still work.
     ClosePort(String),
     /// A firewall rule for connections that the hosts in `from` open to those in `to`.
     Filter {

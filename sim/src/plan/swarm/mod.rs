@@ -70,7 +70,7 @@ impl Plan {
         if plan.election_timeout.is_none() {
             plan.stall_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
             plan.service_timeout.0 += DEFAULT_TIMEOUTS_EXTENSION_MS;
-            // A stage must outlast a request that nobody answers, which waits for two service timeouts.
+            // A stage must outlast an unanswered request, which waits for two service timeouts.
             plan.core_liveness.0 += 2 * DEFAULT_TIMEOUTS_EXTENSION_MS;
             plan.liveness.0 += 2 * DEFAULT_TIMEOUTS_EXTENSION_MS;
         }

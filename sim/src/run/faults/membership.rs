@@ -74,7 +74,7 @@ impl Runner<'_> {
     /// Checks that every removed server has noticed and exited. Otherwise it would campaign forever and misdirect
     /// clients.
     pub(in crate::run) fn check_removed_servers_exited(&self, view: &ClusterView) -> Result<(), String> {
-        // Nobody tells a removed server about new addresses, so it needs one member that cannot have moved.
+        // A removed server is not told about new addresses, so it needs one member that cannot have moved.
         let mut members = self.hosts.running().filter(|host| self.scenario.is_member(view, &host.name));
         if self.plan.mix.port_change > 0 && members.all(|member| member.generation() > 1) {
             return Ok(());
