@@ -16,6 +16,8 @@ pub enum Event {
 
     /// A server opened its data directory for the `boot`th time and is starting Raft.
     ReplicaStarted { replica_id: u64, boot: u64, cluster: u128 },
+    /// A starting server loaded the state as of entry `index` from its checkpoint; 0 if it has none.
+    StateLoaded { index: u64 },
     /// A replica started, or gained or lost its vote.
     MemberStatus { replica_id: u64, is_voter: bool },
     /// A server's term or role changed.
@@ -228,6 +230,7 @@ impl Event {
         match self {
             Self::Probe(_) => "probe",
             Self::ReplicaStarted { .. } => "replica_started",
+            Self::StateLoaded { .. } => "state_loaded",
             Self::MemberStatus { .. } => "member_status",
             Self::Role { .. } => "role",
             Self::MembershipChange(_) => "membership",
@@ -277,6 +280,7 @@ impl fmt::Display for Event {
             Self::ReplicaStarted { replica_id, boot, cluster } => {
                 write!(f, "replica_id={replica_id} boot={boot} cluster={cluster:032x}")
             }
+            Self::StateLoaded { index } => write!(f, "index={index}"),
             Self::MemberStatus { replica_id, is_voter } => write!(f, "replica_id={replica_id} voter={is_voter}"),
             Self::Role { term, is_leader } => {
                 write!(f, "term={term} role={}", if *is_leader { "leader" } else { "follower" })

@@ -158,6 +158,8 @@ pub(super) type Step = (&'static str, Op);
 pub(super) enum Op {
     /// Replica id and cluster id.
     Started(u64, u128),
+    /// The index of the checkpoint.
+    Loaded(u64),
     /// Last index, last term, term of the vote and candidate.
     Opened(u64, u64, u64, u64),
     /// First index, last index and term.
@@ -191,6 +193,7 @@ impl Op {
     pub(super) fn event(self) -> Event {
         match self {
             Self::Started(replica_id, cluster) => Event::ReplicaStarted { replica_id, boot: 1, cluster },
+            Self::Loaded(index) => Event::StateLoaded { index },
             Self::Opened(last_index, last_term, term, candidate) => {
                 let vote = Vote { term, candidate, elected: false };
                 Event::LogOpened(LogState { last_index, last_term, purged: 0, vote })

@@ -23,7 +23,7 @@ pub(crate) struct Newest {
 #[derive(Debug, Default)]
 pub(crate) struct LinearizabilityChecker {
     newest: Newest,
-    /// The last index that each server's current process has applied.
+    /// The last index that each server's current process has loaded or applied.
     applied: BTreeMap<String, u64>,
     /// The newest entry at the start of each read barrier, by server and barrier id.
     asked: BTreeMap<(String, u64), Newest>,
@@ -37,6 +37,9 @@ impl LinearizabilityChecker {
     pub(crate) fn read(&mut self, host: &str, event: &Event) -> Result<(), String> {
         match *event {
             Event::ReplicaStarted { cluster, .. } => self.started(host, cluster),
+            Event::StateLoaded { index } => {
+                self.applied.insert(host.to_owned(), index);
+            }
             Event::Applied { index, .. } => {
                 self.applied.insert(host.to_owned(), index);
                 if index > self.newest.index {
@@ -103,6 +106,13 @@ mod tests {
         rejects(&[("b", BarrierStarted), ("b", Applied(6, 1, 0)), ("b", BarrierPassed)]);
         // A restart resets the applied index.
         rejects(&[("b", Applied(7, 1, 0)), ("b", Started(1, 1)), ("b", BarrierStarted), ("b", BarrierPassed)]);
+    }
+
+    #[test]
+    fn restarted_server_may_serve_reads_from_a_current_checkpoint() {
+        let restart = |index| [("b", Started(1, 1)), ("b", Loaded(index)), ("b", BarrierStarted), ("b", BarrierPassed)];
+        assert_eq!(read(&[SETUP, restart(7)].concat()), Ok(()));
+        rejects(&restart(5));
     }
 
     #[test]

@@ -8,7 +8,8 @@ use crate::recording::{RecordedEvent, Recording};
 use crate::scenario::Traffic;
 
 /// The kinds of event that matter to coverage or to a checker, but rarely to the reader of a timeline.
-const DETAILS: [&str; 7] = ["probe", "restart", "backup", "scrub", "member_status", "replica_started", "servers"];
+const DETAILS: [&str; 8] =
+    ["probe", "restart", "backup", "scrub", "member_status", "replica_started", "state_loaded", "servers"];
 
 /// A period in which a host was down or paused.
 #[derive(Debug, Clone, PartialEq, Eq)]
