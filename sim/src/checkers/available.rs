@@ -5,7 +5,7 @@
 //! ([`Plan::quiet_times`]). For client library calls, a quiet period that lasts until the faults end extends to the end
 //! of the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -22,6 +22,9 @@ const NEVER: Duration = Duration::MAX;
 /// How late a delayed message may arrive when there are no faults.
 const MAX_DELAY_OVERSHOOT: Duration = Duration::from_secs(1);
 
+/// One-way trips that a consumer may need per message. The slowest polls and acks each one over HTTP, via a follower.
+const TRIPS_PER_MESSAGE: u32 = 16;
+
 /// An operation that a client waited for.
 struct Wait<'a> {
     process: &'a Process,
@@ -29,6 +32,8 @@ struct Wait<'a> {
     from: Duration,
     to: Duration,
     send: Option<&'a SendKey>,
+    /// The recipient, if this is a send.
+    inbox: Option<&'a str>,
     /// When the message was first delivered, if this is a send.
     arrived: Option<Duration>,
     accepted: bool,
@@ -107,13 +112,32 @@ fn late_in_service(history: &History, plan: &Plan, waits: &[Wait<'_>], end: Dura
                 continue;
             }
             let arrived = wait.arrived.unwrap_or(NEVER).min(end).saturating_sub(wait.to);
-            if wait.accepted && !wait.may_be_dropped && arrived > service {
+            if wait.accepted
+                && !wait.may_be_dropped
+                && arrived > service
+                && arrived > service + backlog_time(history, plan, wait)
+            {
                 let arrived = arrived.as_secs_f64();
                 violations.push(format!("{send} was sent {stage} and was not delivered for {arrived:.3} s"));
             }
         }
     }
     violations
+}
+
+/// Returns the network time allowed for the messages that were ahead of an accepted send in its inbox. The consumer sets
+/// the pace of these, so a backlog from the faults may outlast the service bound.
+fn backlog_time(history: &History, plan: &Plan, wait: &Wait<'_>) -> Duration {
+    let waiting = wait.to..wait.arrived.unwrap_or(NEVER);
+    let mut ahead = BTreeSet::new();
+    for entry in history.entries.iter().filter(|entry| waiting.contains(&entry.at)) {
+        if let Observation::Delivered { inbox, offset, .. } = &entry.observation
+            && wait.inbox == Some(inbox.as_str())
+        {
+            ahead.insert(*offset);
+        }
+    }
+    Duration::from(*plan.latency.end()) * TRIPS_PER_MESSAGE * ahead.len() as u32
 }
 
 /// Finds delayed messages in the calm stage that arrived too late. There is no other traffic then, so the cluster's
@@ -200,7 +224,8 @@ fn waits(history: &History) -> Vec<Wait<'_>> {
                 continue;
             }
         };
-        let may_be_dropped = matches!(what, Observation::Invoked { to, .. } if dropping.contains(to.as_str()));
+        let inbox = if let Observation::Invoked { to, .. } = what { Some(to.as_str()) } else { None };
+        let may_be_dropped = inbox.is_some_and(|inbox| dropping.contains(inbox));
         let is_client_call = matches!(what, Observation::CallStarted { .. });
         let named = match what {
             Observation::CallStarted { what, .. } => format!("{key} while {what}"),
@@ -213,6 +238,7 @@ fn waits(history: &History) -> Vec<Wait<'_>> {
             from: *at,
             to: NEVER,
             send,
+            inbox,
             arrived,
             accepted,
             may_be_dropped,
@@ -262,6 +288,19 @@ mod tests {
         assert!(check("", &stages, vec![(41, invoked(1)), (42, rejected), (59, registered())]).is_empty());
         assert!(check("", &stages, vec![(58, invoked(1)), (61, registered())]).is_empty());
         assert_eq!(check("", &stages, vec![(41, invoked(1)), (59, registered())]).len(), 1);
+    }
+
+    #[test]
+    fn backlog_extends_the_time_for_a_delivery() {
+        let stages = [(30, Stage::Heal), (40, Stage::Service), (60, Stage::Stop)];
+        let behind = |offsets: [u64; 2]| {
+            let mut ops = vec![(41, invoked(3)), (42, accepted(3, 3))];
+            ops.extend(offsets.map(|offset| (44, delivered(1, offset, offset))));
+            ops.push((48, delivered(1, 3, 3)));
+            check("latency 50ms..50ms", &stages, ops)
+        };
+        assert!(behind([1, 2]).is_empty());
+        assert_eq!(behind([1, 1]).len(), 1, "a redelivery is not progress");
     }
 
     #[test]
