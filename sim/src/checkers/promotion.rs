@@ -1,8 +1,9 @@
 //! Checks the preconditions of a change of voters: a learner is promoted only once it has caught up, and a majority of
 //! the new voters is caught up. Otherwise commits would wait for a replica that may need minutes to get a snapshot.
 //!
-//! The leader measures lag against its log of a moment ago. The checker uses what the leader had applied
-//! [`REFERENCE_AGE_MS`] before the step, which is never more than that.
+//! The leader compares a replica's progress with its own log at its previous membership check, which the checker cannot
+//! observe. The checker uses a lower bound instead: the index that the leader had applied [`REFERENCE_AGE_MS`] before
+//! the membership change.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -40,7 +40,8 @@ impl Tolerance {
             _ => round_trip,
         });
         let early_ms = unmeasured.saturating_add(rounding);
-        // The first leader may hear a wrong clock before a correct one.
+        // A clock fault in the first two seconds can make timers late: the first leader may start cluster time from the
+        // faulty server's clock before a correct one has been reported.
         let is_undisturbed = others.is_empty() && clocks.iter().all(|interval| interval.at.0 >= 2000);
         Self { early_ms, late_ms: if is_undisturbed { early_ms } else { whole } }
     }

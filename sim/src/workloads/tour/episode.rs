@@ -168,7 +168,8 @@ impl Episode {
         Err(Stop::Abandoned(format!("{call} kept returning {last}")))
     }
 
-    /// Requires a long poll that finds nothing to last most of the one second that its `wait` asks for.
+    /// Sends a long poll with a `wait` of one second, and checks that the server holds it for most of that time before
+    /// it returns the empty result `expected`.
     pub async fn expect_wait(&mut self, call: Call, expected: Value) -> Step {
         let (started, what) = (runtime::now(), call.to_string());
         self.expect(call, 200, expected).await?;
