@@ -32,7 +32,7 @@ pub struct BatchHeader {
     pub sequence: u64,
     /// Total size of the command frames that follow, in bytes.
     pub bytes: u32,
-    /// Number of command frames that follow.
+    /// Number of ids that the commands take. See [`crate::command::Command::id_count`].
     pub commands: u32,
 }
 

@@ -9,8 +9,8 @@ use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 pub use super::status::{DiskCondition, DiskStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
 use super::types::{
-    ClusterId, Epoch, ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence,
-    ServerAddress, Time,
+    ClusterId, Epoch, ErrorCode, Id, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome,
+    Sequence, ServerAddress, Time,
 };
 
 /// Frame kind of a [`Request`]. Commands use [`super::command::KIND`].
@@ -209,8 +209,8 @@ pub enum Reply {
         producer: ProducerId,
         /// Sequence of the first outcome.
         first: Sequence,
-        /// One outcome per sequence.
-        outcomes: Vec<SendOutcome>,
+        /// The outcomes, in sequence order.
+        outcomes: Vec<OutcomeRun>,
     },
     /// A send was not applied and did not consume its sequence.
     SendFailed {
@@ -244,7 +244,7 @@ pub enum Reply {
         /// The consumer's epoch.
         epoch: Epoch,
         /// The messages, in offset order.
-        deliveries: Vec<Delivery>,
+        deliveries: Vec<DeliveryRun>,
     },
     /// Acks have become durable.
     Acked {
@@ -509,6 +509,92 @@ pub struct Delivery {
     pub receipt: Option<DeliveryReceipt>,
     /// Milliseconds left until the message expires, if it has a TTL or a deadline.
     pub ttl_ms: Option<u64>,
+}
+
+/// Messages of one producer with consecutive offsets, ids and sequences. They differ in nothing else but their sizes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryRun {
+    /// The first message.
+    pub first: Delivery,
+    /// The content size of each further message, in bytes.
+    pub rest: Vec<u32>,
+}
+
+impl DeliveryRun {
+    /// Number of messages; at least 1.
+    pub fn count(&self) -> usize {
+        1 + self.rest.len()
+    }
+
+    /// The offset of the last message.
+    pub fn last_offset(&self) -> Offset {
+        Offset(self.first.offset.0.saturating_add(self.rest.len() as u64))
+    }
+
+    /// The content size of each message, in bytes.
+    pub fn sizes(&self) -> impl Iterator<Item = u32> {
+        std::iter::once(self.first.content_bytes).chain(self.rest.iter().copied())
+    }
+
+    /// Total size of the contents, in bytes.
+    pub fn content_bytes(&self) -> u64 {
+        self.sizes().map(u64::from).sum()
+    }
+
+    /// The metadata of each message.
+    pub fn iter(&self) -> impl Iterator<Item = Delivery> {
+        (0..).zip(self.sizes()).map(|(index, content_bytes)| Delivery {
+            offset: Offset(self.first.offset.0.saturating_add(index)),
+            message: Id(self.first.message.0.saturating_add(index)),
+            sequence: Sequence(self.first.sequence.0.saturating_add(index)),
+            content_bytes,
+            ..self.first.clone()
+        })
+    }
+}
+
+impl From<Delivery> for DeliveryRun {
+    fn from(first: Delivery) -> Self {
+        Self { first, rest: Vec::new() }
+    }
+}
+
+/// The outcomes of consecutive sequences: messages accepted at consecutive offsets, or one outcome repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutcomeRun {
+    /// The outcome of the first sequence.
+    pub first: SendOutcome,
+    /// Number of sequences.
+    pub count: u32,
+}
+
+impl OutcomeRun {
+    /// The outcome of the sequence at `index`, counting from 0.
+    pub fn nth(self, index: u32) -> SendOutcome {
+        match self.first {
+            SendOutcome::Accepted(offset) => SendOutcome::Accepted(Offset(offset.0.saturating_add(index.into()))),
+            repeated => repeated,
+        }
+    }
+
+    /// One outcome per sequence.
+    pub fn iter(self) -> impl Iterator<Item = SendOutcome> {
+        (0..self.count).map(move |index| self.nth(index))
+    }
+
+    /// Appends this run to `runs`, extending the last one if this one continues it.
+    pub fn append_to(self, runs: &mut Vec<Self>) {
+        match runs.last_mut() {
+            Some(last) if last.nth(last.count) == self.first => last.count += self.count,
+            _ => runs.push(self),
+        }
+    }
+}
+
+impl From<SendOutcome> for OutcomeRun {
+    fn from(first: SendOutcome) -> Self {
+        Self { first, count: 1 }
+    }
 }
 
 /// A client in [`Reply::Clients`].

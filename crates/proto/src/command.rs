@@ -1,8 +1,7 @@
 //! Commands: the only way to change the replicated state.
 //!
-//! A command is a frame of kind [`KIND`] that holds the postcard encoding of a [`Command`]. For [`Command::Send`] and
-//! [`Command::SendWithOptions`], the raw message content follows. These bytes travel unchanged from the client to every
-//! server's log.
+//! A command is a frame of kind [`KIND`] that holds the postcard encoding of a [`Command`]. For sends, the raw message
+//! contents follow. These bytes travel unchanged from the client to every server's log.
 //!
 //! The order of enum variants is part of the format: only append.
 
@@ -281,9 +280,35 @@ pub enum Command<'a> {
         /// Identifies the request.
         request_id: RequestId,
     },
+    /// Appends a run of messages with consecutive sequences to an inbox. Their contents follow this header,
+    /// concatenated.
+    ///
+    /// The result is the same as that of one [`Self::Send`] per message, so a resend may group them differently.
+    SendBatch {
+        /// The sending producer.
+        producer: ProducerId,
+        /// The sequence of the first message.
+        sequence: Sequence,
+        /// The client has received publish acks up to this sequence, so their outcomes can be discarded.
+        confirmed: Sequence,
+        /// The recipient's name.
+        to: &'a str,
+        /// The size of each content, in bytes: 1 to [`crate::limits::RUN_MESSAGES_MAX`] sizes that add up to at most
+        /// [`crate::limits::RUN_BYTES_MAX`].
+        sizes: Vec<u32>,
+    },
 }
 
 impl<'a> Command<'a> {
+    /// How many ids the command takes in its log entry: one per message of a [`Self::SendBatch`], and otherwise one.
+    /// Limits on the number of commands count these.
+    pub fn id_count(&self) -> u32 {
+        match self {
+            Command::SendBatch { sizes, .. } => sizes.len() as u32,
+            _ => 1,
+        }
+    }
+
     /// Appends the command's frame, with `content` after the header.
     pub fn put(&self, buffer: &mut BytesMut, content: &[u8]) {
         frame::put(buffer, KIND, self, content);
@@ -319,6 +344,7 @@ impl<'a> Command<'a> {
             | Command::UpdateClient { request_id, .. } => Some(*request_id),
             Command::Join { disk, .. } => Some(*disk),
             Command::Send { .. }
+            | Command::SendBatch { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
             | Command::Ack { .. }

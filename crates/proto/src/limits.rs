@@ -23,7 +23,11 @@ pub const COMMAND_HEADER_BYTES_MAX: usize = 8 << 10;
 pub const CLIENT_FRAME_BYTES_MAX: usize = CONTENT_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
 /// Upper bound on the encoded size of one delivery without its content, in bytes.
 pub const DELIVERY_BYTES_MAX: usize = 256;
-/// Maximum number of commands in a forwarded batch.
+/// Maximum number of messages in a run: the messages of one `SendBatch` command.
+pub const RUN_MESSAGES_MAX: usize = 1024;
+/// Maximum total size of a run's contents, in bytes. A run is stored, checksummed and read from disk as a whole.
+pub const RUN_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of commands in a forwarded batch. Each message of a run counts as one.
 pub const BATCH_COMMANDS_MAX: usize = 4096;
 /// Maximum size of a forwarded batch, in bytes. A larger command gets a batch of its own.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -205,6 +209,8 @@ const _: () = {
     assert!(SNAPSHOT_CHUNK_BYTES * 2 < PEER_FRAME_BYTES_MAX, "a chunk must fit a frame");
     assert!(BACKUP_PART_BYTES + 64 < CLIENT_FRAME_BYTES_MAX, "a part of a backup must fit a frame");
     assert!(BATCH_COMMANDS_MAX <= ENTRY_COMMANDS_MAX && ENTRY_COMMANDS_MAX < 1 << 16, "ordinals are 16 bits");
+    assert!(RUN_MESSAGES_MAX <= BATCH_COMMANDS_MAX && RUN_BYTES_MAX <= CONTENT_BYTES_MAX, "a run must fit a batch");
+    assert!(RUN_MESSAGES_MAX * 3 + 1024 < COMMAND_HEADER_BYTES_MAX, "the sizes of a run must fit a command header");
     assert!(PREFETCH_DEFAULT <= PREFETCH_MAX);
     assert!(PAYLOAD_BYTES_MAX * 4 / 3 + 4096 < HTTP_BODY_BYTES_MAX, "the largest body fits a request as base64");
     assert!(HTTP_BODY_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several request bodies must fit the request budget");

@@ -16,6 +16,15 @@ const VERSION: u16 = 1;
 const FLAG_END: u16 = 1;
 const CRC_END: usize = 12;
 
+/// The kind, which is the third byte of the key, of the records whose values are message contents.
+pub const CONTENT_KIND: u8 = 64;
+
+/// Whether the value at `key` consists of message contents. Such a value is written once and never changed, and the
+/// checkpoint stores it in a message segment.
+pub fn holds_contents(key: &[u8]) -> bool {
+    key.get(2) == Some(&CONTENT_KIND)
+}
+
 /// One change to the checkpoint. The changes of one flush do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {

@@ -1,8 +1,6 @@
 //! Deadlines of delays, scheduled deliveries and TTLs.
 
-use std::collections::BTreeMap;
-
-use restante_proto::{Id, MessageId, Stamp, Time, Timestamp};
+use restante_proto::{Stamp, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Set in a deadline that is an instant in UTC.
@@ -15,6 +13,13 @@ const UTC_FLAG: u64 = 1 << 63;
 pub(super) struct Deadline(pub u64);
 
 impl Deadline {
+    /// The earliest deadline on each clock.
+    pub const EARLIEST: [Self; 2] = [Self(0), Self(UTC_FLAG)];
+
+    pub fn is_utc(self) -> bool {
+        self.0 & UTC_FLAG != 0
+    }
+
     pub fn elapsed(time: Time) -> Self {
         Self(time.0.min(!UTC_FLAG))
     }
@@ -43,20 +48,4 @@ impl Deadline {
     pub fn to_utc(self, now: Stamp) -> Timestamp {
         Timestamp(now.utc.0.saturating_add_signed(self.remaining_ms(now))).min(Timestamp::MAX)
     }
-}
-
-/// The key of the timer that is due first on either clock. Ties go to the older message.
-pub(super) fn first<T>(timers: &BTreeMap<(Deadline, MessageId), T>, now: Stamp) -> Option<(Deadline, MessageId)> {
-    let overall = timers.first_key_value()?;
-    let in_utc = timers.range((Deadline(UTC_FLAG), Id(0))..).next().unwrap_or(overall);
-    [*overall.0, *in_utc.0].into_iter().min_by_key(|(deadline, id)| (deadline.remaining_ms(now), *id))
-}
-
-/// Removes the timer that is due first, if its deadline has passed.
-pub(super) fn pop_due<T>(
-    timers: &mut BTreeMap<(Deadline, MessageId), T>,
-    now: Stamp,
-) -> Option<((Deadline, MessageId), T)> {
-    let key = first(timers, now).filter(|(deadline, _)| deadline.remaining_ms(now) <= 0)?;
-    timers.remove_entry(&key)
 }

@@ -6,40 +6,21 @@
 //!
 //! Due messages are delivered before an entry's commands, ordered by due time and then by acceptance.
 
-use serde::{Deserialize, Serialize};
+use std::io;
+
+use restante_proto::limits::{FANOUT_MAX, SCHEDULED_MAX};
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{Id, MessageId, Name, SendOutcome, SendRejection};
 
 use super::StateMachine;
 use super::apply::EffectSink;
-use super::checkpoint::DirtyKey;
-use super::deadline::{self, Deadline};
-use super::effect::Effect;
+use super::deadline::Deadline;
 use super::fanout::{Admitted, SendWithOptions};
-use super::topics::TopicId;
-use restante_proto::limits::{FANOUT_MAX, SCHEDULED_MAX};
-use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{MessageId, Name, Offset, RegistrationId, SendOutcome, SendRejection};
+use super::log::{LogId, Span};
+use super::timers::{Destination, Timer, TimerKey, TimerKind};
 
 /// Approximate limit on the inbox slots that one entry fills with due messages. The next entry continues with the rest.
-const DELIVERED_PER_ENTRY_MAX: usize = 65_536;
-
-/// A delayed message that is not due yet.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Scheduled {
-    pub key: u32,
-    pub sender: RegistrationId,
-    pub to: Destination,
-}
-
-/// The recipients of a delayed message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Destination {
-    /// Named recipients, each with reserved capacity. Those that deregister are skipped.
-    Clients(Vec<RegistrationId>),
-    /// The topic's subscribers at the due time.
-    Topic(TopicId),
-    /// All clients registered at the due time.
-    Broadcast,
-}
+const DELIVERED_PER_ENTRY_MAX: usize = 16_384;
 
 impl StateMachine {
     /// When a send's message enters the inboxes, or `None` if it does so at once.
@@ -58,22 +39,25 @@ impl StateMachine {
         topic: Option<Name>,
         due: Deadline,
         emit: EffectSink<'_>,
-    ) -> SendOutcome {
+    ) -> io::Result<SendOutcome> {
         let Admitted { context, send, owner, .. } = admitted;
         let sender = self.registry.get(owner);
         if sender.scheduled >= SCHEDULED_MAX {
             self.recipients.clear();
-            return SendOutcome::Rejected(SendRejection::TooManyScheduled { limit: SCHEDULED_MAX });
+            return Ok(SendOutcome::Rejected(SendRejection::TooManyScheduled { limit: SCHEDULED_MAX }));
         }
-        let sender = sender.id;
+        let sender = sender.inbox.log.id();
         let to = match &send.to {
             Target::Client(_) | Target::Clients(_) => {
-                let receipt_to = send.options.receipt.then_some(owner);
-                self.free_capacity_for_recipients(send.content.len() as u32, receipt_to, emit);
-                for index in 0..self.recipients.len() {
-                    self.registry.get_mut(self.recipients[index].1).inbox.reserve(send.content.len() as u32);
-                }
-                Destination::Clients(self.recipients.iter().map(|(registration, _)| *registration).collect())
+                let bytes = send.content.len() as u32;
+                self.free_capacity_for_recipients(bytes, send.options.receipt.then_some(owner), emit)?;
+                let inboxes = self.recipients.len();
+                let reserve = |index: usize| {
+                    let inbox = &mut self.client_mut(self.recipients[index].1).inbox;
+                    inbox.reserve(1, bytes);
+                    inbox.log.id()
+                };
+                Destination::Clients((0..inboxes).map(reserve).collect())
             }
             Target::Topic(name) => {
                 Destination::Topic(self.topics.id_of(name).expect("the topic was resolved with the recipients"))
@@ -82,43 +66,49 @@ impl StateMachine {
         };
         self.recipients.clear();
         // The schedule holds one pending reference until the message enters the inboxes.
-        let key = self.new_message(admitted, topic, 1);
-        self.registry.get_mut(owner).scheduled += 1;
-        self.scheduled.insert((due, context.id), Scheduled { key, sender, to });
-        self.changes.touch(DirtyKey::Scheduled(due, context.id));
-        SendOutcome::Scheduled(due.to_utc(self.stamp()))
+        self.store_message(admitted, topic, 1);
+        self.client_mut(owner).scheduled += 1;
+        let key = TimerKey { kind: TimerKind::Delay, deadline: due, ids: [context.id.0, 0] };
+        self.messages.timers.insert(key, Timer::Delay { sender, to });
+        Ok(SendOutcome::Scheduled(due.to_utc(self.stamp())))
     }
 
     /// Moves the delayed messages that are due into their inboxes.
-    pub(super) fn deliver_due(&mut self, emit: EffectSink<'_>) {
-        let now = self.stamp();
+    pub(super) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;
         while work < DELIVERED_PER_ENTRY_MAX
-            && let Some(((due, id), scheduled)) = deadline::pop_due(&mut self.scheduled, now)
+            && let Some((key, Timer::Delay { sender, to })) =
+                self.messages.timers.pop_due(TimerKind::Delay, self.stamp())?
         {
-            self.changes.touch(DirtyKey::Scheduled(due, id));
-            work += 1 + self.deliver_scheduled(id, scheduled, emit);
+            work += 1 + self.deliver_scheduled(Id(key.ids[0]), sender, to, emit)?;
         }
+        Ok(())
     }
 
     /// Delivers one delayed message. Returns the work done: the larger of inboxes filled and lookups made.
-    fn deliver_scheduled(&mut self, id: MessageId, scheduled: Scheduled, emit: EffectSink<'_>) -> usize {
-        let Scheduled { key: message, sender, to } = scheduled;
-        if let Some(sender) = self.registry.key(sender) {
-            self.registry.get_mut(sender).scheduled -= 1;
+    fn deliver_scheduled(
+        &mut self,
+        id: MessageId,
+        sender: LogId,
+        to: Destination,
+        emit: EffectSink<'_>,
+    ) -> io::Result<usize> {
+        if let Some(sender) = self.owner_of(sender) {
+            let sender = self.client_mut(sender);
+            sender.scheduled = sender.scheduled.saturating_sub(1);
         }
-        let bytes = self.messages.get(message).content_bytes;
+        let bytes = self.messages.runs.run_mut(id)?.sizes.total() as u32;
         let (mut ended, mut lookups) = (0, 0);
         self.recipients.clear();
         match to {
-            Destination::Clients(registrations) => {
-                for registration in registrations {
-                    let Some(key) = self.registry.key(registration) else {
+            Destination::Clients(logs) => {
+                for log in logs {
+                    let Some(key) = self.owner_of(log) else {
                         ended += 1;
                         continue;
                     };
-                    self.registry.get_mut(key).inbox.unreserve(bytes);
-                    self.recipients.push((registration, key));
+                    self.client_mut(key).inbox.unreserve(1, bytes);
+                    self.recipients.push((self.registry.get(key).id, key));
                 }
             }
             Destination::Topic(id) => {
@@ -129,37 +119,29 @@ impl StateMachine {
                 // of rejecting.
                 self.recipients.truncate(FANOUT_MAX);
                 self.skip_full_inboxes(bytes, None);
-                self.free_capacity_for_recipients(bytes, None, emit);
+                self.free_capacity_for_recipients(bytes, None, emit)?;
             }
             Destination::Broadcast => {
                 self.recipients = self.registry.oldest(FANOUT_MAX);
                 lookups = self.recipients.len();
                 self.skip_full_inboxes(bytes, None);
-                self.free_capacity_for_recipients(bytes, None, emit);
+                self.free_capacity_for_recipients(bytes, None, emit)?;
             }
         }
-        if ended > 0
-            && let Some(tracked) = self.tracked.get_mut(&id)
-        {
+        let run = self.messages.runs.run_mut(id)?;
+        if let Some(tracked) = run.extra.as_mut().and_then(|extra| extra.tracked.as_mut()) {
             tracked.outcome.ended = tracked.outcome.ended.saturating_add(ended);
-            self.changes.touch(DirtyKey::Tracked(id));
         }
         let inboxes = self.recipients.len();
         if inboxes == 0 {
-            let released = self.messages.release(message);
-            self.changes.message_removed(released);
-            if let Some(tracked) = self.tracked.remove(&id) {
-                self.changes.touch(DirtyKey::Tracked(id));
-                self.issue_receipt(id, tracked, emit);
-            }
-            return lookups;
+            self.release(Span::single(id), None)?;
+            self.issue_due_receipts(emit);
+            return Ok(lookups);
         }
-        self.messages.get_mut(message).inboxes = inboxes as u32;
-        self.append_to_recipients(message, id);
-        for (registration, key) in &self.recipients {
-            let offset = Offset(self.registry.get(*key).inbox.end());
-            emit(Effect::Appended { registration: *registration, offset });
-        }
-        inboxes.max(lookups)
+        run.pending = inboxes as u32;
+        let expires_at = run.expires_at();
+        self.append_to_recipients(id, bytes, expires_at);
+        self.emit_appended(emit);
+        Ok(inboxes.max(lookups))
     }
 }

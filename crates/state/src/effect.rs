@@ -19,15 +19,17 @@ pub enum Effect<'a> {
         /// Whether the batch was applied.
         outcome: BatchOutcome,
     },
-    /// A send has a result.
+    /// Sends with consecutive sequences have a result.
     Sent {
         /// The server that is waiting for the result.
         origin: Origin,
         /// The sending producer.
         producer: ProducerId,
-        /// The send's sequence.
+        /// The first send's sequence.
         sequence: Sequence,
-        /// The send's outcome, or why it was not applied.
+        /// Number of sends. It exceeds 1 only if they were all accepted, at consecutive offsets.
+        count: u32,
+        /// The first send's outcome, or why it was not applied.
         result: Result<SendOutcome, SendFailure>,
         /// Whether this was a resend, in which case `result` is the original outcome.
         duplicate: bool,
@@ -41,12 +43,14 @@ pub enum Effect<'a> {
         /// The command's result.
         response: Response,
     },
-    /// A message was appended to an inbox.
+    /// Messages were appended to an inbox.
     Appended {
         /// The inbox.
         registration: RegistrationId,
-        /// The new message's offset.
+        /// The first new message's offset.
         offset: Offset,
+        /// Number of messages.
+        count: u32,
     },
     /// An ack from the current epoch was applied. Also emitted for duplicates.
     Acked {

@@ -1,21 +1,22 @@
 //! Sends with several recipients or with options: recipient resolution and fan-out.
 
+use std::io;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StateMachine;
 use super::apply::{CommandContext, EffectSink};
-use super::checkpoint::DirtyKey;
 use super::deadline::Deadline;
 use super::effect::Effect;
-use super::expiry::Expiring;
-use super::messages::{Extra, Message, NOT_HELD};
-use super::receipts::Tracked;
+use super::expiry::expiry_key;
+use super::log::Span;
+use super::receipts::DueReceipt;
+use super::runs::{Extra, Run, Sizes, Tracked};
+use super::timers::Timer;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX};
 use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached};
-use restante_proto::{
-    ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence,
-};
+use restante_proto::{ErrorCode, MessageId, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 
 /// Makes these digests differ from that of a plain send with the same bytes.
 const DIGEST_SEED: u64 = 1;
@@ -56,18 +57,20 @@ impl StateMachine {
         context: CommandContext<'_>,
         send: &SendWithOptions<'_>,
         emit: EffectSink<'_>,
-    ) {
-        let (producer, sequence) = (send.producer, send.sequence);
+    ) -> io::Result<()> {
+        let (origin, producer, sequence) = (context.origin, send.producer, send.sequence);
         let digest = xxh3_64_with_seed(digest_input(send.payload), DIGEST_SEED);
-        let Some((key, owner)) = self.admit(context, producer, sequence, send.confirmed, digest, emit) else { return };
+        let Some((key, owner)) = self.admit(context, producer, sequence, send.confirmed, digest, emit) else {
+            return Ok(());
+        };
         let admitted = Admitted { context, send, owner, digest };
         self.recipients.clear();
         let mut topic = None;
         let outcome = match self.find_recipients(send, owner, &mut topic).map(|full| (full, self.due(send))) {
-            Ok((_, Some(due))) => self.schedule(admitted, topic, due, emit),
+            Ok((_, Some(due))) => self.schedule(admitted, topic, due, emit)?,
             Ok((full, None)) => {
                 let inboxes = self.recipients.len() as u32;
-                self.fan_out(admitted, topic, emit);
+                self.fan_out(admitted, topic, emit)?;
                 match (&send.to, self.recipients.first()) {
                     (Target::Client(_), Some((_, key))) => {
                         SendOutcome::Accepted(Offset(self.registry.get(*key).inbox.end()))
@@ -81,23 +84,26 @@ impl StateMachine {
             }
             Err(NotSent::Busy) => {
                 let result = Err(SendFailure::Unavailable(ErrorCode::Busy));
-                return emit(Effect::Sent { origin: context.origin, producer, sequence, result, duplicate: false });
+                emit(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: false });
+                return Ok(());
             }
         };
         self.producers.get_mut(key).push(digest, outcome);
-        emit(Effect::Sent { origin: context.origin, producer, sequence, result: Ok(outcome), duplicate: false });
-        for (registration, key) in &self.recipients {
-            let offset = Offset(self.registry.get(*key).inbox.end());
-            emit(Effect::Appended { registration: *registration, offset });
-        }
+        emit(Effect::Sent { origin, producer, sequence, count: 1, result: Ok(outcome), duplicate: false });
+        self.emit_appended(emit);
         if send.options.receipt && self.recipients.is_empty() && matches!(outcome, SendOutcome::Reached { .. }) {
             // No copy will ever be released, so issue the empty receipt now.
-            let sender = self.registry.get(owner).id;
-            self.issue_receipt(
-                context.id,
-                Tracked { sender, producer, sequence, outcome: DeliveryOutcome::default() },
-                emit,
-            );
+            let tracked = self.track(admitted);
+            self.issue_receipt(DueReceipt { message: context.id, sent_by: producer, sequence, tracked }, emit);
+        }
+        Ok(())
+    }
+
+    /// Reports the message that was just appended to the inbox of each client in `self.recipients`.
+    pub(super) fn emit_appended(&self, emit: EffectSink<'_>) {
+        for (registration, key) in &self.recipients {
+            let offset = Offset(self.registry.get(*key).inbox.end());
+            emit(Effect::Appended { registration: *registration, offset, count: 1 });
         }
     }
 
@@ -182,81 +188,68 @@ impl StateMachine {
         (before - self.recipients.len()) as u32
     }
 
-    /// Whether an inbox cannot take the message even by dropping older ones. The sender's own inbox also needs a slot
-    /// for the receipt.
-    fn is_full(&self, key: u32, bytes: u32, receipt_to: Option<u32>) -> bool {
-        let more = u64::from(receipt_to == Some(key));
-        self.lacks_capacity(key, bytes, more) && !self.can_free_capacity(key, bytes, more)
-    }
-
     /// Stores the message and appends it to every recipient's inbox.
-    fn fan_out(&mut self, admitted: Admitted<'_>, topic: Option<Name>, emit: EffectSink<'_>) {
+    fn fan_out(&mut self, admitted: Admitted<'_>, topic: Option<Name>, emit: EffectSink<'_>) -> io::Result<()> {
         let Admitted { context, send, owner, .. } = admitted;
-        let inboxes = self.recipients.len() as u32;
+        let (inboxes, bytes) = (self.recipients.len() as u32, send.content.len() as u32);
         self.entry_fanout += inboxes as usize;
-        if inboxes == 0 {
-            self.registry.get_mut(owner).inbox.reserved += u64::from(send.options.receipt);
-            return;
+        if inboxes > 0 {
+            self.free_capacity_for_recipients(bytes, send.options.receipt.then_some(owner), emit)?;
+            let expires_at = self.store_message(admitted, topic, inboxes);
+            self.append_to_recipients(context.id, bytes, expires_at);
         }
-        self.free_capacity_for_recipients(send.content.len() as u32, send.options.receipt.then_some(owner), emit);
-        let message = self.new_message(admitted, topic, inboxes);
-        self.append_to_recipients(message, context.id);
+        Ok(())
     }
 
-    /// Stores the message, and reserves and tracks its delivery receipt if one was requested.
-    pub(super) fn new_message(&mut self, admitted: Admitted<'_>, topic: Option<Name>, inboxes: u32) -> u32 {
+    /// Reserves a slot for a send's delivery receipt, and starts to track it.
+    fn track(&mut self, admitted: Admitted<'_>) -> Tracked {
+        let producer = self.id_base.strip(admitted.send.producer);
+        let inbox = &mut self.client_mut(admitted.owner).inbox;
+        inbox.reserve(1, 0);
+        Tracked { sender: inbox.log.id(), producer, outcome: DeliveryOutcome::default() }
+    }
+
+    /// Stores the message with `pending` copies, and returns when it expires.
+    pub(super) fn store_message(
+        &mut self,
+        admitted: Admitted<'_>,
+        topic: Option<Name>,
+        pending: u32,
+    ) -> Option<Deadline> {
         let Admitted { context, send, owner, digest } = admitted;
-        let wants_receipt = send.options.receipt;
         let due = self.due(send);
         let visible_at = due.unwrap_or(Deadline::elapsed(self.time));
         let end_of_ttl = (send.options.ttl_ms > 0).then(|| visible_at.plus_ms(send.options.ttl_ms));
         let deadlines = [send.options.deadline.map(Deadline::elapsed), end_of_ttl];
         let expires_at = deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(self.stamp()));
         let due = due.map(|due| due.to_utc(self.stamp()));
-        let has_extra = wants_receipt || topic.is_some() || expires_at.is_some() || due.is_some();
-        let sender = self.registry.get_mut(owner);
-        sender.inbox.reserved += u64::from(wants_receipt);
-        let message = Message {
-            id: context.id,
+        let tracked = send.options.receipt.then(|| self.track(admitted));
+        let extra = Extra { topic, tracked, receipt: None, expires_at, due };
+        let run = Run {
             producer: send.producer,
             sequence: send.sequence,
             timestamp: self.utc,
-            from: sender.name.clone(),
+            from: self.registry.get(owner).name.clone(),
             digest,
-            content_bytes: send.content.len() as u32,
-            content_start: (send.content.as_ptr() as usize - context.entry.as_ptr() as usize) as u32,
-            entry: NOT_HELD,
-            inboxes,
-            extra: has_extra.then(|| Box::new(Extra { topic, wants_receipt, expires_at, due, ..Extra::default() })),
+            sizes: Sizes::new(&[send.content.len() as u32]),
+            pending,
+            retained: 0,
+            extra: (extra != Extra::default()).then(|| Box::new(extra)),
         };
-        if wants_receipt {
-            let (sender, producer, sequence) = (sender.id, send.producer, send.sequence);
-            self.tracked
-                .insert(context.id, Tracked { sender, producer, sequence, outcome: DeliveryOutcome::default() });
-            self.changes.touch(DirtyKey::Tracked(context.id));
-        }
-        self.messages.insert(context.entry, message)
+        self.messages.insert(context.id, run, context.entry, send.content);
+        expires_at
     }
 
-    /// Appends a stored message to the inbox of each client in `self.recipients`.
-    pub(super) fn append_to_recipients(&mut self, message: u32, id: MessageId) {
-        let existing = self.messages.get(message);
-        let (bytes, expires_at) = (existing.content_bytes, existing.expires_at());
-        let inboxes = self.recipients.len() as u64;
-        self.changes.fanout_slots += inboxes;
+    /// Appends a stored message of `bytes` bytes to the inbox of each client in `self.recipients`.
+    pub(super) fn append_to_recipients(&mut self, id: MessageId, bytes: u32, expires_at: Option<Deadline>) {
         for index in 0..self.recipients.len() {
-            let (_, key) = self.recipients[index];
-            self.touch_client(key);
-            self.registry.get_mut(key).inbox.push(message, bytes);
+            self.append(self.recipients[index].1, Span::single(id), bytes.into());
         }
         if let Some(expires_at) = expires_at {
-            let index =
-                |(registration, key): &(RegistrationId, u32)| (*registration, self.registry.get(*key).inbox.end());
-            let slots = self.recipients.iter().map(index).collect();
-            self.expiring.insert((expires_at, id), Expiring { key: message, slots });
+            let logs = self.recipients.iter().map(|(_, key)| self.registry.get(*key).inbox.log);
+            let slots = logs.map(|log| (log.id(), log.end())).collect();
+            self.messages.timers.insert(expiry_key(expires_at, id), Timer::Expiry { slots });
         }
-        self.backlog += inboxes;
-        self.backlog_bytes += inboxes * u64::from(bytes);
     }
 }
 

@@ -1,14 +1,19 @@
-//! The replicated state machine: clients, producers, inboxes, topics and cluster members. It is pure: no I/O, no async
-//! code and no clock.
+//! The replicated state machine: clients, producers, inboxes, topics and cluster members. It is deterministic: it has
+//! no clock and no async code, and reads nothing but its own checkpoint.
 //!
 //! Every server applies the same log entries in the same order to its own [`StateMachine`] and reaches the same state.
 //! [`StateMachine::apply_entry`] reports what happened as [`Effect`]s, which the broker routes to waiting clients.
+//!
+//! The **catalog** (clients, producers, topics, servers and the counters of each log) is kept in memory. The **message
+//! state** (runs, spans, retained messages and timers) grows with the backlog, so it is read on demand through a
+//! [`RecordStore`]; memory holds only what changed since the last checkpoint.
 //!
 //! An id combines the log index with the ordinal of the creating command within its entry, so ids are never reused.
 
 mod apply;
 mod capacity;
 mod checkpoint;
+mod contents;
 mod deadline;
 mod delayed;
 mod effect;
@@ -16,6 +21,7 @@ mod expiry;
 mod fanout;
 mod inbox;
 mod load;
+mod log;
 mod messages;
 mod presence;
 mod producers;
@@ -23,33 +29,39 @@ mod query;
 mod receipts;
 mod records;
 mod registry;
+mod release;
 mod requests;
 mod restore;
 mod retention;
 mod revisions;
+mod runs;
+mod send;
 mod serialize;
 mod servers;
-mod slots;
+mod store;
 mod subscriptions;
+mod table;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod topics;
 mod validate;
+mod verify;
 
+pub use apply::ApplyError;
 pub use checkpoint::Change;
 pub use effect::{BatchOutcome, Effect, Response};
 pub use load::LoadError;
-pub use query::{ConsumerKind, ConsumerView, Content, PendingMessage, ProducerView, RegistrationView, Totals};
-pub use records::{BadRecord, RECORDS_VERSION, content_key, content_of};
+pub use query::{ConsumerKind, ConsumerView, Content, PendingRun, ProducerView, RegistrationView, Totals};
+pub use records::{BadRecord, RECORDS_VERSION, content_key, last_catalog_key};
 pub use restore::{AppliedState, IdRenewal, applied_state_key, decode_applied_state, restored_record};
 pub use serialize::DigestProgress;
 pub use servers::ServerEntry;
+pub use store::{MemoryStore, RecordStore, RecordVisitor};
 pub use validate::{MalformedCommand, check_command};
 
-use std::collections::{BTreeMap, BTreeSet};
-
 pub use restante_proto::batch::BadEntry;
-use restante_proto::{IdBase, MessageId, Offset, Quotas, RegistrationId, Time, Timestamp};
+use restante_proto::{IdBase, Quotas, RegistrationId, Time, Timestamp};
 
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
@@ -65,22 +77,13 @@ pub struct StateMachine {
     malformed: u64,
     /// Duplicate sends seen since this instance was created or loaded. A metric; not replicated.
     duplicates: u64,
+    /// See [`Self::has_failed`].
+    failed: bool,
     servers: servers::Servers,
     registry: registry::Registry,
     producers: producers::Producers,
     messages: messages::Messages,
     topics: topics::Topics,
-    /// Pending messages whose sender requested a delivery receipt.
-    tracked: BTreeMap<MessageId, receipts::Tracked>,
-    /// Messages with a TTL, by expiry time.
-    expiring: BTreeMap<(deadline::Deadline, MessageId), expiry::Expiring>,
-    /// Delayed messages, by due time.
-    scheduled: BTreeMap<(deadline::Deadline, MessageId), delayed::Scheduled>,
-    /// Retained messages with a time limit, as `(deadline, inbox, offset)`.
-    retention_timers: BTreeSet<(Time, RegistrationId, u64)>,
-    /// Number of pending messages across all inboxes.
-    backlog: u64,
-    backlog_bytes: u64,
     changes: checkpoint::Changes,
     /// Total fan-out of the current entry, excluding plain sends.
     entry_fanout: usize,
@@ -88,18 +91,15 @@ pub struct StateMachine {
     entry_lookups: usize,
     /// Delivery receipts resent in the current entry.
     entry_receipts_resent: usize,
-    // The remaining fields are scratch buffers, reused across commands to avoid allocations.
-    ack_gaps: Vec<u64>,
-    /// Released copies of messages that have a receipt or a TTL, awaiting `settle_receipts`.
-    released: Vec<messages::Released>,
-    /// Just-acked messages that their inbox retains.
-    acked: Vec<(Offset, u32)>,
+    /// Receipts that the current command has yet to issue.
+    due_receipts: Vec<receipts::DueReceipt>,
     /// The recipients of the message being fanned out.
     recipients: Vec<(RegistrationId, u32)>,
 }
 
 impl StateMachine {
-    /// Creates the state before the first entry, with default quotas.
+    /// Creates the state before the first entry, with default quotas and no checkpoint to read from. It must not
+    /// be told that changes are durable: for that, [`Self::load`] it from an empty store.
     pub fn new() -> Self {
         Self::default()
     }

@@ -1,28 +1,30 @@
-//! Loads the state from a checkpoint.
+//! Loads the catalog from a checkpoint.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use restante_proto::sharing::{InboxSettings, is_filter};
+use restante_proto::{BadName, Id, IdBase, Name, ReplicaId, RequestId};
 use rustc_hash::FxHashMap;
 
 use super::StateMachine;
 use super::checkpoint::Changes;
-use super::deadline::Deadline;
-use super::delayed::{Destination, Scheduled};
 use super::inbox::{Consumer, Inbox};
-use super::messages::{Extra, Message, NOT_HELD};
+use super::messages::{Messages, MessagesRecord};
 use super::producers::Producer;
-use super::receipts::Tracked;
 use super::records::{
-    self, BadRecord, ConsumerRecord, InboxRecord, Kind, MessageRecord, MetaRecord, OwnedProducerRecord, ProgressRecord,
-    RegistrationRecord, ScheduledRecord, ServerRecord, TopicRecord, TrackedRecord,
+    self, BadRecord, ConsumerRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProgressRecord,
+    RegistrationRecord, ServerRecord, TopicRecord,
 };
 use super::registry::Client;
-use super::retention::{RetainedMessage, RetainedRecord};
 use super::servers::{Progress, ServerEntry, ServerHistory};
+use super::store::{RecordStore, SharedStore};
 use super::topics::{ClientConfig, Clients, Topic};
-use restante_proto::sharing::{InboxSettings, is_filter};
-use restante_proto::{BadName, Id, IdBase, MessageId, Name, ReplicaId, RequestId};
+
+/// Counters in a checkpoint must be below this, so that adding to them cannot overflow.
+const COUNTER_MAX: u64 = u64::MAX / 8;
 
 /// A checkpoint that is corrupt or from another version. After quarantining it, the server can fetch a snapshot from a
 /// peer.
@@ -44,42 +46,52 @@ pub enum LoadError {
     Inconsistent(&'static str),
 }
 
-/// A partially loaded state.
+impl From<LoadError> for io::Error {
+    fn from(error: LoadError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// A partially loaded catalog.
 #[derive(Default)]
-struct Loader {
-    state: StateMachine,
-    last_key: Option<Vec<u8>>,
+pub(super) struct Loader {
+    pub state: StateMachine,
+    pub messages: Option<MessagesRecord>,
+    last_key: Vec<u8>,
     meta: bool,
     /// Registrations whose inbox record has not been read yet.
     names: BTreeMap<Id, (Name, RequestId)>,
-    /// The last offset of each inbox.
-    ends: FxHashMap<Id, u64>,
-    messages: FxHashMap<MessageId, u32>,
-    /// Interned names.
+    /// Interned server names.
     known_names: FxHashMap<Name, ()>,
 }
 
 impl StateMachine {
-    /// Loads a state from a checkpoint's records, which must be in key order. Contents are not kept in memory. An empty
-    /// checkpoint yields a new state.
+    /// Loads the catalog from a checkpoint. The message state stays in `store` and is read on demand, so the time does
+    /// not depend on the backlog. An empty checkpoint yields a new state.
     ///
     /// # Errors
-    /// [`LoadError`] if a record is unreadable or the records are inconsistent.
-    pub fn load(records: impl Iterator<Item = (Vec<u8>, Bytes)>) -> Result<Self, LoadError> {
-        let mut loader = Loader::default();
-        for (key, value) in records {
-            loader.record(key, &value)?;
-        }
-        loader.finish()
+    /// The error of `store`, or [`io::ErrorKind::InvalidData`] with a [`LoadError`] if a record is unreadable or the
+    /// records are inconsistent.
+    pub fn load(store: Arc<dyn RecordStore>) -> io::Result<Self> {
+        let (mut loader, mut loaded) = (Loader::default(), Ok(()));
+        store.scan(&[], &records::last_catalog_key(), &mut |key, value| {
+            loaded = loader.record(key, value).map(drop);
+            if loaded.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        loaded?;
+        let (mut state, record) = loader.finish()?;
+        state.messages = Messages::open(&SharedStore(store), &record, state.applied)?;
+        Ok(state)
     }
 }
 
 impl Loader {
-    fn record(&mut self, key: Vec<u8>, value: &[u8]) -> Result<(), LoadError> {
-        if self.last_key.as_ref().is_some_and(|last| *last >= key) {
+    /// Reads the next record and returns its kind. Records of the message state are only checked for their order.
+    pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<Kind, LoadError> {
+        if self.meta && &self.last_key[..] >= key {
             return Err(LoadError::Inconsistent("keys are not in ascending order"));
         }
-        let (kind, ids) = records::split_key(&key).map_err(|source| LoadError::Record { kind: "unknown", source })?;
+        let (kind, ids) = records::split_key(key).map_err(|source| LoadError::Record { kind: "unknown", source })?;
         if kind != Kind::Meta && !self.meta {
             return Err(LoadError::Inconsistent("the metadata record is missing"));
         }
@@ -117,7 +129,7 @@ impl Loader {
             }
             Kind::Registration => {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
-                let name = self.name(record.name)?;
+                let name = Name::new(record.name)?;
                 if self.state.registry.key_of(&name).is_some() {
                     return Err(LoadError::Inconsistent("a name is registered twice"));
                 }
@@ -132,19 +144,6 @@ impl Loader {
                 let record = records::decode_all(value).map_err(bad("producer"))?;
                 let id = self.checked_id(ids, self.state.id_base)?;
                 self.producer(id, record)?;
-            }
-            Kind::Message => {
-                let (record, content) = records::decode::<MessageRecord<'_>>(value).map_err(bad("message"))?;
-                let expected = record.content_bytes as usize;
-                if content.len() != expected {
-                    return Err(bad("message")(BadRecord::Length { have: content.len(), expected }));
-                }
-                let id = self.checked_id(ids, IdBase(0))?;
-                self.message(id, record)?;
-            }
-            Kind::Slot => {
-                let message = records::decode_all::<MessageId>(value).map_err(bad("slot"))?;
-                self.slot(Id(records::id_at(ids, 0)), records::id_at(ids, 1), message)?;
             }
             Kind::Topic => {
                 let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
@@ -166,27 +165,17 @@ impl Loader {
                 let filter = filter.ok_or(LoadError::Inconsistent("a subscription has an invalid filter"))?;
                 self.subscription(Id(records::id_at(ids, 0)), filter)?;
             }
-            Kind::Tracked => {
-                let record = records::decode_all::<TrackedRecord>(value).map_err(bad("receipt"))?;
-                self.tracked(Id(records::id_at(ids, 0)), record)?;
-            }
-            Kind::Scheduled => {
-                let record = records::decode_all::<ScheduledRecord>(value).map_err(bad("scheduled message"))?;
-                self.scheduled(Deadline(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), record)?;
-            }
             Kind::Settings => {
                 let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
                 let key = self.state.registry.key(Id(records::id_at(ids, 0)));
                 let key = key.ok_or(LoadError::Inconsistent("settings have no inbox"))?;
                 config(&mut self.state, key)?.settings = settings;
             }
-            Kind::Retained => {
-                let record = records::decode_all::<RetainedRecord>(value).map_err(bad("retained message"))?;
-                self.retained(Id(records::id_at(ids, 0)), records::id_at(ids, 1), record)?;
-            }
+            Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
+            Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
         }
-        self.last_key = Some(key);
-        Ok(())
+        key.clone_into(&mut self.last_key);
+        Ok(kind)
     }
 
     fn subscriber(&mut self, id: Id, registration: Id) -> Result<(), LoadError> {
@@ -207,65 +196,6 @@ impl Loader {
         let filter: super::topics::Filter = filter.into();
         config(state, key)?.filters.insert(filter.clone());
         state.topics.subscribe(filter, registration, key);
-        Ok(())
-    }
-
-    fn tracked(&mut self, message: MessageId, record: TrackedRecord) -> Result<(), LoadError> {
-        let TrackedRecord { sender, producer, sequence, outcome } = record;
-        let key = self.messages.get(&message).copied();
-        if !key.is_some_and(|key| self.state.messages.get(key).wants_receipt()) {
-            return Err(LoadError::Inconsistent("a receipt is tracked for a message that did not request one"));
-        }
-        if let Some(owner) = self.state.registry.key(sender) {
-            self.state.registry.get_mut(owner).inbox.reserved += 1;
-        }
-        self.state.tracked.insert(message, Tracked { sender, producer, sequence, outcome });
-        Ok(())
-    }
-
-    fn scheduled(&mut self, due: Deadline, message: MessageId, record: ScheduledRecord) -> Result<(), LoadError> {
-        let ScheduledRecord { sender, to } = record;
-        let Some(key) = self.messages.get(&message).copied() else {
-            return Err(LoadError::Inconsistent("a delayed message is missing"));
-        };
-        let state = &mut self.state;
-        let now = state.stamp();
-        let existing = state.messages.get_mut(key);
-        if existing.inboxes > 0 {
-            return Err(LoadError::Inconsistent("a delayed message is already in an inbox"));
-        }
-        existing.inboxes = 1;
-        existing.extra.get_or_insert_default().due = Some(due.to_utc(now));
-        let bytes = existing.content_bytes;
-        if let Some(sender) = state.registry.key(sender) {
-            state.registry.get_mut(sender).scheduled += 1;
-        }
-        if let Destination::Clients(registrations) = &to {
-            for registration in registrations {
-                if let Some(key) = state.registry.key(*registration) {
-                    state.registry.get_mut(key).inbox.reserve(bytes);
-                }
-            }
-        }
-        state.scheduled.insert((due, message), Scheduled { key, sender, to });
-        Ok(())
-    }
-
-    fn retained(&mut self, registration: Id, offset: u64, record: RetainedRecord) -> Result<(), LoadError> {
-        let RetainedRecord { message, until } = record;
-        let state = &mut self.state;
-        let (Some(client), Some(key)) = (state.registry.key(registration), self.messages.get(&message).copied()) else {
-            return Err(LoadError::Inconsistent("a retained message or its inbox is missing"));
-        };
-        let existing = state.messages.get_mut(key);
-        existing.extra.get_or_insert_default().retained += 1;
-        let bytes = u64::from(existing.content_bytes);
-        let retained = &mut config(state, client)?.retained;
-        retained.messages.insert(offset, RetainedMessage { key, until });
-        retained.bytes += bytes;
-        if let Some(until) = until {
-            state.retention_timers.insert((until, registration, offset));
-        }
         Ok(())
     }
 
@@ -292,13 +222,14 @@ impl Loader {
                 Some(Consumer { request_id, prefetch, connected: present, server, stream })
             }
         };
-        let inbox = Inbox::restored(
-            record.ack_floor,
-            record.epoch,
-            consumer,
-            record.redelivered_up_to,
-            record.possibly_seen_up_to,
-        );
+        let InboxRecord { log, usage, retained, .. } = record;
+        let counters = [usage.backlog_bytes, usage.reserved, usage.reserved_bytes, retained.messages, retained.bytes];
+        if !log.is_valid() || log.id().0 != self.state.id_base.strip(id).0 || counters.iter().any(|n| *n > COUNTER_MAX)
+        {
+            return Err(LoadError::Inconsistent("an inbox's counters are invalid"));
+        }
+        let mut inbox = Inbox::restored(record.epoch, consumer, record.redelivered_up_to, record.possibly_seen_up_to);
+        (inbox.log, inbox.usage, inbox.retained) = (log, usage, retained);
         let client = Client {
             id,
             name,
@@ -308,11 +239,10 @@ impl Loader {
             producers: BTreeMap::new(),
             inbox,
             config: record.config.map(|revisions| Box::new(ClientConfig { revisions, ..ClientConfig::default() })),
-            scheduled: 0,
+            scheduled: record.scheduled,
             dirty: false,
         };
         self.state.registry.insert(client);
-        self.ends.insert(id, record.end);
         Ok(())
     }
 
@@ -325,7 +255,6 @@ impl Loader {
         if collected > u64::MAX / 2 {
             return Err(LoadError::Inconsistent("the count of collected receipts is out of range"));
         }
-        registry.get_mut(owner).inbox.reserved += receipts.len() as u64;
         let producer = Producer {
             id,
             owner,
@@ -347,74 +276,22 @@ impl Loader {
         }
     }
 
-    fn message(&mut self, id: MessageId, record: MessageRecord<'_>) -> Result<(), LoadError> {
-        let topic = record.topic.map(|topic| self.name(topic)).transpose()?;
-        let message = Message {
-            id,
-            producer: record.producer,
-            sequence: record.sequence,
-            timestamp: record.timestamp,
-            from: self.name(record.from)?,
-            digest: record.digest,
-            content_bytes: record.content_bytes,
-            content_start: 0,
-            entry: NOT_HELD,
-            inboxes: 0,
-            extra: (topic.is_some() || record.wants_receipt || record.receipt.is_some() || record.expires_at.is_some())
-                .then(|| {
-                    let MessageRecord { wants_receipt, receipt, expires_at, .. } = record;
-                    Box::new(Extra { topic, wants_receipt, receipt, expires_at, ..Extra::default() })
-                }),
-        };
-        let key = self.state.messages.add(message);
-        self.messages.insert(id, key);
-        Ok(())
-    }
-
-    fn slot(&mut self, registration: Id, offset: u64, message: MessageId) -> Result<(), LoadError> {
-        let state = &mut self.state;
-        let (Some(client), Some(end)) = (state.registry.key(registration), self.ends.get(&registration)) else {
-            return Err(LoadError::Inconsistent("a slot has no inbox"));
-        };
-        let Some(key) = self.messages.get(&message) else {
-            return Err(LoadError::Inconsistent("a slot has no message"));
-        };
-        let message = state.messages.get_mut(*key);
-        message.inboxes += 1;
-        let bytes = message.content_bytes;
-        if let Some(expires_at) = message.expires_at() {
-            let expiring = state.expiring.entry((expires_at, message.id)).or_default();
-            expiring.key = *key;
-            expiring.slots.push((registration, offset));
-        }
-        state.backlog += 1;
-        state.backlog_bytes += u64::from(bytes);
-        if state.registry.get_mut(client).inbox.restore_slot(offset, *end, *key, bytes) {
-            Ok(())
-        } else {
-            Err(LoadError::Inconsistent("a slot lies outside its inbox"))
-        }
-    }
-
-    fn finish(mut self) -> Result<StateMachine, LoadError> {
+    /// Returns the catalog and the description of the message state.
+    pub fn finish(mut self) -> Result<(StateMachine, MessagesRecord), LoadError> {
         if !self.names.is_empty() {
             return Err(LoadError::Inconsistent("a registration has no inbox"));
         }
-        if self.state.messages.iter().any(|message| message.inboxes == 0 && message.retained() == 0) {
-            return Err(LoadError::Inconsistent("a message is not referenced by any inbox"));
+        if self.meta && self.messages.is_none() {
+            return Err(LoadError::Inconsistent("the description of the message state is missing"));
         }
-        let receipts = self.state.messages.iter().filter(|message| message.wants_receipt() && message.inboxes > 0);
-        if receipts.count() != self.state.tracked.len() {
-            return Err(LoadError::Inconsistent("a message that requested a receipt is not tracked"));
-        }
-        for client in self.state.registry.iter_mut() {
-            let end = self.ends.get(&client.id).copied().unwrap_or_default();
-            if !client.inbox.restore_end(end) {
-                return Err(LoadError::Inconsistent("an inbox's ack floor or end does not match its slots"));
-            }
+        let record = self.messages.unwrap_or_default();
+        let MessagesRecord { counts, runs, spans, retained, timers, .. } = record;
+        let totals = [counts.backlog, counts.backlog_bytes, counts.messages, counts.content_bytes, counts.tracked];
+        if totals.into_iter().chain([runs, spans, retained, timers].map(|table| table.rows)).any(|n| n > COUNTER_MAX) {
+            return Err(LoadError::Inconsistent("a total is out of range"));
         }
         self.state.changes = Changes::stored(self.state.applied);
-        Ok(self.state)
+        Ok((self.state, record))
     }
 
     /// Validates and interns a name.

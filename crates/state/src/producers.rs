@@ -198,6 +198,17 @@ impl Producer {
         }
     }
 
+    /// Consumes one sequence per digest for messages that were accepted at consecutive offsets from `first`. Returns a
+    /// hash of the digests.
+    pub fn push_accepted(&mut self, digests: impl Iterator<Item = u64>, first: Offset) -> u64 {
+        let mut combined = 0u64;
+        self.outcomes.extend(digests.zip(first.0..).map(|(digest, offset)| {
+            combined = combined.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(digest);
+            PackedOutcome { digest, code: offset }
+        }));
+        combined
+    }
+
     /// The outcome of a sequence that is consumed but not yet confirmed.
     pub fn outcome(&self, sequence: Sequence) -> Option<SendOutcome> {
         self.packed_outcome(sequence).map(|existing| existing.unpack(|| self.unreached(sequence)))

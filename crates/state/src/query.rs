@@ -1,18 +1,21 @@
 //! Read-only queries of the state.
 
-use std::ops::Bound;
+use std::io;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 
+use super::StateMachine;
+use super::log::Located;
 use super::registry::Client;
 use super::servers::ServerEntry;
+use super::timers::TimerKind;
 use super::topics::Topic;
-use super::{StateMachine, deadline};
-use restante_proto::client::{ClientInfo, Delivery, Subscriber, TopicInfo};
+use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, Subscriber, TopicInfo};
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
 use restante_proto::{
-    Epoch, MessageId, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, SendOutcome,
+    Epoch, Id, MessageId, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, SendOutcome,
     Sequence, Stamp, Time, Timestamp,
 };
 
@@ -90,28 +93,33 @@ pub enum ConsumerKind {
     Sessionless,
 }
 
-/// A message in an inbox.
+/// Consecutive messages of one run in an inbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PendingMessage {
-    /// The message's metadata.
-    pub delivery: Delivery,
-    /// The message's content, or where to load it from.
+pub struct PendingRun {
+    /// The messages' metadata.
+    pub deliveries: DeliveryRun,
+    /// The messages' contents, concatenated, or where to load them from.
     pub content: Content,
     /// Whether the sender requested a delivery receipt.
     pub wants_receipt: bool,
     /// When the message entered the inbox: at acceptance, or at the end of its delay.
     pub visible_since: Timestamp,
-    /// The elapsed time at which the message expires. The broker derives `delivery.ttl_ms` from it.
+    /// The elapsed time at which the message expires. The broker derives `ttl_ms` from it.
     pub expires_at: Option<Time>,
 }
 
-/// The location of a message's content.
+/// The location of message contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// In memory, sharing its log entry's buffer.
     Memory(Bytes),
-    /// In the checkpoint. Read it with [`crate::content_key`] and [`crate::content_of`].
-    Stored(MessageId),
+    /// In the checkpoint. The record is absent if the whole run was removed since the query.
+    Stored {
+        /// The run whose record, at [`crate::content_key`], has the contents.
+        run: MessageId,
+        /// Their position in the record's value.
+        range: Range<usize>,
+    },
 }
 
 /// Counts over the whole state.
@@ -125,8 +133,10 @@ pub struct Totals {
     pub backlog: u64,
     /// Pending content bytes, counted once per inbox.
     pub backlog_bytes: u64,
-    /// Bytes of log entries held in memory for their contents.
-    pub content_bytes_in_memory: u64,
+    /// See [`StateMachine::unflushed_bytes`].
+    pub unflushed_bytes: u64,
+    /// Size of all stored contents, each counted once, in bytes.
+    pub content_bytes: u64,
     /// Malformed commands skipped over the cluster's lifetime.
     pub malformed: u64,
     /// Topics.
@@ -143,16 +153,38 @@ pub struct Totals {
     pub retained_with_ttl: u64,
 }
 
+/// The messages that a query has collected, and its limits.
+struct Page {
+    runs: Vec<PendingRun>,
+    messages: usize,
+    max_messages: usize,
+    bytes_left: usize,
+    /// Bytes that each message counts in addition to its content.
+    overhead: usize,
+}
+
+impl Page {
+    fn new(max_messages: usize, max_bytes: usize, overhead: usize) -> Self {
+        Self { runs: Vec::new(), messages: 0, max_messages: max_messages.max(1), bytes_left: max_bytes, overhead }
+    }
+
+    /// Counts a message of `size` bytes if it fits. The first one always does.
+    fn try_add(&mut self, size: u32) -> bool {
+        let bytes = size as usize + self.overhead;
+        let fits = self.messages == 0 || (self.messages < self.max_messages && bytes <= self.bytes_left);
+        if fits {
+            // After an oversized first message, not even an empty one may follow.
+            self.max_messages = if bytes > self.bytes_left { 1 } else { self.max_messages };
+            (self.messages, self.bytes_left) = (self.messages + 1, self.bytes_left.saturating_sub(bytes));
+        }
+        fits
+    }
+}
+
 impl StateMachine {
     /// Number of duplicate sends since this instance was created or loaded.
     pub fn duplicates(&self) -> u64 {
         self.duplicates
-    }
-
-    /// Inbox slots filled by fan-out since the last checkpoint. They take little log space, so log size alone
-    /// underestimates the next flush.
-    pub fn fanout_slots_since_checkpoint(&self) -> u64 {
-        self.changes.fanout_slots
     }
 
     /// Index of the last entry that was applied; 0 before the first.
@@ -199,12 +231,10 @@ impl StateMachine {
 
     /// The next timer in elapsed time. `now` converts the deadlines that are in UTC.
     fn next_due_at(&self, now: Stamp) -> Option<Time> {
-        let expires_at = deadline::first(&self.expiring, now).map(|(deadline, _)| deadline.to_elapsed(now));
-        let scheduled = deadline::first(&self.scheduled, now).map(|(deadline, _)| deadline.to_elapsed(now));
-        let retained = self.retention_timers.first().map(|(until, ..)| *until);
-        [self.producers.next_due(self.quotas.producer_idle_ms), expires_at, scheduled, retained]
+        self.producers
+            .next_due(self.quotas.producer_idle_ms)
             .into_iter()
-            .flatten()
+            .chain(self.messages.timers.next_due(now))
             .min()
     }
 
@@ -268,94 +298,119 @@ impl StateMachine {
         })
     }
 
-    /// Whether a message is pending at `offset`.
-    pub fn is_pending(&self, registration: RegistrationId, offset: Offset) -> bool {
-        self.registry.find(registration).is_some_and(|client| client.inbox.slot(offset.0).is_some())
-    }
-
     /// Pending messages from offset `from`, in order, limited to `max_messages` and to `max_bytes` of content. The
     /// first message is returned regardless of the limits.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
     pub fn backlog(
         &self,
         registration: RegistrationId,
         from: Offset,
         max_messages: usize,
         max_bytes: usize,
-    ) -> Vec<PendingMessage> {
-        let Some(client) = self.registry.find(registration) else { return Vec::new() };
-        let mut bytes = 0usize;
-        let mut found = Vec::new();
-        for (offset, key) in client.inbox.messages_from(from.0) {
-            bytes += self.messages.get(key).content_bytes as usize;
-            if !found.is_empty() && (found.len() >= max_messages || bytes > max_bytes) {
-                break;
-            }
-            found.push(self.message_view(client, offset, key));
+    ) -> io::Result<Vec<PendingRun>> {
+        self.check_usable()?;
+        let Some(Client { inbox, .. }) = self.registry.find(registration) else { return Ok(Vec::new()) };
+        let (mut page, mut from) = (Page::new(max_messages, max_bytes, 0), from.0);
+        loop {
+            // A delivery run has one redelivery flag, so it ends where the flag changes.
+            let redelivered = from <= inbox.redelivered_up_to();
+            let to = if redelivered { inbox.redelivered_up_to() } else { u64::MAX };
+            from = match inbox.log.first(&self.messages.spans, from, to)? {
+                Some(found) if self.add_to_page(&mut page, found, redelivered)? => found.last() + 1,
+                None if redelivered && to < inbox.end() => to + 1,
+                _ => return Ok(page.runs),
+            };
         }
-        found
     }
 
     /// Retained messages from offset `from`, in order, with the registration and whether more follow. `max_bytes`
     /// covers content and metadata. The first message is returned regardless of the limits. Returns `None` if `name` is
     /// not registered.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
     pub fn retained(
         &self,
         name: &str,
         from: Offset,
         max_messages: usize,
         max_bytes: usize,
-    ) -> Option<(RegistrationId, Vec<PendingMessage>, bool)> {
-        let client = self.registry.get(self.registry.client_key_of(name)?);
-        let mut bytes = 0usize;
-        let mut found = Vec::new();
-        for (offset, retained) in client.config.iter().flat_map(|config| config.retained.messages.range(from.0..)) {
-            bytes += self.messages.get(retained.key).content_bytes as usize + limits::DELIVERY_BYTES_MAX;
-            if !found.is_empty() && (found.len() >= max_messages || bytes > max_bytes) {
-                return Some((client.id, found, true));
-            }
-            let mut retained = self.message_view(client, Offset(*offset), retained.key);
+    ) -> io::Result<Option<(RegistrationId, Vec<PendingRun>, bool)>> {
+        self.check_usable()?;
+        let Some(key) = self.registry.client_key_of(name) else { return Ok(None) };
+        let Client { id, inbox, .. } = self.registry.get(key);
+        let mut page = Page::new(max_messages, max_bytes, limits::DELIVERY_BYTES_MAX);
+        let (log, mut from) = (inbox.log.id().0, from.0.max(inbox.retained.from));
+        while let Some(([_, first], retained)) = self.messages.retained.first([log, from], [log, inbox.end()])? {
             // Reading a retained message is not a delivery.
-            retained.delivery.redelivered = false;
-            found.push(retained);
+            if !self.add_to_page(&mut page, Located { first, span: retained.span }, false)? {
+                return Ok(Some((*id, page.runs, true)));
+            }
+            from = first + 1;
         }
-        Some((client.id, found, false))
+        Ok(Some((*id, page.runs, false)))
     }
 
     /// An inbox's settings and its number of retained messages, or `None` if `name` is not registered.
     pub fn inbox_settings_of(&self, name: &str) -> Option<(InboxSettings, u64)> {
-        let client = self.registry.get(self.registry.client_key_of(name)?);
-        let existing = client.config.as_ref();
-        Some(existing.map(|config| (config.settings, config.retained.messages.len() as u64)).unwrap_or_default())
+        let key = self.registry.client_key_of(name)?;
+        Some((self.inbox_settings(key), self.registry.get(key).inbox.retained.messages))
     }
 
-    fn message_view(&self, client: &Client, offset: Offset, key: u32) -> PendingMessage {
-        let message = self.messages.get(key);
-        let delivery = Delivery {
-            offset,
-            message: message.id,
-            from: message.from.clone(),
-            producer: message.producer,
-            sequence: message.sequence,
-            timestamp: message.timestamp,
-            redelivered: offset.0 <= client.inbox.redelivered_up_to(),
-            content_bytes: message.content_bytes,
-            topic: message.topic().cloned(),
-            receipt: message.receipt(),
+    /// Adds as many of the messages in `found` as fit, and returns whether that was all of them.
+    fn add_to_page(&self, page: &mut Page, found: Located, redelivered: bool) -> io::Result<bool> {
+        if page.messages >= page.max_messages {
+            return Ok(false);
+        }
+        let run = self.messages.runs.run(found.span.run)?;
+        let indexes = run.indexes(found.span)?;
+        let skip = indexes.start;
+        let mut sizes = indexes.clone().map(|index| run.sizes.get(index)).take_while(|size| page.try_add(*size));
+        let Some(content_bytes) = sizes.next() else { return Ok(false) };
+        let first = Delivery {
+            offset: Offset(found.first),
+            message: Id(found.span.run.0.saturating_add(skip as u64)),
+            from: run.from.clone(),
+            producer: run.producer,
+            sequence: Sequence(run.sequence.0.saturating_add(skip as u64)),
+            timestamp: run.timestamp,
+            redelivered,
+            content_bytes,
+            topic: run.topic().cloned(),
+            receipt: run.receipt(),
             ttl_ms: None,
         };
-        let content = self.messages.content(message).map_or(Content::Stored(message.id), Content::Memory);
-        PendingMessage {
-            delivery,
+        let deliveries = DeliveryRun { first, rest: sizes.collect() };
+        let is_whole = deliveries.count() == indexes.len();
+        let start = run.sizes.sum(0..skip) as usize;
+        let range = start..start + deliveries.content_bytes() as usize;
+        let content = match self.messages.contents.get(found.span.run, range.clone()) {
+            Some(bytes) => Content::Memory(bytes),
+            None if range.is_empty() => Content::Memory(Bytes::new()),
+            None => Content::Stored { run: found.span.run, range },
+        };
+        page.runs.push(PendingRun {
+            deliveries,
             content,
-            wants_receipt: message.wants_receipt(),
-            visible_since: message.visible_since(),
-            expires_at: message.expires_at().map(|deadline| deadline.to_elapsed(self.stamp())),
-        }
+            wants_receipt: run.wants_receipt(),
+            visible_since: run.visible_since(),
+            expires_at: run.expires_at().map(|deadline| deadline.to_elapsed(self.stamp())),
+        });
+        Ok(is_whole)
     }
 
-    /// Number of pending messages in `from..=to`. Takes constant time unless the inbox has ack gaps.
-    pub fn unacked(&self, registration: RegistrationId, from: Offset, to: Offset) -> u64 {
-        self.registry.find(registration).map_or(0, |client| client.inbox.unacked(from.0, to.0))
+    /// Number of pending messages in `from..=to`. Takes constant time unless messages above `from` were acked out of
+    /// order or withdrawn. Far beyond any prefetch window, such gaps make the result an estimate.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn unacked(&self, registration: RegistrationId, from: Offset, to: Offset) -> io::Result<u64> {
+        self.check_usable()?;
+        let Some(client) = self.registry.find(registration) else { return Ok(0) };
+        let up_to = |offset| client.inbox.log.count_up_to(&self.messages.spans, offset);
+        Ok(up_to(to.0)?.saturating_sub(up_to(from.0.saturating_sub(1))?))
     }
 
     /// Up to `limit` clients after the name `after`, in name order, and whether more follow. Clients of a failed server
@@ -468,27 +523,29 @@ impl StateMachine {
         totals.clients = self.registry.len();
         totals.producers -= self.producers.internal();
         for Client { inbox, .. } in self.registry.reply_inboxes_after(None) {
-            totals.backlog -= inbox.backlog();
-            totals.backlog_bytes -= inbox.backlog_bytes();
+            totals.backlog = totals.backlog.saturating_sub(inbox.backlog());
+            totals.backlog_bytes = totals.backlog_bytes.saturating_sub(inbox.backlog_bytes());
         }
         totals
     }
 
     /// Counts over the whole state, including internal objects.
     pub fn totals(&self) -> Totals {
+        let (counts, timers) = (&self.messages.counts, &self.messages.timers);
         Totals {
             clients: self.registry.len() + self.registry.reply_inbox_count(),
             producers: self.producers.len(),
-            backlog: self.backlog,
-            backlog_bytes: self.backlog_bytes,
-            content_bytes_in_memory: self.messages.held_bytes(),
+            backlog: counts.backlog,
+            backlog_bytes: counts.backlog_bytes,
+            unflushed_bytes: self.unflushed_bytes(),
+            content_bytes: counts.content_bytes,
             malformed: self.malformed,
             topics: self.topics.len(),
-            tracked: self.tracked.len() as u64,
-            scheduled: self.scheduled.len() as u64,
-            messages: self.messages.count(),
-            expiring: self.expiring.len() as u64,
-            retained_with_ttl: self.retention_timers.len() as u64,
+            tracked: counts.tracked,
+            scheduled: timers.count(TimerKind::Delay),
+            messages: counts.messages,
+            expiring: timers.count(TimerKind::Expiry),
+            retained_with_ttl: timers.count(TimerKind::Retention),
         }
     }
 
@@ -499,12 +556,16 @@ impl StateMachine {
 
     /// Estimated size of the state on disk, in bytes.
     pub fn stored_bytes(&self) -> u64 {
+        self.messages.counts.content_bytes.saturating_add(self.index_bytes())
+    }
+
+    /// Estimated size of the state on disk without the message contents, in bytes.
+    pub fn index_bytes(&self) -> u64 {
         // Estimated size of a record including its B-tree overhead.
-        const RECORD_BYTES: u64 = 200;
-        // Retained and delayed messages have no slot, while fanned-out messages have several.
-        let messages = self.messages.count().max(self.backlog);
-        let records = self.totals().clients + self.producers.len() + messages + self.topics.len();
-        self.messages.content_bytes() + records * RECORD_BYTES
+        const RECORD_BYTES: u64 = 128;
+        // A client has two records, and each run has one more for the location of its contents.
+        let catalog = 2 * self.totals().clients + self.producers.len() + self.topics.len();
+        (catalog + self.messages.rows() + self.messages.runs.len()).saturating_mul(RECORD_BYTES)
     }
 
     /// The cluster's members, in name order.

@@ -7,29 +7,31 @@
 //! A slot in the sender's inbox is reserved when the send is accepted. An ack therefore never blocks, and a receipt is
 //! never lost to a full inbox.
 
-use super::StateMachine;
-use super::apply::{CommandContext, EffectSink};
-use super::checkpoint::DirtyKey;
-use super::effect::Effect;
-use super::messages::{Extra, Message, NOT_HELD, Released};
-use super::producers::PendingReceipt;
+use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::RECEIPTS_RESENT_MAX;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
-use restante_proto::{Id, MessageId, ProducerId, RegistrationId, Sequence};
+use restante_proto::{Id, MessageId, ProducerId, Sequence};
+
+use super::StateMachine;
+use super::apply::{CommandContext, EffectSink};
+use super::effect::Effect;
+use super::log::Span;
+use super::producers::PendingReceipt;
+use super::runs::{Extra, Run, Sizes, Tracked};
 
 /// Maximum number of receipts that one entry resends in total, since a tiny request can trigger thousands. A client
 /// that gets none asks again.
 const RESENT_PER_ENTRY_MAX: usize = 16 * RECEIPTS_RESENT_MAX;
 
-/// A pending message whose sender requested a delivery receipt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tracked {
-    pub sender: RegistrationId,
-    pub producer: ProducerId,
+/// The receipt for a message that is no longer pending anywhere.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DueReceipt {
+    pub message: MessageId,
+    /// The id that the producer had when it sent the message.
+    pub sent_by: ProducerId,
     pub sequence: Sequence,
-    /// The outcomes of the copies released so far.
-    pub outcome: DeliveryOutcome,
+    pub tracked: Tracked,
 }
 
 /// Why a copy of a message left its inbox.
@@ -41,6 +43,19 @@ pub(super) enum ReleaseReason {
     Dropped,
 }
 
+impl ReleaseReason {
+    /// Adds one copy to the matching count of `outcome`.
+    pub fn count_in(self, outcome: &mut DeliveryOutcome) {
+        let count = match self {
+            Self::Acked => &mut outcome.acked,
+            Self::Deregistered => &mut outcome.ended,
+            Self::Expired => &mut outcome.expired,
+            Self::Dropped => &mut outcome.dropped,
+        };
+        *count = count.saturating_add(1);
+    }
+}
+
 /// The message id of the receipt for `message`. Command ordinals stay below 2^15, so setting that bit gives an unused
 /// id.
 pub(super) fn receipt_message_id(message: MessageId) -> MessageId {
@@ -48,50 +63,18 @@ pub(super) fn receipt_message_id(message: MessageId) -> MessageId {
 }
 
 impl StateMachine {
-    /// Queues a released copy for [`Self::settle_receipts`] if it has a receipt or a TTL.
-    pub(super) fn record_release(released_copies: &mut Vec<Released>, released: Released) {
-        if released.wants_receipt || released.expires_at.is_some() {
-            released_copies.push(released);
+    /// Issues the receipts of the messages whose last copy was released since the previous call.
+    pub(super) fn issue_due_receipts(&mut self, emit: EffectSink<'_>) {
+        for receipt in std::mem::take(&mut self.due_receipts) {
+            self.issue_receipt(receipt, emit);
         }
     }
 
-    /// Counts the queued copies under `reason`, updates the expiry index, and issues receipts for messages that are no
-    /// longer pending anywhere.
-    pub(super) fn settle_receipts(&mut self, reason: ReleaseReason, emit: EffectSink<'_>) {
-        if self.released.is_empty() {
-            return;
-        }
-        let mut released_copies = std::mem::take(&mut self.released);
-        for Released { id, remaining: left, drained: gone, expires_at, .. } in released_copies.drain(..) {
-            if let Some(expires_at) = expires_at.filter(|_| gone) {
-                self.expiring.remove(&(expires_at, id));
-            }
-            // Prune each time the number of pending copies halves, which amortizes the cost.
-            if let Some(expires_at) = expires_at.filter(|_| left.is_power_of_two()) {
-                self.prune_expiry_slots(expires_at, id);
-            }
-            let Some(tracked) = self.tracked.get_mut(&id) else { continue };
-            match reason {
-                ReleaseReason::Acked => tracked.outcome.acked = tracked.outcome.acked.saturating_add(1),
-                ReleaseReason::Expired => tracked.outcome.expired = tracked.outcome.expired.saturating_add(1),
-                ReleaseReason::Dropped => tracked.outcome.dropped = tracked.outcome.dropped.saturating_add(1),
-                ReleaseReason::Deregistered => tracked.outcome.ended = tracked.outcome.ended.saturating_add(1),
-            }
-            let tracked = *tracked;
-            self.changes.touch(DirtyKey::Tracked(id));
-            if gone {
-                self.tracked.remove(&id);
-                self.issue_receipt(id, tracked, emit);
-            }
-        }
-        self.released = released_copies;
-    }
-
-    /// Issues the receipt for a message that is no longer pending anywhere.
-    pub(super) fn issue_receipt(&mut self, message: MessageId, tracked: Tracked, emit: EffectSink<'_>) {
-        let Tracked { sender, producer, sequence, outcome } = tracked;
+    pub(super) fn issue_receipt(&mut self, receipt: DueReceipt, emit: EffectSink<'_>) {
+        let DueReceipt { message, sent_by, sequence, tracked: Tracked { sender, producer, outcome } } = receipt;
         // Drop the receipt if the sender has deregistered.
-        let Some(owner) = self.registry.key(sender) else { return };
+        let Some(owner) = self.owner_of(sender) else { return };
+        let producer = self.id_base.apply(producer);
         match self.producers.key(producer) {
             Some(key) => {
                 let open = self.producers.get_mut(key);
@@ -100,7 +83,9 @@ impl StateMachine {
                 super::checkpoint::touch_producer(&mut self.changes, key, open);
                 emit(Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome });
             }
-            None => self.enqueue_receipt(owner, message, DeliveryReceipt { producer, sequence, outcome }, emit),
+            None => {
+                self.enqueue_receipt(owner, message, DeliveryReceipt { producer: sent_by, sequence, outcome }, emit)
+            }
         }
     }
 
@@ -119,6 +104,7 @@ impl StateMachine {
                 origin: context.origin,
                 producer,
                 sequence: Sequence(0),
+                count: 1,
                 result,
                 duplicate: false,
             });
@@ -128,7 +114,9 @@ impl StateMachine {
         let newly_collected = up_to.saturating_sub(open.collected).min(open.receipts.len() as u64);
         open.receipts.drain(..newly_collected as usize);
         open.collected += newly_collected;
-        self.registry.get_mut(open.owner).inbox.reserved -= newly_collected;
+        let client = self.registry.get_mut(open.owner);
+        client.inbox.unreserve(newly_collected, 0);
+        super::checkpoint::touch_client(&mut self.changes, open.owner, client);
         // Resend one page only: repeating the whole backlog on every collection would overwhelm the client.
         let next =
             open.receipts.iter().take(RECEIPTS_RESENT_MAX.min(RESENT_PER_ENTRY_MAX - self.entry_receipts_resent));
@@ -146,25 +134,23 @@ impl StateMachine {
         receipt: DeliveryReceipt,
         emit: EffectSink<'_>,
     ) {
-        let client = self.registry.get_mut(owner);
-        let message = self.messages.add(Message {
-            id: receipt_message_id(message),
+        let id = receipt_message_id(message);
+        let client = self.client_mut(owner);
+        client.inbox.unreserve(1, 0);
+        let (registration, from) = (client.id, client.name.clone());
+        let run = Run {
             producer: receipt.producer,
             sequence: receipt.sequence,
             timestamp: self.utc,
-            from: client.name.clone(),
+            from,
             digest: 0,
-            content_bytes: 0,
-            content_start: 0,
-            entry: NOT_HELD,
-            inboxes: 1,
+            sizes: Sizes::new(&[0]),
+            pending: 1,
+            retained: 0,
             extra: Some(Box::new(Extra { receipt: Some(receipt), ..Extra::default() })),
-        });
-        client.inbox.reserved -= 1;
-        let offset = client.inbox.push(message, 0);
-        let registration = client.id;
-        self.backlog += 1;
-        self.touch_client(owner);
-        emit(Effect::Appended { registration, offset });
+        };
+        self.messages.insert(id, run, &Bytes::new(), &[]);
+        let offset = self.append(owner, Span::single(id), 0);
+        emit(Effect::Appended { registration, offset, count: 1 });
     }
 }

@@ -1,24 +1,23 @@
 //! The keys and values of checkpoint records.
 //!
 //! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
-//! `version (u8) | postcard`, followed by the raw content for a message.
+//! `version (u8) | postcard`, except that the contents of a run are stored as they are.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::deadline::Deadline;
-use super::delayed::Destination;
+use super::inbox::{Retained, Usage};
+use super::log::Log;
 use super::producers::{PackedOutcome, PendingReceipt};
 use super::revisions::Revisions;
-use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, Unreached};
-use restante_proto::{
-    Epoch, IdBase, MessageId, ProducerId, Quotas, RegistrationId, RequestId, Sequence, ShardId, Stamp, Time, Timestamp,
-};
+use restante_proto::records::CONTENT_KIND;
+use restante_proto::sharing::Unreached;
+use restante_proto::{Epoch, IdBase, MessageId, Quotas, RegistrationId, RequestId, ShardId, Stamp, Time};
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 2;
+pub const RECORDS_VERSION: u8 = 3;
 /// The only shard.
 const SHARD: ShardId = 0;
 
@@ -32,38 +31,41 @@ pub(super) enum Kind {
     Registration = 5,
     Inbox = 6,
     Producer = 7,
-    Message = 8,
-    Slot = 9,
     Server = 10,
     Retired = 11,
     Topic = 12,
     Subscriber = 13,
     Subscription = 14,
-    Tracked = 15,
-    Scheduled = 16,
     Settings = 17,
-    Retained = 18,
+    /// Describes the message state. It is the last kind that a start loads.
+    Messages = 31,
+    Run = 32,
+    Span = 33,
+    Retained = 34,
+    Timer = 35,
+    Contents = CONTENT_KIND,
 }
 
 impl Kind {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
         Self::Registration,
         Self::Inbox,
         Self::Producer,
-        Self::Message,
-        Self::Slot,
         Self::Server,
         Self::Retired,
         Self::Topic,
         Self::Subscriber,
         Self::Subscription,
-        Self::Tracked,
-        Self::Scheduled,
         Self::Settings,
+        Self::Messages,
+        Self::Run,
+        Self::Span,
         Self::Retained,
+        Self::Timer,
+        Self::Contents,
     ];
 }
 
@@ -87,14 +89,9 @@ pub enum BadRecord {
     /// The value cannot be decoded.
     #[error("cannot decode the value: {0}")]
     Value(#[from] postcard::Error),
-    /// The content has the wrong length.
-    #[error("expected {expected} bytes of content, found {have}")]
-    Length {
-        /// Actual length, in bytes.
-        have: usize,
-        /// Expected length, in bytes.
-        expected: usize,
-    },
+    /// The value is longer than its record.
+    #[error("{0} unexpected bytes follow the value")]
+    TrailingBytes(usize),
 }
 
 /// The state's global fields.
@@ -136,8 +133,11 @@ pub(super) struct RegistrationRecord<'a> {
 pub(super) struct InboxRecord<'a> {
     pub server: &'a str,
     pub last_seen: Time,
-    pub ack_floor: u64,
-    pub end: u64,
+    pub log: Log,
+    pub usage: Usage,
+    pub retained: Retained,
+    /// Number of delayed messages from the client that are not due yet.
+    pub scheduled: u32,
     pub epoch: Epoch,
     #[serde(borrow)]
     pub consumer: Option<ConsumerRecord<'a>>,
@@ -151,21 +151,6 @@ pub(super) struct InboxRecord<'a> {
 pub(super) struct TopicRecord<'a> {
     pub name: &'a str,
     pub request_id: RequestId,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct TrackedRecord {
-    pub sender: RegistrationId,
-    pub producer: ProducerId,
-    pub sequence: Sequence,
-    pub outcome: DeliveryOutcome,
-}
-
-/// A delayed message. Its due time is in the key.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ScheduledRecord {
-    pub sender: RegistrationId,
-    pub to: Destination,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -204,21 +189,6 @@ pub(super) struct OwnedProducerRecord {
     pub receipts: VecDeque<PendingReceipt>,
 }
 
-/// A message's metadata. The content follows it in the same value.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct MessageRecord<'a> {
-    pub producer: ProducerId,
-    pub sequence: Sequence,
-    pub timestamp: Timestamp,
-    pub from: &'a str,
-    pub digest: u64,
-    pub content_bytes: u32,
-    pub topic: Option<&'a str>,
-    pub wants_receipt: bool,
-    pub receipt: Option<DeliveryReceipt>,
-    pub expires_at: Option<Deadline>,
-}
-
 /// Builds a key from a kind and numeric ids.
 pub(super) fn key(kind: Kind, ids: &[u64]) -> Vec<u8> {
     let mut key = Vec::new();
@@ -250,11 +220,12 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let ([a, b, kind], ids) = key.split_first_chunk::<3>().ok_or_else(bad)?;
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
-        Kind::Meta => 0,
+        Kind::Meta | Kind::Messages => 0,
         Kind::Server => ids.len(),
-        Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Message | Kind::Retired => 8,
-        Kind::Topic | Kind::Tracked | Kind::Settings => 8,
-        Kind::Disk | Kind::Slot | Kind::Subscriber | Kind::Scheduled | Kind::Retained => 16,
+        Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
+        Kind::Topic | Kind::Settings | Kind::Run | Kind::Contents => 8,
+        Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
+        Kind::Timer => 32,
         Kind::Subscription => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
@@ -262,35 +233,39 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
 
 /// The `index`-th id of a key that [`split_key`] has validated.
 pub(super) fn id_at(ids: &[u8], index: usize) -> u64 {
-    ids[index * 8..].first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    ids.get(index * 8..).and_then(<[u8]>::first_chunk::<8>).map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// The key of the record that holds a message's content.
-pub fn content_key(message: MessageId) -> Vec<u8> {
-    key(Kind::Message, &[message.0])
+/// The highest key in the catalog. Later records belong to the message state.
+pub fn last_catalog_key() -> Vec<u8> {
+    key(Kind::Messages, &[])
 }
 
-/// Extracts the content from the value stored at [`content_key`].
-///
-/// # Errors
-/// [`BadRecord`] if the value is not a valid message record.
-pub fn content_of(value: &Bytes) -> Result<Bytes, BadRecord> {
-    let (record, content) = decode::<MessageRecord<'_>>(value)?;
-    let expected = record.content_bytes as usize;
-    if content.len() != expected {
-        return Err(BadRecord::Length { have: content.len(), expected });
-    }
-    Ok(value.slice(value.len() - expected..))
+/// The numeric ids in a key.
+pub(super) fn ids_of<const N: usize>(key: &[u8]) -> Result<[u64; N], BadRecord> {
+    let (_, ids) = split_key(key)?;
+    Ok(std::array::from_fn(|index| id_at(ids, index)))
 }
 
-/// Encodes a record's value, without any content.
+/// The key of the record whose value is the concatenated contents of the run that starts with the message `run`.
+pub fn content_key(run: MessageId) -> Vec<u8> {
+    key(Kind::Contents, &[run.0])
+}
+
+/// Hashes a record for the checksum of its table.
+pub(super) fn hash(key: &[u8], value: &[u8]) -> u64 {
+    xxh3_64(value).wrapping_mul(xxh3_64(key) | 1)
+}
+
+/// Encodes a record's value.
 pub(super) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
-    let mut value = Vec::new();
+    // Most values fit without growing the vector.
+    let mut value = Vec::with_capacity(64);
     put(&mut value, record);
     value
 }
 
-/// Appends a record's value, without any content.
+/// Appends a record's value.
 pub(super) fn put<T: Serialize>(buffer: &mut Vec<u8>, record: &T) {
     buffer.push(RECORDS_VERSION);
     // Encoding cannot fail: all records have known lengths and the vector grows as needed.
@@ -298,7 +273,7 @@ pub(super) fn put<T: Serialize>(buffer: &mut Vec<u8>, record: &T) {
 }
 
 /// Decodes a record and returns it with the trailing bytes.
-pub(super) fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a [u8]), BadRecord> {
+fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a [u8]), BadRecord> {
     match value.split_first() {
         Some((&RECORDS_VERSION, rest)) => Ok(postcard::take_from_bytes(rest)?),
         Some((&found, _)) => Err(BadRecord::Version { found, known: RECORDS_VERSION }),
@@ -310,7 +285,7 @@ pub(super) fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a 
 pub(super) fn decode_all<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, BadRecord> {
     match decode(value)? {
         (record, []) => Ok(record),
-        (_, rest) => Err(BadRecord::Length { have: rest.len(), expected: 0 }),
+        (_, rest) => Err(BadRecord::TrailingBytes(rest.len())),
     }
 }
 
@@ -325,10 +300,10 @@ mod tests {
             key(Kind::Meta, &[]),
             key(Kind::Producer, &[255]),
             key(Kind::Producer, &[256]),
+            key(Kind::Span, &[1, 2]),
+            key(Kind::Span, &[1, 300]),
+            key(Kind::Span, &[2, 0]),
             content_key(Id(1)),
-            key(Kind::Slot, &[1, 2]),
-            key(Kind::Slot, &[1, 300]),
-            key(Kind::Slot, &[2, 0]),
         ];
         assert!(keys.is_sorted());
         for key in keys {
@@ -338,29 +313,5 @@ mod tests {
         assert!(split_key(&[0, 1, Kind::Meta as u8]).is_err(), "another shard");
         assert!(split_key(&[0, 0, 99]).is_err());
         assert!(split_key(&[]).is_err());
-    }
-
-    #[test]
-    fn content_is_extracted_from_its_record() {
-        let record = MessageRecord {
-            producer: Id(1),
-            sequence: Sequence(2),
-            timestamp: Timestamp(3),
-            from: "a",
-            digest: u64::MAX,
-            content_bytes: 5,
-            topic: None,
-            wants_receipt: false,
-            receipt: None,
-            expires_at: None,
-        };
-        let mut value = encode(&record);
-        value.extend_from_slice(b"hello");
-        assert_eq!(content_of(&value.clone().into()).as_deref(), Ok(&b"hello"[..]));
-        value.push(b'!');
-        assert_eq!(content_of(&value.clone().into()), Err(BadRecord::Length { have: 6, expected: 5 }));
-        value[0] = 99;
-        assert_eq!(content_of(&value.into()), Err(BadRecord::Version { found: 99, known: RECORDS_VERSION }));
-        assert!(content_of(&Bytes::new()).is_err());
     }
 }

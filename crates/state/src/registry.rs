@@ -10,7 +10,6 @@ use rustc_hash::FxHashMap;
 use slab::Slab;
 
 use super::inbox::Inbox;
-use super::retention::RetainedMessage;
 use super::serialize::at_or_after;
 use super::topics::ClientConfig;
 use restante_proto::internal::{INTERNAL_REQUEST_ID_MIN, is_reply_name, requester_of};
@@ -51,11 +50,6 @@ impl Client {
     /// Number of producers that servers opened on the client's behalf.
     pub fn internal_producers(&self) -> usize {
         self.producers.range(INTERNAL_REQUEST_ID_MIN..).count()
-    }
-
-    /// The retained message at `offset`.
-    pub fn retained(&self, offset: u64) -> Option<&RetainedMessage> {
-        self.config.as_ref()?.retained.messages.get(&offset)
     }
 }
 
@@ -117,11 +111,6 @@ impl Registry {
     }
 
     /// The client at `key`, for keys that may have been freed.
-    pub fn try_get(&self, key: u32) -> Option<&Client> {
-        self.clients.get(key as usize)
-    }
-
-    /// The mutable form of [`Self::try_get`].
     pub fn try_get_mut(&mut self, key: u32) -> Option<&mut Client> {
         self.clients.get_mut(key as usize)
     }
@@ -133,10 +122,6 @@ impl Registry {
     /// Scans for a client from a slab index. See [`at_or_after`].
     pub fn at_or_after(&self, index: usize) -> Option<(usize, Option<&Client>)> {
         at_or_after(&self.clients, index)
-    }
-
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Client> {
-        self.clients.iter_mut().map(|(_, client)| client)
     }
 
     /// The clients after `name`, in name order.

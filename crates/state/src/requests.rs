@@ -1,11 +1,13 @@
 //! Commands that manage registrations, producers, consumers and servers.
 
+use std::io;
+
 use super::StateMachine;
-use super::apply::{CommandContext, EffectSink};
+use super::apply::{CommandContext, EffectSink, RequestError};
 use super::effect::{Effect, Response};
 use super::inbox::{Consumer, Inbox};
+use super::log::{Log, LogId};
 use super::producers::Producer;
-use super::receipts::ReleaseReason;
 use super::registry::Client;
 use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
@@ -17,39 +19,64 @@ use restante_proto::{Epoch, ErrorCode, Name, Offset, ProducerId, Quotas, Registr
 
 impl StateMachine {
     /// Applies a command that has a request id and emits its response.
-    pub(super) fn apply_request(&mut self, context: CommandContext<'_>, command: Command<'_>, emit: EffectSink<'_>) {
-        let Some(request_id) = command.request_id() else { return };
+    pub(super) fn apply_request(
+        &mut self,
+        context: CommandContext<'_>,
+        command: Command<'_>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let Some(request_id) = command.request_id() else { return Ok(()) };
+        let response = match self.respond(context, command, emit) {
+            Ok(Some(response)) => response,
+            Ok(None) => return Ok(()),
+            Err(RequestError::Rejected(code)) => Response::Rejected(code),
+            Err(RequestError::Read(error)) => return Err(error),
+        };
+        emit(Effect::Responded { origin: context.origin, request_id, response });
+        Ok(())
+    }
+
+    /// Applies a command and returns its response, or `None` if it is not a request.
+    fn respond(
+        &mut self,
+        context: CommandContext<'_>,
+        command: Command<'_>,
+        emit: EffectSink<'_>,
+    ) -> Result<Option<Response>, RequestError> {
         let response = match command {
-            Command::Register { request_id, name, server } => self.register(context, request_id, name, server, emit),
-            Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit),
-            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name, emit),
-            Command::CloseProducer { producer, .. } => Ok(self.close_producer_by_id(producer, emit)),
+            Command::Register { request_id, name, server } => self.register(context, request_id, name, server, emit)?,
+            Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit)?,
+            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name, emit)?,
+            Command::CloseProducer { producer, .. } => self.close_producer_by_id(producer, emit),
             Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
-                self.attach_session(request_id, name, server, expected, resumes, prefetch, emit)
+                self.attach_session(request_id, name, server, expected, resumes, prefetch, emit)?
             }
-            Command::Detach { registration, epoch, delivered, .. } => self.detach(registration, epoch, delivered, emit),
-            Command::Join { server, address, disk } => self.join(context, server, address, disk),
-            Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address),
-            Command::RemoveServer { request_id, server } => self.remove_server(request_id, server),
+            Command::Detach { registration, epoch, delivered, .. } => {
+                self.detach(registration, epoch, delivered, emit)?
+            }
+            Command::Join { server, address, disk } => self.join(context, server, address, disk)?,
+            Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address)?,
+            Command::RemoveServer { request_id, server } => self.remove_server(request_id, server)?,
             Command::AssignServer { name, server, instead_of, .. } => {
-                self.assign_server(name, server, instead_of, emit)
+                self.assign_server(name, server, instead_of, emit)?
             }
             Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => {
-                self.attach_sessionless(request_id, name, registration, expected, prefetch, stream, emit)
+                self.attach_sessionless(request_id, name, registration, expected, prefetch, stream, emit)?
             }
             Command::AckSessionless { name, registration, epoch, up_to, ranges, .. } => {
-                self.ack_sessionless(name, registration, epoch, up_to, &ranges, emit)
+                self.ack_sessionless(name, registration, epoch, up_to, &ranges, emit)?
             }
             Command::SetDrained { request_id, server, drained } => {
-                self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)
+                self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)?
             }
-            Command::ReadClock { .. } => Ok(Response::Clock(self.time)),
-            Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic),
-            Command::DeleteTopic { topic, .. } => self.delete_topic(topic),
+            Command::ReadClock { .. } => Response::Clock(self.time),
+            Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic)?,
+            Command::DeleteTopic { topic, .. } => self.delete_topic(topic)?,
             Command::UpdateClient { name, expected, writer, change, .. } => {
-                self.update_client(name, expected, writer, change)
+                self.update_client(name, expected, writer, change)?
             }
             Command::Send { .. }
+            | Command::SendBatch { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
             | Command::Ack { .. }
@@ -58,10 +85,9 @@ impl StateMachine {
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::StreamOpened { .. }
-            | Command::ReassignClients { .. } => return,
+            | Command::ReassignClients { .. } => return Ok(None),
         };
-        let response = response.unwrap_or_else(Response::Rejected);
-        emit(Effect::Responded { origin: context.origin, request_id, response });
+        Ok(Some(response))
     }
 
     fn register(
@@ -91,7 +117,7 @@ impl StateMachine {
             assigned_server: server,
             last_seen: self.time,
             producers: Default::default(),
-            inbox: Inbox::default(),
+            inbox: Inbox::new(Log::new(LogId(context.id.0))),
             scheduled: 0,
             config: None,
             dirty: false,
@@ -124,14 +150,16 @@ impl StateMachine {
         name: &str,
         registration: Option<RegistrationId>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let key = match registration {
             None => self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?,
             Some(registration) => match self.registry.key(registration) {
                 // The registration has already ended, so deregistering is idempotent.
                 None => return Ok(Response::Deregistered),
                 Some(key) if &*self.registry.get(key).name == name => key,
-                Some(_) => return Err(ErrorCode::Malformed("the registration belongs to a different name".into())),
+                Some(_) => {
+                    return Err(ErrorCode::Malformed("the registration belongs to a different name".into()).into());
+                }
             },
         };
         let mut producers: Vec<(ProducerId, u32)> = self
@@ -145,19 +173,13 @@ impl StateMachine {
         for (_, producer) in producers {
             self.close_producer(producer, emit);
         }
-        self.clear_client_config(key);
+        self.clear_client_config(key)?;
         self.emit_presence(key, PresenceChange::Deregistered, emit);
         let client = self.registry.remove(key);
-        for (_, message) in client.inbox.messages_from(0) {
-            let released = self.messages.release(message);
-            self.changes.message_removed(released);
-            Self::record_release(&mut self.released, released);
-            self.backlog -= 1;
-            self.backlog_bytes -= u64::from(released.bytes);
-        }
+        self.drop_inbox(&client.inbox)?;
         self.changes.registration_removed(client.id, self.id_base);
         emit(Effect::Fenced { registration: client.id, epoch: client.inbox.epoch(), by: None });
-        self.settle_receipts(ReleaseReason::Deregistered, emit);
+        self.issue_due_receipts(emit);
         Ok(Response::Deregistered)
     }
 
@@ -228,7 +250,7 @@ impl StateMachine {
         resumes: Option<RegistrationId>,
         prefetch: u32,
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let server = checked_name(server)?;
         let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()), stream: None };
         let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
@@ -248,7 +270,7 @@ impl StateMachine {
         prefetch: u32,
         stream: Option<&str>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let stream = stream.map(checked_name).transpose()?;
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let before = self.registry.get(key).presence();
@@ -290,13 +312,13 @@ impl StateMachine {
         expected: Epoch,
         resumes: bool,
         emit: EffectSink<'_>,
-    ) -> Result<(u32, Response), ErrorCode> {
+    ) -> Result<(u32, Response), RequestError> {
         let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get_mut(key);
         let id = client.id;
         // Epochs restart with each registration, so an epoch from an earlier one must not match.
         if registration.is_some_and(|earlier| earlier != id) {
-            return Err(ErrorCode::RegistrationEnded);
+            return Err(ErrorCode::RegistrationEnded.into());
         }
         let current = client.inbox.epoch();
         let is_retry = client.inbox.consumer().is_some_and(|existing| existing.request_id == consumer.request_id);
@@ -307,9 +329,9 @@ impl StateMachine {
             }
         } else {
             if expected != current {
-                return Err(ErrorCode::EpochMismatch { current });
+                return Err(ErrorCode::EpochMismatch { current }.into());
             }
-            let by = client.inbox.attach(consumer, resumes);
+            let by = client.inbox.attach(&self.messages.spans, consumer, resumes)?;
             if current > Epoch(0) {
                 emit(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
             }
@@ -329,20 +351,20 @@ impl StateMachine {
         up_to: Offset,
         ranges: &[(Offset, Offset)],
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let key = self.registry.key(registration).ok_or(ErrorCode::RegistrationEnded)?;
         let client = self.registry.get(key);
         if &*client.name != name {
-            return Err(ErrorCode::RegistrationEnded);
+            return Err(ErrorCode::RegistrationEnded.into());
         }
         let current = client.inbox.epoch();
         if current != epoch {
-            return Err(ErrorCode::EpochMismatch { current });
+            return Err(ErrorCode::EpochMismatch { current }.into());
         }
         if client.inbox.consumer().is_some_and(|consumer| consumer.server.is_some()) {
-            return Err(ErrorCode::AttachedBySession);
+            return Err(ErrorCode::AttachedBySession.into());
         }
-        self.apply_ack(key, epoch, up_to, ranges, emit);
+        self.apply_ack(key, up_to, ranges, emit)?;
         Ok(Response::Acked { registration, epoch, up_to: self.registry.get(key).inbox.ack_floor() })
     }
 
@@ -352,18 +374,18 @@ impl StateMachine {
         server: &str,
         instead_of: Option<&str>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let server = checked_name(server)?;
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get(key);
         let registration = client.id;
         let current = client.inbox.connected_server().unwrap_or(&client.assigned_server);
         if instead_of.is_some_and(|expected| expected != &**current) && *current != server {
-            return Err(ErrorCode::ServerMismatch { server: current.clone() });
+            return Err(ErrorCode::ServerMismatch { server: current.clone() }.into());
         }
         let before = client.presence();
         if let Some(down) = instead_of {
-            self.lose_connection(key, down, emit);
+            self.lose_connection(key, down, emit)?;
         }
         // A connected consumer stays assigned to its connection's server. Otherwise reassignment would miss it when
         // that server fails.
@@ -376,39 +398,46 @@ impl StateMachine {
     }
 
     /// Marks a client's consumer as disconnected if its connection is on `server`. Returns whether it was.
-    fn lose_connection(&mut self, key: u32, server: &str, emit: EffectSink<'_>) -> bool {
+    fn lose_connection(&mut self, key: u32, server: &str, emit: EffectSink<'_>) -> io::Result<bool> {
         let time = self.time;
         let client = self.registry.get_mut(key);
         let Some(server) = client.inbox.connected_server().filter(|context| &***context == server).cloned() else {
-            return false;
+            return Ok(false);
         };
         // The client was online until now, even if it was idle.
         client.last_seen = time;
-        if client.inbox.lose_connection() {
+        if client.inbox.lose_connection(&self.messages.spans)? {
             emit(Effect::ConsumerLost { registration: client.id, epoch: client.inbox.epoch(), server });
         }
-        true
+        Ok(true)
     }
 
     /// Spreads a bounded number of a failed server's clients over the servers in `to`.
-    pub(super) fn reassign_clients(&mut self, from: &str, to: &[&str], until: Time, emit: EffectSink<'_>) {
+    pub(super) fn reassign_clients(
+        &mut self,
+        from: &str,
+        to: &[&str],
+        until: Time,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
         if self.time > until {
-            return;
+            return Ok(());
         }
         let servers: Vec<Name> =
             to.iter().filter(|server| **server != from).filter_map(|server| Name::new(server).ok()).collect();
         if servers.is_empty() {
-            return;
+            return Ok(());
         }
         for registration in self.registry.assigned_to(from, REASSIGNED_CLIENTS_MAX) {
             let Some(key) = self.registry.key(registration) else { continue };
             let before = self.registry.get(key).presence();
-            self.lose_connection(key, from, emit);
+            self.lose_connection(key, from, emit)?;
             let index = (registration.0 ^ registration.index()) % servers.len() as u64;
             self.registry.assign_server(key, servers[index as usize].clone());
             self.touch_client(key);
             self.emit_presence_changes(key, before, emit);
         }
+        Ok(())
     }
 
     fn detach(
@@ -417,15 +446,15 @@ impl StateMachine {
         epoch: Epoch,
         delivered: Option<Offset>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let key = self.registry.key(registration).ok_or(ErrorCode::RegistrationEnded)?;
         let client = self.registry.get_mut(key);
         let current = client.inbox.epoch();
         if epoch != current || epoch == Epoch(0) {
-            return Err(ErrorCode::EpochMismatch { current });
+            return Err(ErrorCode::EpochMismatch { current }.into());
         }
         let before = client.presence();
-        client.inbox.detach(delivered);
+        client.inbox.detach(&self.messages.spans, delivered)?;
         client.last_seen = self.time;
         self.touch_client(key);
         self.emit_presence_changes(key, before, emit);
@@ -440,13 +469,14 @@ impl StateMachine {
         epoch: Epoch,
         server: &str,
         emit: EffectSink<'_>,
-    ) {
-        let Some(key) = self.registry.key(registration) else { return };
+    ) -> io::Result<()> {
+        let Some(key) = self.registry.key(registration) else { return Ok(()) };
         let before = self.registry.get(key).presence();
-        if self.registry.get(key).inbox.epoch() == epoch && self.lose_connection(key, server, emit) {
+        if self.registry.get(key).inbox.epoch() == epoch && self.lose_connection(key, server, emit)? {
             self.touch_client(key);
             self.emit_presence_changes(key, before, emit);
         }
+        Ok(())
     }
 
     fn join(

@@ -1,16 +1,11 @@
 //! Rewrites checkpoint records when a backup is restored into a new cluster.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::checkpoint::Change;
-use super::delayed::Destination;
-use super::records::{
-    self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord, ScheduledRecord, TrackedRecord,
-};
+use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use super::revisions::Revisions;
-use restante_proto::{Id, IdBase, ProducerId, Time};
+use restante_proto::{Id, IdBase, Time};
 
 /// The log index and time of a stored state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,22 +49,23 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let record = records::decode_all::<InboxRecord<'_>>(value)?;
             records::encode(&InboxRecord {
                 consumer: None,
-                redelivered_up_to: record.end,
+                redelivered_up_to: record.log.end(),
                 possibly_seen_up_to: 0,
                 ..record
             })
         }
         Kind::Registration
         | Kind::Producer
-        | Kind::Message
-        | Kind::Slot
         | Kind::Topic
         | Kind::Subscriber
         | Kind::Subscription
-        | Kind::Tracked
-        | Kind::Scheduled
         | Kind::Settings
-        | Kind::Retained => {
+        | Kind::Messages
+        | Kind::Run
+        | Kind::Span
+        | Kind::Retained
+        | Kind::Timer
+        | Kind::Contents => {
             return Ok(Some(Change::Put { key: key.to_vec(), head: Vec::new(), content: value.clone() }));
         }
     };
@@ -81,13 +77,12 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
 /// The new cluster reuses the offsets, epochs, sequences and receipt indexes that the old one issued after the backup.
 /// Clients send each of them with a registration or producer id, so replacing those ids invalidates them all.
 ///
-/// Stored messages, and receipts for closed producers, keep the old producer id, because that is the one clients know.
+/// Only the catalog changes. The message state refers to inboxes by log ids, which have no base. Stored messages, and
+/// receipts for closed producers, keep the old producer id, because that is the one clients know.
 #[derive(Debug)]
 pub struct IdRenewal {
     from: IdBase,
     to: IdBase,
-    /// The old ids of the open producers.
-    producers: BTreeSet<ProducerId>,
     removals: Vec<Change>,
     puts: Vec<Change>,
 }
@@ -95,10 +90,11 @@ pub struct IdRenewal {
 impl IdRenewal {
     /// Starts a renewal to the base `to`.
     pub fn new(to: IdBase) -> Self {
-        Self { from: to, to, producers: BTreeSet::new(), removals: Vec::new(), puts: Vec::new() }
+        Self { from: to, to, removals: Vec::new(), puts: Vec::new() }
     }
 
-    /// Reads the checkpoint's next record. Records must arrive in key order.
+    /// Reads the checkpoint's next record. Records must arrive in key order. Those after [`crate::last_catalog_key`]
+    /// may be left out.
     ///
     /// # Errors
     /// [`BadRecord`] if the key or value cannot be decoded.
@@ -111,9 +107,7 @@ impl IdRenewal {
                 self.from = record.id_base;
                 (None, records::encode(&MetaRecord { id_base: self.to, ..record }))
             }
-            Kind::Registration | Kind::Slot | Kind::Subscription | Kind::Settings | Kind::Retained => {
-                (Some(0), value.to_vec())
-            }
+            Kind::Registration | Kind::Subscription | Kind::Settings => (Some(0), value.to_vec()),
             Kind::Subscriber => (Some(1), value.to_vec()),
             Kind::Inbox => {
                 let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
@@ -123,7 +117,6 @@ impl IdRenewal {
                 (Some(0), records::encode(&record))
             }
             Kind::Producer => {
-                self.producers.insert(Id(records::id_at(ids, 0)));
                 let record = records::decode_all::<OwnedProducerRecord>(value)?;
                 let renewed = ProducerRecord {
                     registration: self.renew(record.registration),
@@ -138,23 +131,8 @@ impl IdRenewal {
                 };
                 (Some(0), records::encode(&renewed))
             }
-            Kind::Tracked => {
-                let mut record = records::decode_all::<TrackedRecord>(value)?;
-                record.sender = self.renew(record.sender);
-                if self.producers.contains(&record.producer) {
-                    record.producer = self.renew(record.producer);
-                }
-                (None, records::encode(&record))
-            }
-            Kind::Scheduled => {
-                let mut record = records::decode_all::<ScheduledRecord>(value)?;
-                record.sender = self.renew(record.sender);
-                if let Destination::Clients(recipients) = &mut record.to {
-                    recipients.iter_mut().for_each(|recipient| *recipient = self.renew(*recipient));
-                }
-                (None, records::encode(&record))
-            }
-            Kind::Message | Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
+            Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
+            Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
         };
         let mut new_key = key.to_vec();
         if let Some(position) = position {

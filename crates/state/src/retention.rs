@@ -4,110 +4,92 @@
 //! evicted when the inbox exceeds its retention count or byte quota, when its retention time ends, or on
 //! deregistration. Delivery receipts are not retained.
 
-use std::collections::BTreeMap;
+use std::io;
 
-use serde::{Deserialize, Serialize};
+use restante_proto::Time;
 
 use super::StateMachine;
-use super::checkpoint::DirtyKey;
-use restante_proto::sharing::InboxSettings;
-use restante_proto::{Offset, RegistrationId, Time};
+use super::deadline::Deadline;
+use super::log::{Located, LogId};
+use super::messages::RetainedMessage;
+use super::store::inconsistent;
+use super::timers::{Timer, TimerKey, TimerKind};
 
 /// Maximum number of retained messages that one entry evicts by age. The next entry continues with the rest.
-const EVICTED_PER_ENTRY_MAX: usize = 65_536;
+const EVICTED_PER_ENTRY_MAX: usize = 16_384;
 
-/// An inbox's retained messages, by offset.
-#[derive(Debug, Default)]
-pub(super) struct Retained {
-    pub messages: BTreeMap<u64, RetainedMessage>,
-    pub bytes: u64,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct RetainedMessage {
-    pub key: u32,
-    /// When the message is evicted; `None` if there is no time limit.
-    pub until: Option<Time>,
-}
-
-/// The checkpoint record of a [`RetainedMessage`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RetainedRecord {
-    pub message: restante_proto::MessageId,
-    pub until: Option<Time>,
+fn retention_key(until: Time, log: LogId, offset: u64) -> TimerKey {
+    TimerKey { kind: TimerKind::Retention, deadline: Deadline::elapsed(until), ids: [log.0, offset] }
 }
 
 impl StateMachine {
-    /// Adds just-acked messages to an inbox's retained set. The caller has already taken a retention reference on each.
-    pub(super) fn retain(&mut self, key: u32, acked: &[(Offset, u32)]) {
-        let settings = self.inbox_settings(key);
-        let client = self.registry.get_mut(key);
-        let registration = client.id;
-        let Some(config) = &mut client.config else { return };
-        let until = (settings.retain_ms > 0).then(|| Time(self.time.0.saturating_add(settings.retain_ms)));
-        for (offset, message) in acked {
-            config.retained.messages.insert(offset.0, RetainedMessage { key: *message, until });
-            config.retained.bytes += u64::from(self.messages.get(*message).content_bytes);
-            self.changes.touch(DirtyKey::Retained(registration, offset.0));
+    /// Adds just-acked messages to an inbox's retained ones. Their pending copies must not be released yet.
+    pub(super) fn retain(&mut self, key: u32, acked: Located) -> io::Result<()> {
+        let retain_ms = self.inbox_settings(key).retain_ms;
+        let until = (retain_ms > 0).then(|| Time(self.time.0.saturating_add(retain_ms)));
+        let run = self.messages.runs.run_mut(acked.span.run)?;
+        if run.receipt().is_some() {
+            return Ok(());
+        }
+        let bytes = run.sizes.sum(run.indexes(acked.span)?);
+        run.retained = run.retained.saturating_add(acked.span.count.into());
+        let inbox = &mut self.client_mut(key).inbox;
+        let (log, retained) = (inbox.log.id(), &mut inbox.retained);
+        retained.from = if retained.messages == 0 { acked.first } else { retained.from.min(acked.first) };
+        retained.messages += acked.count();
+        retained.bytes += bytes;
+        for offset in acked.first..=acked.last() {
+            let span = acked.span.slice(offset - acked.first, 1);
+            self.messages.retained.insert([log.0, offset], RetainedMessage { span, until });
             if let Some(until) = until {
-                self.retention_timers.insert((until, registration, offset.0));
+                self.messages.timers.insert(retention_key(until, log, offset), Timer::Retention);
             }
         }
-        self.trim_retained(key, settings);
+        Ok(())
     }
 
     /// Evicts an inbox's oldest retained messages until it is within its limits.
-    pub(super) fn trim_retained(&mut self, key: u32, settings: InboxSettings) {
-        let max_bytes = self.quotas.inbox_bytes;
+    pub(super) fn trim_retained(&mut self, key: u32) -> io::Result<()> {
+        let max_messages = u64::from(self.inbox_settings(key).retain_messages);
         loop {
-            let client = self.registry.get(key);
-            let Some(retained) = client.config.as_ref().map(|config| &config.retained) else { return };
-            if retained.messages.len() <= settings.retain_messages as usize && retained.bytes <= max_bytes {
-                return;
+            let inbox = &self.registry.get(key).inbox;
+            let (log, retained) = (inbox.log.id(), inbox.retained);
+            if retained.messages <= max_messages && retained.bytes <= self.quotas.inbox_bytes {
+                return Ok(());
             }
-            let Some((offset, _)) = retained.messages.first_key_value() else { return };
-            self.evict_retained(key, *offset);
+            let oldest = self.messages.retained.first([log.0, retained.from], [log.0, u64::MAX])?;
+            let ([_, offset], _) = oldest.ok_or_else(|| inconsistent("a retained message is missing"))?;
+            self.evict_retained(key, offset)?;
+            self.client_mut(key).inbox.retained.from = offset.saturating_add(1);
         }
     }
 
     /// Evicts the retained messages whose retention time has ended.
-    pub(super) fn evict_expired_retained(&mut self) {
+    pub(super) fn evict_expired_retained(&mut self) -> io::Result<()> {
         for _ in 0..EVICTED_PER_ENTRY_MAX {
-            match self.retention_timers.first() {
-                Some((until, registration, offset)) if *until <= self.time => {
-                    let (registration, offset) = (*registration, *offset);
-                    self.retention_timers.pop_first();
-                    if let Some(key) = self.registry.key(registration) {
-                        self.evict_retained(key, offset);
-                    }
-                }
-                _ => break,
+            let due = self.messages.timers.pop_due(TimerKind::Retention, self.stamp())?;
+            let Some((TimerKey { ids: [log, offset], .. }, _)) = due else { break };
+            if let Some(key) = self.owner_of(LogId(log)) {
+                self.evict_retained(key, offset)?;
             }
         }
+        Ok(())
     }
 
-    /// Evicts all retained messages of a deregistering client.
-    pub(super) fn evict_all_retained(&mut self, registration: RegistrationId, retained: Retained) {
-        for (offset, message) in retained.messages {
-            self.release_retained(registration, offset, message);
+    fn evict_retained(&mut self, key: u32, offset: u64) -> io::Result<()> {
+        let log = self.registry.get(key).inbox.log.id();
+        let removed = self.messages.retained.remove([log.0, offset])?;
+        let RetainedMessage { span, until } = removed.ok_or_else(|| inconsistent("a retained message is missing"))?;
+        if let Some(until) = until {
+            self.messages.timers.remove(retention_key(until, log, offset))?;
         }
-    }
-
-    fn evict_retained(&mut self, key: u32, offset: u64) {
-        let client = self.registry.get_mut(key);
-        let registration = client.id;
-        let Some(config) = &mut client.config else { return };
-        let Some(message) = config.retained.messages.remove(&offset) else { return };
-        config.retained.bytes -= u64::from(self.messages.get(message.key).content_bytes);
-        self.release_retained(registration, offset, message);
-    }
-
-    fn release_retained(&mut self, registration: RegistrationId, offset: u64, message: RetainedMessage) {
-        let released = self.messages.release_retained(message.key);
-        self.changes.message_removed(released);
-        self.changes.touch(DirtyKey::Retained(registration, offset));
-        if let Some(until) = message.until {
-            self.retention_timers.remove(&(until, registration, offset));
-        }
+        let bytes = self.messages.release(span.run, |run| {
+            run.retained = run.retained.saturating_sub(1);
+            Ok(run.sizes.sum(run.indexes(span)?))
+        })?;
+        let retained = &mut self.client_mut(key).inbox.retained;
+        retained.messages = retained.messages.saturating_sub(1);
+        retained.bytes = retained.bytes.saturating_sub(bytes);
+        Ok(())
     }
 }

@@ -3,8 +3,10 @@
 //! The log orders these commands with the messages: a publish reaches exactly the clients that are subscribed when it
 //! is applied.
 
+use std::io;
+
 use super::StateMachine;
-use super::apply::CommandContext;
+use super::apply::{CommandContext, RequestError};
 use super::checkpoint::DirtyKey;
 use super::effect::Response;
 use super::revisions::Revisions;
@@ -52,7 +54,7 @@ impl StateMachine {
         expected: u64,
         writer: u64,
         change: ClientUpdate<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Response, RequestError> {
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         self.touch_client(key);
         let client = self.registry.get_mut(key);
@@ -62,6 +64,9 @@ impl StateMachine {
         // Advance the revision even if the update is rejected, so that a delayed copy cannot succeed later.
         config.revisions.advance(expected, writer, change)?;
         self.apply_client_update(key, change)?;
+        if let ClientUpdate::SetInbox(_) = change {
+            self.trim_retained(key)?;
+        }
         Ok(Response::Done)
     }
 
@@ -120,7 +125,6 @@ impl StateMachine {
                 }
                 config.settings = settings;
                 self.changes.touch(DirtyKey::Settings(registration));
-                self.trim_retained(key, settings);
             }
             ClientUpdate::UnsubscribeFilter(filter) => {
                 if let Some(filter) = config.filters.take(filter) {
@@ -133,14 +137,13 @@ impl StateMachine {
     }
 
     /// Removes a deregistering client's subscriptions, settings and retained messages.
-    pub(super) fn clear_client_config(&mut self, key: u32) {
+    pub(super) fn clear_client_config(&mut self, key: u32) -> io::Result<()> {
         let client = self.registry.get_mut(key);
         let registration = client.id;
-        let Some(config) = client.config.take() else { return };
+        let Some(config) = client.config.take() else { return Ok(()) };
         if config.settings != InboxSettings::default() {
             self.changes.touch(DirtyKey::Settings(registration));
         }
-        self.evict_all_retained(registration, config.retained);
         for id in config.topics {
             if let Some(topic) = self.topics.get_mut(id) {
                 topic.subscribers.remove(&registration);
@@ -151,6 +154,8 @@ impl StateMachine {
             self.topics.unsubscribe(&filter, registration);
             self.changes.touch(DirtyKey::Subscription(registration, filter));
         }
+        // The default settings retain nothing.
+        self.trim_retained(key)
     }
 }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::retention::Retained;
 use super::revisions::Revisions;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::InboxSettings;
@@ -43,7 +42,6 @@ pub(super) struct ClientConfig {
     pub topics: BTreeSet<TopicId>,
     pub filters: BTreeSet<Filter>,
     pub settings: InboxSettings,
-    pub retained: Retained,
 }
 
 impl ClientConfig {

@@ -32,6 +32,15 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             return Err(MalformedCommand("the content is too large"));
         }
         Command::Send { .. } => return Ok((command, content)),
+        Command::SendBatch { sizes, .. } => {
+            if sizes.is_empty() || sizes.len() > limits::RUN_MESSAGES_MAX || content.len() > limits::RUN_BYTES_MAX {
+                return Err(MalformedCommand("the run is empty or too large"));
+            }
+            if sizes.iter().copied().map(u64::from).sum::<u64>() != content.len() as u64 {
+                return Err(MalformedCommand("the sizes of the run do not add up to its contents"));
+            }
+            return Ok((command, content));
+        }
         Command::SendWithOptions { to, options, .. } => {
             if options.delay_ms > 0 && options.deliver_at.is_some() {
                 return Err(MalformedCommand("the send has both a delay and a delivery instant; use one"));

@@ -1,0 +1,175 @@
+//! Runs: the unit in which messages are stored.
+//!
+//! A **run** is the messages that one command added. They have one producer, consecutive sequences and consecutive ids.
+//! A run is stored once, however many logs refer to it, and is removed with its last reference. A message with several
+//! recipients or with options is a run of its own.
+
+use std::borrow::Cow;
+use std::io;
+use std::ops::Range;
+
+use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_MESSAGES_MAX};
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
+use restante_proto::{Id, MessageId, Name, ProducerId, Sequence, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::deadline::Deadline;
+use super::log::{LogId, Span};
+use super::records::Kind;
+use super::store::inconsistent;
+use super::table::{Row, Table};
+
+/// The metadata of a run. Its key is the id of its first message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Run {
+    pub producer: ProducerId,
+    /// The sequence of the first message.
+    pub sequence: Sequence,
+    /// When the run was accepted.
+    pub timestamp: Timestamp,
+    pub from: Name,
+    /// A hash of the contents, through which they enter the state digest.
+    #[serde(with = "postcard::fixint::le")]
+    pub digest: u64,
+    pub sizes: Sizes,
+    /// Number of pending copies of its messages. A delayed message counts as one until it is due.
+    pub pending: u32,
+    /// Number of retained copies of its messages.
+    pub retained: u32,
+    pub extra: Option<Box<Extra>>,
+}
+
+impl Row for Run {
+    const KIND: Kind = Kind::Run;
+}
+
+/// Fields that most runs do not need.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Extra {
+    /// The topic that the message was published to.
+    pub topic: Option<Name>,
+    /// Set if the sender requested a delivery receipt.
+    pub tracked: Option<Tracked>,
+    /// Set if this message is itself a delivery receipt.
+    pub receipt: Option<DeliveryReceipt>,
+    /// When the TTL ends.
+    pub expires_at: Option<Deadline>,
+    /// When the delay ends.
+    pub due: Option<Timestamp>,
+}
+
+/// The progress towards a delivery receipt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Tracked {
+    /// The sender's inbox.
+    pub sender: LogId,
+    /// The producer's id without the cluster's id base, so that it still finds the producer after a restore.
+    pub producer: Id,
+    /// The outcomes of the copies released so far.
+    pub outcome: DeliveryOutcome,
+}
+
+/// The content size of each message in a run, in bytes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Sizes {
+    Uniform { count: u16, bytes: u32 },
+    Varied(Box<[u32]>),
+}
+
+impl Sizes {
+    pub fn new(sizes: &[u32]) -> Self {
+        match sizes {
+            [first, rest @ ..] if rest.iter().all(|size| size == first) => {
+                Self::Uniform { count: sizes.len() as u16, bytes: *first }
+            }
+            _ => Self::Varied(sizes.into()),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Uniform { count, .. } => usize::from(*count),
+            Self::Varied(sizes) => sizes.len(),
+        }
+    }
+
+    /// The size of the message at `index`.
+    pub fn get(&self, index: usize) -> u32 {
+        match self {
+            Self::Uniform { bytes, .. } => *bytes,
+            Self::Varied(sizes) => sizes[index],
+        }
+    }
+
+    /// The total size of the messages in `range`.
+    pub fn sum(&self, range: Range<usize>) -> u64 {
+        match self {
+            Self::Uniform { bytes, .. } => range.len() as u64 * u64::from(*bytes),
+            Self::Varied(sizes) => sizes[range].iter().copied().map(u64::from).sum(),
+        }
+    }
+
+    pub fn total(&self) -> u64 {
+        self.sum(0..self.len())
+    }
+}
+
+impl Run {
+    pub fn topic(&self) -> Option<&Name> {
+        self.extra.as_ref()?.topic.as_ref()
+    }
+
+    pub fn receipt(&self) -> Option<DeliveryReceipt> {
+        self.extra.as_ref()?.receipt
+    }
+
+    pub fn expires_at(&self) -> Option<Deadline> {
+        self.extra.as_ref()?.expires_at
+    }
+
+    pub fn wants_receipt(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.tracked.is_some())
+    }
+
+    /// When the run entered the inboxes.
+    pub fn visible_since(&self) -> Timestamp {
+        self.extra.as_ref().and_then(|extra| extra.due).unwrap_or(self.timestamp)
+    }
+
+    /// Number of messages that are pending, retained or delayed. Only a run of one has several copies of a message.
+    pub fn live_messages(&self) -> u64 {
+        (u64::from(self.pending) + u64::from(self.retained)).min(self.sizes.len() as u64)
+    }
+
+    /// The indexes of the messages that `span` refers to.
+    pub fn indexes(&self, span: Span) -> io::Result<Range<usize>> {
+        let range = usize::from(span.skip)..usize::from(span.skip) + usize::from(span.count);
+        if range.end <= self.sizes.len() { Ok(range) } else { Err(inconsistent("a span lies outside its run")) }
+    }
+
+    /// Whether the run is within the limits that commands are held to.
+    pub fn is_valid(&self) -> bool {
+        (1..=RUN_MESSAGES_MAX).contains(&self.sizes.len())
+            && self.sizes.total() <= CONTENT_BYTES_MAX as u64
+            && self.live_messages() > 0
+    }
+}
+
+/// All runs.
+pub(super) type Runs = Table<1, Run>;
+
+impl Runs {
+    /// The run that a span or timer refers to.
+    pub fn run(&self, id: MessageId) -> io::Result<Cow<'_, Run>> {
+        self.get([id.0])?.ok_or_else(missing_run)
+    }
+
+    /// The mutable form of [`Self::run`].
+    pub fn run_mut(&mut self, id: MessageId) -> io::Result<&mut Run> {
+        self.get_mut([id.0])?.ok_or_else(missing_run)
+    }
+}
+
+fn missing_run() -> io::Error {
+    inconsistent("a run is missing")
+}

@@ -1,0 +1,246 @@
+//! An ordered map that lives in the checkpoint and keeps only its recent changes in memory.
+//!
+//! A read consults the changes first and then the [`RecordStore`](crate::RecordStore). A row that is inserted and
+//! removed between two checkpoints never reaches the disk. Where a row is has no influence on any result.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use restante_proto::records::Change;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::records::{self, BadRecord, Kind};
+use super::store::SharedStore;
+
+/// Approximate memory of one changed row, including its share of the tree and of a flush, in bytes.
+const CHANGED_ROW_BYTES: u64 = 320;
+
+/// The value type of a table.
+pub(super) trait Row: Clone + Serialize + DeserializeOwned {
+    /// The kind of its checkpoint records.
+    const KIND: Kind;
+}
+
+/// The number of rows in a table, and the wrapping sum of their [`records::hash`]es.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub rows: u64,
+    pub checksum: u64,
+}
+
+/// A row that may differ from the checkpoint.
+#[derive(Debug)]
+struct Changed<V> {
+    /// `None` if the row was removed.
+    value: Option<V>,
+    /// What the row contributes to the table's checksum. Rows are hashed when they are flushed, not when they change.
+    counted: u64,
+    /// Whether the checkpoint may have a record for the key. A failed flush may still have taken effect.
+    may_be_stored: bool,
+    /// Whether the last flush has this version of the row.
+    taken: bool,
+}
+
+/// A map from `N` numbers to a row.
+#[derive(Debug)]
+pub(super) struct Table<const N: usize, V> {
+    store: SharedStore,
+    changed: BTreeMap<[u64; N], Changed<V>>,
+    summary: Summary,
+}
+
+impl<const N: usize, V> Default for Table<N, V> {
+    fn default() -> Self {
+        Self::open(SharedStore::default(), Summary::default())
+    }
+}
+
+impl<const N: usize, V> Table<N, V> {
+    /// Opens the table whose records are in `store`.
+    pub fn open(store: SharedStore, summary: Summary) -> Self {
+        Self { store, changed: BTreeMap::new(), summary }
+    }
+}
+
+impl<const N: usize, V: Row> Table<N, V> {
+    pub fn len(&self) -> u64 {
+        self.summary.rows
+    }
+
+    /// Approximate memory that a flush would free, in bytes.
+    pub fn changed_bytes(&self) -> u64 {
+        self.changed.len() as u64 * CHANGED_ROW_BYTES
+    }
+
+    pub fn get(&self, key: [u64; N]) -> io::Result<Option<Cow<'_, V>>> {
+        match self.changed.get(&key) {
+            Some(changed) => Ok(changed.value.as_ref().map(Cow::Borrowed)),
+            None => Ok(read(&self.store, key)?.and_then(|stored| stored.value).map(Cow::Owned)),
+        }
+    }
+
+    pub fn get_mut(&mut self, key: [u64; N]) -> io::Result<Option<&mut V>> {
+        let changed = match self.changed.entry(key) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => match read(&self.store, key)? {
+                Some(stored) => entry.insert(stored),
+                None => return Ok(None),
+            },
+        };
+        changed.taken = false;
+        Ok(changed.value.as_mut())
+    }
+
+    /// Adds a row without reading the store. The table must have no row at `key`.
+    pub fn insert(&mut self, key: [u64; N], value: V) {
+        let changed =
+            self.changed.entry(key).or_insert(Changed { value: None, counted: 0, may_be_stored: false, taken: false });
+        (changed.value, changed.taken) = (Some(value), false);
+        self.summary.rows = self.summary.rows.saturating_add(1);
+    }
+
+    pub fn remove(&mut self, key: [u64; N]) -> io::Result<Option<V>> {
+        let removed = match self.changed.entry(key) {
+            Entry::Occupied(entry) if !entry.get().may_be_stored => entry.remove().value,
+            Entry::Occupied(entry) => {
+                let changed = entry.into_mut();
+                changed.taken = false;
+                changed.value.take()
+            }
+            Entry::Vacant(entry) => read(&self.store, key)?.and_then(|stored| entry.insert(stored).value.take()),
+        };
+        self.summary.rows = self.summary.rows.saturating_sub(u64::from(removed.is_some()));
+        Ok(removed)
+    }
+
+    /// The first row with a key in `from..=to`.
+    pub fn first(&self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], Cow<'_, V>)>> {
+        self.first_with(from, to, |_, _| false)
+    }
+
+    /// Like [`Self::first`], but skips the store if `is_first` can tell from a changed row that none precedes it.
+    pub fn first_with(
+        &self,
+        from: [u64; N],
+        to: [u64; N],
+        is_first: impl FnOnce([u64; N], &V) -> bool,
+    ) -> io::Result<Option<([u64; N], Cow<'_, V>)>> {
+        if from > to || self.summary.rows == 0 {
+            return Ok(None);
+        }
+        let mut in_range = self.changed.range(from..).take_while(|(key, _)| **key <= to);
+        let changed = in_range.find_map(|(key, changed)| Some((*key, changed.value.as_ref()?)));
+        let mut stored = Ok(None);
+        if !changed.is_some_and(|(key, value)| is_first(key, value)) {
+            let [from, to] = [from, changed.map_or(to, |(key, _)| key)].map(|ids| records::key(V::KIND, &ids));
+            self.store.scan(&from, &to, &mut |key, value| {
+                stored = records::ids_of(key).and_then(|key| match self.changed.contains_key(&key) {
+                    true => Ok(None),
+                    false => Ok(Some((key, Cow::Owned(records::decode_all(value)?)))),
+                });
+                if matches!(stored, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        Ok(stored.map_err(unreadable)?.or(changed.map(|(key, value)| (key, Cow::Borrowed(value)))))
+    }
+
+    /// The table's current summary. Takes time proportional to the number of changed rows.
+    pub fn summary(&self) -> Summary {
+        let checksum = self.changed.iter().fold(self.summary.checksum, |sum, (key, changed)| {
+            let hash = |value| records::hash(&records::key(V::KIND, key), &records::encode(value));
+            sum.wrapping_sub(changed.counted).wrapping_add(changed.value.as_ref().map_or(0, hash))
+        });
+        Summary { checksum, ..self.summary }
+    }
+
+    /// Appends the changes since the last durable flush, in key order, and returns the summary that includes them.
+    pub fn take_changes(&mut self, out: &mut Vec<Change>) -> Summary {
+        for (key, changed) in &mut self.changed {
+            let key = records::key(V::KIND, key);
+            let head = changed.value.as_ref().map(records::encode);
+            let hash = head.as_ref().map_or(0, |head| records::hash(&key, head));
+            self.summary.checksum = self.summary.checksum.wrapping_sub(changed.counted).wrapping_add(hash);
+            (changed.counted, changed.may_be_stored, changed.taken) = (hash, true, true);
+            out.push(match head {
+                Some(head) => Change::Put { key, head, content: Bytes::new() },
+                None => Change::Remove { key },
+            });
+        }
+        self.summary
+    }
+
+    /// Drops the rows from memory that have not changed since they were last taken.
+    pub fn changes_durable(&mut self) {
+        self.changed.retain(|_, changed| !changed.taken);
+    }
+}
+
+/// Reads a row from the store.
+fn read<const N: usize, V: Row>(store: &SharedStore, key: [u64; N]) -> io::Result<Option<Changed<V>>> {
+    let key = records::key(V::KIND, &key);
+    let Some(bytes) = store.get(&key)? else { return Ok(None) };
+    let value = Some(records::decode_all(&bytes).map_err(unreadable)?);
+    Ok(Some(Changed { value, counted: records::hash(&key, &bytes), may_be_stored: true, taken: false }))
+}
+
+fn unreadable(error: BadRecord) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::store::MemoryStore;
+
+    impl Row for u8 {
+        const KIND: Kind = Kind::Run;
+    }
+
+    proptest! {
+        #[test]
+        fn behaves_like_a_map_whatever_is_flushed(steps in prop::collection::vec((0..8u8, 0..6u64, any::<u8>()), 0..80)) {
+            let store = Arc::new(MemoryStore::default());
+            let mut table = Table::<1, u8>::open(SharedStore(store.clone()), Summary::default());
+            let (mut map, mut flush) = (BTreeMap::new(), None);
+            for (step, key, value) in steps {
+                match step {
+                    0..=2 => {
+                        match table.get_mut([key]).unwrap() {
+                            Some(existing) => *existing = value,
+                            None => table.insert([key], value),
+                        }
+                        map.insert(key, value);
+                    }
+                    3 | 4 => assert_eq!(table.remove([key]).unwrap(), map.remove(&key)),
+                    5 => drop(table.take_changes(flush.insert(Vec::new()))),
+                    // A flush can take effect without being reported as durable.
+                    _ => {
+                        if let Some(changes) = flush.take() {
+                            store.apply(&changes);
+                            if step == 6 {
+                                table.changes_durable();
+                            }
+                        }
+                    }
+                }
+                for from in 0..6 {
+                    let first = table.first([from], [4]).unwrap().map(|([key], value)| (key, *value));
+                    assert_eq!(first, map.iter().map(|(k, v)| (*k, *v)).find(|(key, _)| (from..=4).contains(key)));
+                    assert_eq!(table.get([from]).unwrap().as_deref(), map.get(&from));
+                }
+                let mut fresh = Table::<1, u8>::default();
+                map.iter().for_each(|(key, value)| fresh.insert([*key], *value));
+                assert_eq!(table.summary(), fresh.summary());
+            }
+        }
+    }
+}

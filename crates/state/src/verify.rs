@@ -1,0 +1,175 @@
+//! Checks a whole checkpoint in one pass, with no more memory than its catalog needs.
+//!
+//! References between records are compared as multisets: each side adds or subtracts a hash of what it refers to, and
+//! the sums must cancel out.
+
+use bytes::Bytes;
+use restante_proto::Id;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::StateMachine;
+use super::load::{LoadError, Loader};
+use super::log::{LogId, Span};
+use super::messages::{Messages, MessagesRecord, RetainedMessage};
+use super::records::{self, BadRecord, Kind};
+use super::runs::Run;
+use super::store::SharedStore;
+use super::table::{Row, Summary};
+use super::timers::{Timer, TimerKind};
+
+/// A relation between records.
+#[derive(Clone, Copy)]
+enum Relation {
+    /// A run counts its pending copies, which are spans and delay timers.
+    PendingCopies,
+    /// A run counts its retained copies.
+    RetainedCopies,
+    /// A run has contents of its total size.
+    Contents,
+    /// A log counts the messages in its spans.
+    LogLength,
+    /// An inbox counts its retained messages.
+    RetainedMessages,
+}
+
+const MISMATCHES: [&str; 5] = [
+    "the runs do not match the spans and timers that refer to them",
+    "the runs do not match the retained messages",
+    "the runs do not match the stored contents",
+    "the inboxes do not match their spans",
+    "the inboxes do not match their retained messages",
+];
+
+#[derive(Default)]
+struct Verifier {
+    loader: Loader,
+    /// What the records of the message state add up to.
+    found: MessagesRecord,
+    balances: [u64; MISMATCHES.len()],
+    /// The log and last offset of the previous span.
+    last_span: [u64; 2],
+}
+
+impl StateMachine {
+    /// Checks that all records of a checkpoint, in key order, are readable and consistent.
+    ///
+    /// Returns the state without a store. Its catalog, totals and digest are valid, but it cannot return messages or
+    /// apply entries.
+    ///
+    /// # Errors
+    /// [`LoadError`] for the first fault.
+    pub fn verify(records: impl Iterator<Item = (Vec<u8>, Bytes)>) -> Result<Self, LoadError> {
+        let mut verifier = Verifier::default();
+        for (key, value) in records {
+            verifier.record(&key, &value)?;
+        }
+        verifier.finish()
+    }
+}
+
+impl Verifier {
+    fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
+        let kind = self.loader.record(key, value)?;
+        if kind <= Kind::Messages {
+            return Ok(());
+        }
+        let [first, second, third] = records::ids_of(key).map_err(unreadable)?;
+        match kind {
+            Kind::Run => {
+                let run: Run = decode(&mut self.found.runs, key, value)?;
+                if !run.is_valid() || Id(first).index() > self.loader.state.applied {
+                    return Err(LoadError::Inconsistent("a run has an invalid size or id"));
+                }
+                self.add(Relation::PendingCopies, first, run.pending.into());
+                self.add(Relation::RetainedCopies, first, run.retained.into());
+                self.add(Relation::Contents, first, run.sizes.total());
+                self.found.counts.messages += run.live_messages();
+                self.found.counts.content_bytes += run.sizes.total();
+                self.found.counts.tracked += u64::from(run.wants_receipt() && run.pending > 0);
+            }
+            Kind::Span => {
+                let span = decode(&mut self.found.spans, key, value)?;
+                self.span(LogId(first), second, span)?;
+            }
+            Kind::Retained => {
+                let retained: RetainedMessage = decode(&mut self.found.retained, key, value)?;
+                self.subtract(Relation::RetainedCopies, retained.span.run.0, retained.span.count.into());
+                self.subtract(Relation::RetainedMessages, first, 1);
+            }
+            Kind::Timer => {
+                let kind = match decode(&mut self.found.timers, key, value)? {
+                    Timer::Delay { .. } => TimerKind::Delay,
+                    Timer::Expiry { .. } => TimerKind::Expiry,
+                    Timer::Retention => TimerKind::Retention,
+                    Timer::Trim { .. } => TimerKind::Trim,
+                };
+                if kind as u64 != first {
+                    return Err(LoadError::Inconsistent("a timer is filed under another kind"));
+                }
+                self.subtract(Relation::PendingCopies, third, u64::from(kind == TimerKind::Delay));
+                self.found.timer_counts[kind as usize] += 1;
+            }
+            _ if value.is_empty() => return Err(LoadError::Inconsistent("a record of contents is empty")),
+            _ => self.subtract(Relation::Contents, first, value.len() as u64),
+        }
+        Ok(())
+    }
+
+    fn span(&mut self, log: LogId, last: u64, span: Span) -> Result<(), LoadError> {
+        let count = u64::from(span.count);
+        let before = last.checked_sub(count).filter(|before| count > 0 && [log.0, *before] >= self.last_span);
+        let before = before.ok_or(LoadError::Inconsistent("a span is empty or overlaps another"))?;
+        self.last_span = [log.0, last];
+        self.subtract(Relation::PendingCopies, span.run.0, count);
+        // The spans of a deregistered client remain until a trim has removed them.
+        let state = &self.loader.state;
+        if let Some(owner) = state.owner_of(log) {
+            let counters = state.registry.get(owner).inbox.log;
+            if before < counters.floor() || last > counters.end() {
+                return Err(LoadError::Inconsistent("a span lies outside its log"));
+            }
+            self.subtract(Relation::LogLength, log.0, count);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, relation: Relation, id: u64, count: u64) {
+        let balance = &mut self.balances[relation as usize];
+        *balance = balance.wrapping_add(count.wrapping_mul(xxh3_64_with_seed(&[], id) | 1));
+    }
+
+    fn subtract(&mut self, relation: Relation, id: u64, count: u64) {
+        self.add(relation, id, count.wrapping_neg());
+    }
+
+    fn finish(mut self) -> Result<StateMachine, LoadError> {
+        let (mut state, stored) = std::mem::take(&mut self.loader).finish()?;
+        for client in state.registry.after(None).chain(state.registry.reply_inboxes_after(None)) {
+            let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
+            self.add(Relation::LogLength, log, inbox.backlog());
+            self.add(Relation::RetainedMessages, log, inbox.retained.messages);
+            let counts = &mut self.found.counts;
+            counts.backlog = counts.backlog.saturating_add(inbox.backlog());
+            counts.backlog_bytes = counts.backlog_bytes.saturating_add(inbox.backlog_bytes());
+        }
+        if let Some(relation) = self.balances.iter().position(|balance| *balance != 0) {
+            return Err(LoadError::Inconsistent(MISMATCHES[relation]));
+        }
+        if self.found != stored {
+            return Err(LoadError::Inconsistent("the message state does not match its totals and checksums"));
+        }
+        (state.messages, state.failed) = (Messages::described(&SharedStore::default(), &stored, state.applied), true);
+        Ok(state)
+    }
+}
+
+/// Decodes a row and adds it to the summary of its table.
+fn decode<V: Row>(summary: &mut Summary, key: &[u8], value: &[u8]) -> Result<V, LoadError> {
+    summary.rows += 1;
+    summary.checksum = summary.checksum.wrapping_add(records::hash(key, value));
+    records::decode_all(value).map_err(unreadable)
+}
+
+fn unreadable(source: BadRecord) -> LoadError {
+    LoadError::Record { kind: "message", source }
+}
