@@ -180,7 +180,7 @@ impl Session {
         now: Duration,
         registration: RegistrationId,
         epoch: Epoch,
-        deliveries: Vec<client::Delivery>,
+        deliveries: Vec<client::DeliveryRun>,
         mut contents: Bytes,
     ) -> Result<(), &'static str> {
         let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) else { return Ok(()) };
@@ -190,7 +190,7 @@ impl Session {
         }
         let before = consumer.queue.len();
         let mut last = 0;
-        for delivery in deliveries {
+        for delivery in deliveries.iter().flat_map(client::DeliveryRun::iter) {
             if contents.len() < delivery.content_bytes as usize {
                 return Err("truncated delivery content");
             }

@@ -11,7 +11,7 @@ use super::producer::{ProducerState, Slot, State};
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token};
 use crate::message::Message;
-use restante_proto::client::SendFailure;
+use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::sharing::Recipients;
 use restante_proto::sharing::SendOptions;
@@ -258,14 +258,15 @@ impl Session {
         now: Duration,
         id: ProducerId,
         first: Sequence,
-        outcomes: &[SendOutcome],
+        outcomes: &[OutcomeRun],
     ) -> Result<(), &'static str> {
         let Some(&key) = self.producers.by_id.get(&id) else { return Ok(()) };
         let producer = &self.producers.all[key];
-        if first.0.checked_add(outcomes.len() as u64).is_none_or(|end| end > producer.high.max(producer.base)) {
+        let count: u64 = outcomes.iter().map(|run| u64::from(run.count)).sum();
+        if first.0.checked_add(count).is_none_or(|end| end > producer.high.max(producer.base)) {
             return Err("publish ack for a sequence number that was never sent");
         }
-        for (sequence, outcome) in (first.0..).zip(outcomes) {
+        for (sequence, outcome) in (first.0..).zip(outcomes.iter().flat_map(|run| run.iter())) {
             let empty = PublishAck {
                 sequence: Sequence(sequence),
                 offset: Offset(0),
@@ -273,7 +274,7 @@ impl Session {
                 skipped_full: 0,
                 scheduled: None,
             };
-            let result = match *outcome {
+            let result = match outcome {
                 SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
                 SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
                 SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time.into()), ..empty }),
