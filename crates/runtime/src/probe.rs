@@ -65,6 +65,12 @@ probes! {
     CheckpointForFastRestart,
     /// The checkpoint file was compacted.
     CheckpointCompacted,
+    /// Compaction moved live contents out of a message segment.
+    MessageSegmentCompacted,
+    /// A message segment was removed because nothing refers to it.
+    MessageSegmentRemoved,
+    /// Contents were read from a message segment.
+    MessageSegmentRead,
     /// A checkpoint was postponed.
     CheckpointDeferred,
     /// Entries covered by a checkpoint were purged from the log.

@@ -16,7 +16,8 @@ pub mod testing;
 pub mod wal;
 
 pub use checkpoint::{
-    BLOCK_BYTES, Checkpoint, Chunk, ChunkRecords, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError,
+    BLOCK_BYTES, Checkpoint, CheckpointCursor, CheckpointSettings, CheckpointUsage, Chunk, ChunkRecords,
+    SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment,
 };
 pub use directory::{DataDirectory, Identity, OpenError, RestoreGuard, RestoreInfo};
 pub use wal::{MetaKey, ScrubCursor, Wal, WalEntry, WalError, WalSettings};

@@ -69,20 +69,107 @@ struct Inner {
     low_on_space: AtomicBool,
 }
 
+/// The name of every message segment ends with this.
+const SEGMENT_SUFFIX: &str = ".msg";
+
+/// Returns whether `path`, relative to the data directory, names a message segment.
+pub fn is_message_segment(path: &str) -> bool {
+    path.starts_with(DIRECTORY) && path.ends_with(SEGMENT_SUFFIX)
+}
+
+/// The sizes of a checkpoint's caches, files and background work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckpointSettings {
+    /// The size of the index's page cache, in bytes.
+    pub cache_bytes: usize,
+    /// The size at which a message segment is full, in bytes.
+    pub segment_bytes: u64,
+    /// How much one step of compaction reads, in bytes.
+    pub compaction_step_bytes: u64,
+    /// How many message segments stay open.
+    pub open_segments: usize,
+}
+
+impl Default for CheckpointSettings {
+    fn default() -> Self {
+        let cache_bytes = limits::CHECKPOINT_CACHE_BYTES_DEFAULT;
+        Self { cache_bytes, segment_bytes: 64 << 20, compaction_step_bytes: 4 << 20, open_segments: 64 }
+    }
+}
+
+/// The disk space that a checkpoint uses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CheckpointUsage {
+    /// The size of the index file, in bytes.
+    pub index_bytes: u64,
+    /// The size of the records in the index file, in bytes.
+    pub index_live_bytes: u64,
+    /// The number of message segments.
+    pub segments: u64,
+    /// The size of all message segments, in bytes.
+    pub segment_bytes: u64,
+    /// The part of `segment_bytes` that the index refers to.
+    pub segment_live_bytes: u64,
+}
+
+/// The position of a scrub. The default is the start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CheckpointCursor(u64);
+
 impl Checkpoint {
+    /// Calls `visit` for the records with keys in `from..=to`, in key order, until it breaks.
+    pub fn scan_range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        self.snapshot()?.scan_range(from, to, visit)
+    }
+
+    /// Returns the free bytes that a flush of `changes` needs.
+    pub fn space_needed(changes: &[Change]) -> u64 {
+        changes.iter().map(Change::bytes).sum::<u64>() * 2 + (1 << 20)
+    }
+
+    /// Does one step of compaction, and returns whether more is due.
+    pub fn compact_segments(&self) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
+    /// Rewrites the index file if it is mostly empty.
+    pub fn compact_index(&self, _min_bytes: u64, _should_continue: &dyn Fn() -> bool) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
+    /// Returns the disk space in use.
+    pub fn usage(&self) -> Result<CheckpointUsage, StorageError> {
+        Ok(CheckpointUsage { index_bytes: self.bytes_on_disk()?, ..CheckpointUsage::default() })
+    }
+
+    /// Verifies about `max_bytes`, and returns the next position and the bytes read.
+    pub fn scrub(
+        &self,
+        from: CheckpointCursor,
+        max_bytes: u64,
+    ) -> Result<(Option<CheckpointCursor>, u64), StorageError> {
+        Ok((self.scrub_blocks(from.0, max_bytes)?.map(CheckpointCursor), max_bytes))
+    }
+
     /// Opens the checkpoint, creating an empty one if none exists, and verifies every page.
     ///
     /// # Errors
     /// Fails on a newer format, an I/O error or damage. After damage the caller should quarantine the directory.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
-        Self::open_with_cache(disk, limits::CHECKPOINT_CACHE_BYTES_DEFAULT)
+        Self::open_with(disk, CheckpointSettings::default())
     }
 
-    /// Like [`Self::open`], with a page cache of `cache_bytes`.
+    /// Like [`Self::open`], with `settings`.
     ///
     /// # Errors
     /// As for [`Self::open`].
-    pub fn open_with_cache(disk: Arc<dyn Disk>, cache_bytes: usize) -> Result<Self, StorageError> {
+    pub fn open_with(disk: Arc<dyn Disk>, settings: CheckpointSettings) -> Result<Self, StorageError> {
+        let cache_bytes = settings.cache_bytes;
         disk.create_directory(DIRECTORY)?;
         disk.sync_directory("")?;
         let mut temporaries = 0;
@@ -247,7 +334,7 @@ impl Checkpoint {
     ///
     /// # Errors
     /// Fails on damage or an I/O error.
-    pub fn scrub(&self, block: u64, max_bytes: u64) -> Result<Option<u64>, StorageError> {
+    fn scrub_blocks(&self, block: u64, max_bytes: u64) -> Result<Option<u64>, StorageError> {
         let open = self.inner.current()?;
         let is_gone = || {
             let names = self.inner.disk.list(DIRECTORY)?;

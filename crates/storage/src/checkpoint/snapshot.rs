@@ -55,6 +55,23 @@ impl SnapshotReader {
         self.view.get(key)
     }
 
+    /// Calls `visit` for the records with keys in `from..=to`, in key order, until it breaks.
+    pub fn scan_range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> std::ops::ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        let first = self.get(from)?.map(|value| Ok((from.to_vec(), value)));
+        for record in first.into_iter().chain(self.records(Some(from))?) {
+            let (key, value) = record?;
+            if key.as_slice() > to || visit(&key, &value).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Iterates over the records after key `after`, in key order.
     ///
     /// # Errors

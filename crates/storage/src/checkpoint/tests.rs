@@ -20,7 +20,7 @@ fn key(i: u64) -> Vec<u8> {
 }
 
 fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
-    Checkpoint::open_with_cache(Arc::new(disk.clone()), 1 << 20)
+    Checkpoint::open(Arc::new(disk.clone()))
 }
 
 fn contents(checkpoint: &Checkpoint) -> Result<State, StorageError> {
@@ -265,7 +265,7 @@ fn bit_flips_are_detected_or_harmless() {
 fn scrub(checkpoint: &Checkpoint) -> (Result<(), StorageError>, u32) {
     let (mut next, mut steps) = (Some(0), 0);
     while let Some(block) = next {
-        match checkpoint.scrub(block, 10_000) {
+        match checkpoint.scrub_blocks(block, 10_000) {
             Ok(then) => next = then,
             Err(error) => return (Err(error), steps),
         }
@@ -279,7 +279,11 @@ fn reads_and_scrub_detect_corruption_while_open() {
     // One cache large enough to hide disk corruption, and none at all.
     for cache in [1 << 20, 0] {
         let disk = FaultDisk::new();
-        let checkpoint = Checkpoint::open_with_cache(Arc::new(disk.clone()), cache).unwrap();
+        let checkpoint = Checkpoint::open_with(
+            Arc::new(disk.clone()),
+            CheckpointSettings { cache_bytes: cache, ..Default::default() },
+        )
+        .unwrap();
         for round in 0..3 {
             let values = (0..400).map(|i| put(key(i), format!("value {i:010} {round}"))).collect::<Vec<_>>();
             checkpoint.flush(&values, b"m").unwrap();
