@@ -186,7 +186,7 @@ impl Serve {
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
         settings.max_pending_bytes = usize::try_from(self.max_pending_bytes.0).unwrap_or(usize::MAX);
-        settings.payload_cache_bytes = self.payload_cache.0;
+        settings.unflushed_bytes = self.payload_cache.0;
         settings.log_cache_bytes = self.log_cache.0;
         settings.checkpoint_cache_bytes = usize::try_from(self.checkpoint_cache.0).unwrap_or(usize::MAX);
         settings.checkpoint_interval_bytes = self.checkpoint_interval_bytes.0;

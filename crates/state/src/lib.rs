@@ -79,6 +79,7 @@ pub struct StateMachine {
     duplicates: u64,
     /// See [`Self::has_failed`].
     failed: bool,
+    store: store::SharedStore,
     servers: servers::Servers,
     registry: registry::Registry,
     producers: producers::Producers,

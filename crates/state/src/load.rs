@@ -80,8 +80,14 @@ impl StateMachine {
         })?;
         loaded?;
         let (mut state, record) = loader.finish()?;
-        state.messages = Messages::open(&SharedStore(store), &record, state.applied)?;
+        state.store = SharedStore(store);
+        state.messages = Messages::open(&state.store, &record, state.applied)?;
         Ok(state)
+    }
+
+    /// Calls [`RecordStore::detach`] on the store that the state was loaded from.
+    pub fn detach_store(&self) {
+        self.store.detach();
     }
 }
 

@@ -28,6 +28,10 @@ pub trait RecordStore: Debug + Send + Sync {
     /// # Errors
     /// As for [`Self::get`].
     fn scan(&self, from: &[u8], to: &[u8], visit: RecordVisitor<'_>) -> io::Result<()>;
+
+    /// Announces that the records are about to be replaced by those of another state. A store whose records can be
+    /// replaced must fail every later read.
+    fn detach(&self) {}
 }
 
 /// A [`RecordStore`] in memory.

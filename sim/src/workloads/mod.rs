@@ -238,7 +238,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.segment_bytes = plan.segment_bytes;
     settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
     settings.log_entries_kept = plan.retain_entries;
-    settings.payload_cache_bytes = plan.payload_cache;
+    settings.unflushed_bytes = plan.payload_cache;
     settings.log_cache_bytes = plan.cache_bytes;
     settings.checkpoint_cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);

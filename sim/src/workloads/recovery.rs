@@ -104,7 +104,7 @@ async fn recover(
     let broker::RecoveredState { log, checkpoint, state_machine, .. } = stored;
     let contents = contents(&state_machine, &checkpoint)?;
     let store =
-        StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), settings.payload_cache_bytes)?;
+        StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), settings.unflushed_bytes)?;
     let store = Arc::new(store);
     let mut states = Vec::from_iter(state(&store));
     if let Some(state) = states.first().copied()

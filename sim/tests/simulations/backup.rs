@@ -108,7 +108,7 @@ fn serve(ctx: ServerContext, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFutu
         let mut settings = Settings::new(named(&ctx.name), address(&ctx.name), cluster);
         settings.segment_bytes = 16 << 20;
         settings.checkpoint_interval_bytes = 32 << 20;
-        settings.payload_cache_bytes = 64 << 10;
+        settings.unflushed_bytes = 64 << 10;
         let shutdown = ctx.shutdown.clone();
         let ended = restante_server::run(settings, ctx.host, async move { shutdown.raised().await }).await;
         ended.map_err(|error| match error {

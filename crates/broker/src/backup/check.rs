@@ -23,7 +23,7 @@ pub struct Contents {
     pub state_digest: u64,
 }
 
-/// Verifies a whole backup and rebuilds its state in memory, without payloads. Blocks.
+/// Verifies a whole backup in one pass, keeping only its catalog in memory. Blocks.
 ///
 /// # Errors
 /// [`InvalidBackup`] if the file is unreadable, damaged, truncated or inconsistent.
@@ -31,7 +31,7 @@ pub fn check(file: &dyn File) -> Result<Contents, InvalidBackup> {
     let mut parts = PartReader::new(file)?;
     let mut failed = None;
     let mut records = Records { parts: &mut parts, buffered: Vec::new().into_iter() };
-    let state = StateMachine::load(std::iter::from_fn(|| match records.next_record() {
+    let state = StateMachine::verify(std::iter::from_fn(|| match records.next_record() {
         Ok(record) => record,
         Err(error) => {
             failed = Some(error);

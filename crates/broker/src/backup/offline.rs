@@ -55,8 +55,7 @@ impl OfflineRecovery {
         state_machine: StateMachine,
         log: Wal,
     ) -> io::Result<Self> {
-        // A payload cache of 0 evicts payloads as soon as they are checkpointed.
-        let store = Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), 0)?);
+        let store = Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), u64::MAX)?);
         replay_wal(&store, log).await?;
         Ok(Self { store })
     }
@@ -171,6 +170,9 @@ async fn replay_wal(store: &Arc<StateStore>, log: Wal) -> io::Result<()> {
         next += entries.len() as u64;
         let entries = stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
         RaftStateMachine::<TypeConfig>::apply(&mut handle, entries).await?;
+        if let Some(damage) = store.damage() {
+            return Err(invalid(damage));
+        }
         // `checkpoint` succeeds without writing on a full disk, so check that it advanced.
         store.clone().checkpoint().await?;
         if store.stored() + 1 < next {

@@ -92,7 +92,7 @@ fn header(applied: u64) -> Header {
 /// Encodes a backup as a server would, but with small chunks, and returns its parts.
 fn encode_parts(mut state: StateMachine) -> Vec<Bytes> {
     let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
-    checkpoint.flush(&state.take_changes(), &CheckpointMeta::default().encode()).unwrap();
+    checkpoint.flush(&state.take_changes().unwrap(), &CheckpointMeta::default().encode()).unwrap();
     let reader = checkpoint.snapshot().unwrap();
     let (mut encoder, first) = Encoder::begin(&header(state.applied()));
     let (mut parts, mut after) = (vec![first], None);
@@ -234,8 +234,9 @@ fn restore_keeps_client_state() {
     assert!(bob.index() <= before, "registrations are the same");
     let marks: Vec<_> = state
         .backlog(bob, Offset(0), 100, 10_000)
+        .unwrap()
         .iter()
-        .map(|w| (w.delivery.offset.0, w.delivery.redelivered))
+        .map(|run| (run.delivery.offset.0, run.delivery.redelivered))
         .collect();
     assert_eq!(marks, [(2, true), (3, true)], "they may have been delivered since");
 
@@ -245,7 +246,7 @@ fn restore_keeps_client_state() {
     assert_eq!(send(&mut state, ORIGIN, producer, 5, b"message 5"), Err(SendFailure::Gap { expected: Sequence(4) }));
     assert_eq!(send(&mut state, ORIGIN, producer, 4, b"message 4"), Ok(SendOutcome::Accepted(Offset(4))));
     // New message ids are beyond any that the old cluster could have issued.
-    let message = state.backlog(bob, Offset(4), 1, 10_000)[0].delivery.message;
+    let message = state.backlog(bob, Offset(4), 1, 10_000).unwrap()[0].delivery.message;
     assert!(message > Id::at(before + (1 << 33), 0), "{message}");
 }
 
@@ -268,7 +269,7 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
         b"",
     );
     let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
-    checkpoint.flush(&old.take_changes(), &CheckpointMeta::default().encode()).unwrap();
+    checkpoint.flush(&old.take_changes().unwrap(), &CheckpointMeta::default().encode()).unwrap();
     let renew = |base| {
         let mut renewal = IdRenewal::new(base);
         for record in checkpoint.snapshot().unwrap().records(None).unwrap() {
@@ -292,13 +293,13 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
     run(&mut state, ORIGIN, &ack(bob), b"");
     assert!(matches!(state.delivery_receipts(producer, 0, 10).as_deref(), Some([(1, Sequence(4), _)])));
     state.apply_entry(state.applied() + 1, &encode_entry(Time(2000), &[]), &mut |_| {}).unwrap();
-    assert!(state.is_pending(bob, Offset(5)), "the delayed message reaches bob");
+    assert!(state.unacked(bob, Offset(5), Offset(5)).unwrap() == 1, "the delayed message reaches bob");
 }
 
 /// Returns a backup whose header claims log index `applied`.
 fn backup_at_index(applied: u64) -> Arc<dyn File> {
     let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
-    checkpoint.flush(&sample_state().0.take_changes(), b"").unwrap();
+    checkpoint.flush(&sample_state().0.take_changes().unwrap(), b"").unwrap();
     let (mut encoder, first) = Encoder::begin(&header(applied));
     let records = encoder.chunk(&checkpoint.snapshot().unwrap().chunk(None, 1 << 20).unwrap());
     file(&[first, records, encoder.end()].concat())

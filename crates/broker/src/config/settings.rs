@@ -39,8 +39,8 @@ pub struct Settings {
     pub max_pending_bytes: usize,
     /// Maximum commands per batch, capped at [`limits::BATCH_COMMANDS_MAX`].
     pub batch_commands: usize,
-    /// Bytes of checkpointed payloads to keep in memory.
-    pub payload_cache_bytes: u64,
+    /// Memory for the changes since the last checkpoint, including the contents of new messages, in bytes.
+    pub unflushed_bytes: u64,
     /// A checkpoint is written and the WAL truncated after this many bytes of new log.
     pub checkpoint_interval_bytes: u64,
     /// Entries kept when the WAL is truncated. A follower within this many catches up without a snapshot.
@@ -130,7 +130,7 @@ impl Settings {
             connections: limits::CONNECTIONS_DEFAULT,
             max_pending_bytes: limits::PENDING_BYTES_DEFAULT,
             batch_commands: limits::BATCH_COMMANDS_MAX,
-            payload_cache_bytes: limits::PAYLOAD_CACHE_BYTES_DEFAULT,
+            unflushed_bytes: limits::PAYLOAD_CACHE_BYTES_DEFAULT,
             checkpoint_interval_bytes: limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT,
             log_entries_kept: limits::LOG_ENTRIES_RETAINED_DEFAULT,
             snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,

@@ -95,7 +95,7 @@ impl Node {
 
         metrics.forget_batches();
         let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
-        let payload_cache = settings.payload_cache_bytes;
+        let payload_cache = settings.unflushed_bytes;
         let state = StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), payload_cache)?;
         runtime::observe(|| Event::StateLoaded { index: state.applied().0.map_or(0, |id| id.index) });
         let state = Arc::new(state);

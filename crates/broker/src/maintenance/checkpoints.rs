@@ -15,8 +15,6 @@ use crate::random::random_fraction;
 use crate::replica::Replica;
 use crate::task::AbortOnDrop;
 
-/// Approximate checkpoint size of one inbox slot.
-const INBOX_SLOT_BYTES: u64 = 100;
 /// Time between periodic checkpoints, plus up to 50% jitter.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// A periodic checkpoint needs at least the checkpoint interval in bytes, divided by this, of new log.
@@ -63,9 +61,7 @@ impl LogTruncation {
             self.truncated_at = at;
             self.requested = None;
         }
-        // A fan-out is small in the log but large in the checkpoint.
-        let slots = replica.store.state_machine.lock().fanout_slots_since_checkpoint();
-        let since = written.saturating_sub(self.truncated_at) + slots.saturating_mul(INBOX_SLOT_BYTES);
+        let since = written.saturating_sub(self.truncated_at);
         // Truncation is what frees space on a full disk.
         let disk_full =
             replica.wal.disk_full() && since > 0 && runtime::now() - self.last_request > FULL_DISK_RETRY_INTERVAL;
@@ -234,8 +230,8 @@ impl PurgeWatch {
 /// Bytes of new log after which to checkpoint because of memory pressure. Payloads can be evicted only once
 /// checkpointed.
 fn memory_pressure_threshold(replica: &Replica) -> u64 {
-    let limit = replica.settings.payload_cache_bytes;
-    let cached = replica.store.state_machine.lock().totals().content_bytes_in_memory;
+    let limit = replica.settings.unflushed_bytes;
+    let cached = replica.store.state_machine.lock().unflushed_bytes();
     match cached.saturating_sub(limit) {
         0 => u64::MAX,
         // Checkpoint after any new log: entries logged before the last checkpoint but applied after it are not in it.
@@ -246,10 +242,10 @@ fn memory_pressure_threshold(replica: &Replica) -> u64 {
 
 /// Payload bytes in memory beyond what [`memory_pressure_threshold`] tolerates. The next checkpoint evicts them.
 pub(crate) fn excess_payload_bytes(replica: &Replica) -> u64 {
-    let limit = replica.settings.payload_cache_bytes;
+    let limit = replica.settings.unflushed_bytes;
     // A smaller excess does not justify a checkpoint.
     let slack = (limit / 4).max(replica.settings.checkpoint_interval_bytes / CHECKPOINT_MIN_DIVISOR);
-    replica.store.state_machine.lock().totals().content_bytes_in_memory.saturating_sub(limit.saturating_add(slack))
+    replica.store.state_machine.lock().unflushed_bytes().saturating_sub(limit.saturating_add(slack))
 }
 
 #[cfg(test)]

@@ -87,9 +87,9 @@ pub(crate) struct Drain {
 
 impl Drain {
     /// Returns whether this server should stop serving clients. A drained server still leads and serves if no other
-    /// can, so that draining never causes an outage.
+    /// can, so that draining never causes an outage. One whose state machine has halted never serves.
     pub async fn tick(&mut self, replica: &Replica) -> bool {
-        let damaged = replica.store.damage().is_some();
+        let (damaged, halted) = (replica.store.damage().is_some(), replica.store.has_halted());
         let drained = replica.is_drained_or_damaged();
         if !drained || !replica.raft.is_leader() {
             self.last_resort = false;
@@ -99,19 +99,19 @@ impl Drain {
         let transfer_pending = self.last_transfer.is_some_and(|at| replica.is_recent(at));
         if !transfer_pending
             && replica.ready_voters_except(&replica.me.name) > 0
-            && (!damaged || self.backoff.should_retry(true, runtime::now()))
+            && (!damaged || halted || self.backoff.should_retry(true, runtime::now()))
         {
             self.last_transfer = Some(runtime::now());
             tracing::info!("this server is drained or damaged; transferring leadership");
             replica.transfer_leadership().await;
-        } else if !transfer_pending && !self.last_resort {
+        } else if !transfer_pending && !halted && !self.last_resort {
             self.last_resort = true;
             runtime::probe(Probe::DrainedLeaderServes);
             tracing::warn!(
                 "this server is drained or damaged, but keeps leading and serving because no other server can"
             );
         }
-        false
+        halted
     }
 }
 

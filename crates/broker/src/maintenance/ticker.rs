@@ -51,7 +51,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         stale_consumers.tick(&replica, &registry);
         members.tick(&replica, &registry);
         announcer.tick(&replica, &registry);
-        let cached = replica.store.state_machine.lock().totals().content_bytes_in_memory;
+        let cached = replica.store.state_machine.lock().unflushed_bytes();
         registry.throttle.update(&replica.settings, cached);
         if stalled_disk.step_down_if_stalled(&replica, leads).await {
             // The remaining checks would block on the stalled disk.

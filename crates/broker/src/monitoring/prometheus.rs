@@ -144,7 +144,7 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     );
     page.gauge("delayed_messages", "Messages waiting for their delay to end.", None, usage.totals.scheduled);
     let help = "Size of the log entries kept in memory for their payloads.";
-    page.gauge("payload_cache", help, Some(Unit::Bytes), usage.totals.content_bytes_in_memory);
+    page.gauge("payload_cache", help, Some(Unit::Bytes), usage.totals.unflushed_bytes);
     let help = "Size of this server's commands that are not yet applied.";
     page.gauge("pending", help, Some(Unit::Bytes), usage.pending_bytes as u64);
     page.gauge(

@@ -33,7 +33,7 @@ impl StateStore {
         let mut state_machine = self.state_machine.lock();
         let applied = self.applied_state.lock().clone();
         let number = self.delta_count.fetch_add(1, Ordering::Relaxed) + 1;
-        CheckpointBuilder { store: self.clone(), changes: state_machine.take_changes(), applied, number }
+        CheckpointBuilder { store: self.clone(), changes: state_machine.take_changes().ok(), applied, number }
     }
 
     /// Takes a delta if the disk has space for it. Collecting changes blocks apply, so after a shortage free space is
@@ -119,8 +119,8 @@ impl StateStore {
         let (checkpoint, store, started) = (self.checkpoint.clone(), self.clone(), runtime::now());
         let compacted = runtime::blocking(move || {
             // Compaction blocks checkpoints and therefore payload eviction, so abort it if memory grows too much.
-            let in_memory = || store.state_machine.lock().totals().content_bytes_in_memory;
-            let max_in_memory = in_memory().saturating_add(store.payload_cache_bytes);
+            let in_memory = || store.state_machine.lock().unflushed_bytes();
+            let max_in_memory = in_memory().saturating_add(store.unflushed_limit);
             let compacted = checkpoint.compact(max_bytes, &|| in_memory() <= max_in_memory);
             Ok::<_, io::Error>((compacted?, checkpoint.bytes_on_disk()?))
         });
@@ -196,7 +196,8 @@ fn backoff_deadline(started: Instant) -> Instant {
 /// Writes one delta to the checkpoint.
 pub struct CheckpointBuilder {
     store: Arc<StateStore>,
-    changes: Vec<Change>,
+    /// `None` if the state machine has failed: a partly applied entry must never be stored.
+    changes: Option<Vec<Change>>,
     applied: AppliedState,
     /// The delta's number. A later delta includes all changes of this one.
     number: u64,
@@ -206,7 +207,7 @@ impl CheckpointBuilder {
     /// Returns the free bytes that the delta needs, if the disk has fewer.
     async fn space_needed(&self) -> Option<u64> {
         let disk = self.store.disk.clone();
-        let bytes: u64 = self.changes.iter().map(Change::bytes).sum();
+        let bytes: u64 = self.changes.iter().flatten().map(Change::bytes).sum();
         let needed = bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
         let free = runtime::blocking(move || disk.free_bytes()).await;
         let no_space = free.is_ok_and(|free| free < needed);
@@ -237,11 +238,9 @@ impl CheckpointBuilder {
             let _state_machine = self.store.state_machine.lock();
             self.store.applied_state.lock().generation != self.applied.generation || !self.is_latest()
         };
-        if is_stale {
-            return Ok(());
-        }
+        let Some(changes) = self.changes.take().filter(|_| !is_stale) else { return Ok(()) };
         let meta = CheckpointMeta { applied: self.applied.id, membership: self.applied.membership.clone() };
-        let (changes, encoded) = (std::mem::take(&mut self.changes), meta.encode());
+        let encoded = meta.encode();
         let (checkpoint, disk, started) = (self.store.checkpoint.clone(), self.store.disk.clone(), runtime::now());
         let flushed = runtime::blocking(move || checkpoint.flush(&changes, &encoded)).await;
         if flushed.is_ok() {
@@ -264,7 +263,6 @@ impl CheckpointBuilder {
             Ok(()) => {
                 runtime::probe(Probe::CheckpointWritten);
                 state_machine.changes_durable();
-                state_machine.release_contents(self.store.payload_cache_bytes);
                 Ok(())
             }
             Err(error) => {
@@ -301,6 +299,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
                     return if self.store.damage().is_some() { Ok(empty_snapshot()) } else { failed };
                 }
                 (Ok(()), Ok(Some(current))) => return Ok(current),
+                (Ok(()), Ok(None)) if self.store.state_machine.lock().has_failed() => return Ok(empty_snapshot()),
                 // A later delta superseded this one and no checkpoint exists yet, so try again.
                 (Ok(()), Ok(None)) => *self = self.store.take_delta(),
             }

@@ -86,8 +86,8 @@ impl StorageFailure {
         first.or_else(|| self.checkpoint_damage().map(FailureCause::Damage))
     }
 
-    /// Returns whether the server must stop. Checkpoint damage is not fatal at once, because all state but evicted
-    /// payloads is in memory.
+    /// Returns whether the server must stop. Checkpoint damage is not fatal at once, because other servers may need this
+    /// one's vote and log.
     pub fn is_fatal(&self) -> bool {
         self.0.first.lock().is_some()
     }

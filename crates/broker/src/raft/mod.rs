@@ -13,6 +13,7 @@ pub mod link;
 mod log_store;
 mod messages;
 mod network;
+mod records;
 mod serve;
 mod state_machine;
 mod summary;

@@ -1,12 +1,12 @@
-//! Connects openraft to the in-memory state machine and its checkpoint.
+//! Connects openraft to the state machine and its checkpoint.
 //!
-//! Entries are applied in memory. Periodically the changes are taken as one consistent delta and written to the
-//! checkpoint in the background. The checkpoint is also the Raft snapshot: a lagging follower receives a read
-//! transaction of it.
+//! Entries are applied in memory, reading older records from the checkpoint on demand. From time to time the changes
+//! are taken as one consistent delta and written to the checkpoint in the background. The checkpoint is also the Raft
+//! snapshot: a lagging follower receives a read transaction of it.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,13 +18,14 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint::{CheckpointBuilder, CompactionState, SpaceShortage};
 use super::failure::StorageFailure;
-use super::types::{EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use super::records::CheckpointRecords;
+use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
 use restante_proto::{ErrorCode, Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
 use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
 use restante_runtime::{Disk, Event, Instant, Probe};
-use restante_state::{BatchOutcome, Effect, Response, StateMachine};
+use restante_state::{ApplyError, BatchOutcome, Effect, Response, StateMachine};
 use restante_storage::{Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full};
 
 /// After a snapshot ran out of space, reject new ones for this long, unless free space grows by [`MIN_FREED_BYTES`].
@@ -48,7 +49,7 @@ pub trait ApplyListener: Send + Sync + 'static {
 
 /// The state machine and its checkpoint, shared by openraft's tasks and the server's.
 pub struct StateStore {
-    /// The in-memory state.
+    /// The catalog and the changes since the last checkpoint.
     pub state_machine: Mutex<StateMachine>,
     pub(super) applied_state: Mutex<AppliedState>,
     /// The durable state.
@@ -72,7 +73,10 @@ pub struct StateStore {
     /// Free bytes and time at the last snapshot that ran out of space.
     snapshot_no_space: Mutex<Option<(u64, Instant)>>,
     listener: Arc<dyn ApplyListener>,
-    pub(super) payload_cache_bytes: u64,
+    /// See [`Self::has_halted`].
+    halted: AtomicBool,
+    /// See [`crate::Settings::unflushed_bytes`].
+    pub(super) unflushed_limit: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -127,7 +131,7 @@ impl StateStore {
         state_machine: StateMachine,
         disk: Arc<dyn Disk>,
         listener: Arc<dyn ApplyListener>,
-        payload_cache_bytes: u64,
+        unflushed_limit: u64,
     ) -> io::Result<Self> {
         let meta = match checkpoint.meta()? {
             Some(bytes) => CheckpointMeta::decode(&bytes)?,
@@ -149,7 +153,8 @@ impl StateStore {
             receiving: tokio::sync::Mutex::new(()),
             snapshot_no_space: Mutex::new(None),
             listener,
-            payload_cache_bytes,
+            halted: AtomicBool::new(false),
+            unflushed_limit,
         })
     }
 
@@ -159,7 +164,7 @@ impl StateStore {
         (applied_state.id, applied_state.membership.clone())
     }
 
-    /// Describes the applied index and state digest for the simulator. Scans the whole state.
+    /// Describes the applied index and state digest for the simulator. Scans the whole catalog.
     fn describe(&self, id: LogId) -> Event {
         let digest = self.state_machine.lock().digest();
         Event::Applied { index: id.index, term: id.leader_id.term, digest }
@@ -185,10 +190,93 @@ impl StateStore {
         self.stored.lock().applied.map_or(0, |id| id.index)
     }
 
-    /// Returns the damage found while using the checkpoint, if any. A damaged checkpoint is no longer read or written.
-    /// The server keeps running from memory and the WAL, minus evicted payloads, until the cluster can do without it.
+    /// Returns the damage found while using the checkpoint, if any. A damaged checkpoint is no longer written.
+    /// The server keeps running from memory and the WAL until the cluster can do without it.
     pub fn damage(&self) -> Option<String> {
         self.failure.checkpoint_damage().or_else(|| self.checkpoint.damage())
+    }
+
+    /// Returns whether an entry could not be applied because the checkpoint is damaged. Later entries are skipped until
+    /// a snapshot replaces the state, so the state is stale although Raft counts them as applied.
+    pub fn has_halted(&self) -> bool {
+        self.halted.load(Ordering::SeqCst)
+    }
+
+    /// Records the error of a query or of another read of the checkpoint. Records that contradict each other count as
+    /// damage to the checkpoint.
+    pub fn record_read_error(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::InvalidData {
+            self.failure.mark_untrusted(&error.to_string());
+        } else if !self.has_halted() {
+            self.failure.record(error);
+        }
+    }
+
+    /// Handles an entry that was not applied. Only damage to the checkpoint leaves Raft running, because other servers
+    /// may need this one's vote and log.
+    fn halt(&self, index: u64, error: ApplyError) -> io::Result<()> {
+        let ApplyError::Read(error) = error else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {index}: {error}")));
+        };
+        self.record_read_error(&error);
+        if self.damage().is_none() {
+            return Err(error);
+        }
+        tracing::error!(index, %error, "cannot apply an entry; this server keeps voting but no longer serves clients");
+        self.halted.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Applies one entry, unless the state machine has halted.
+    fn apply(&self, entry: Entry) -> io::Result<()> {
+        let id = entry.log_id;
+        let mut state_machine = self.state_machine.lock();
+        if self.has_halted() {
+            return Ok(());
+        }
+        let mut servers_changed = false;
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(EntryBody(body)) => {
+                let repeats = state_machine.duplicates();
+                let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
+                let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
+                    if let Some(effect_log) = &mut effect_log {
+                        effect_log.push(format!("{effect:?}"));
+                    }
+                    servers_changed |= effect.changes_servers();
+                    probe_of(&effect).into_iter().for_each(runtime::probe);
+                    self.listener.effect(effect);
+                });
+                if let Err(error) = applied {
+                    return self.halt(id.index, error);
+                }
+                if let Some(effect_log) = effect_log {
+                    runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
+                }
+                if state_machine.duplicates() > repeats {
+                    runtime::probe(Probe::SendDeduplicated);
+                }
+            }
+            EntryPayload::Membership(membership) => {
+                if membership.get_joint_config().len() > 1 {
+                    runtime::probe(Probe::JointMembership);
+                }
+                let quotas = membership.nodes().find_map(|(_, member)| member.quotas);
+                runtime::observe(|| describe_bootstrap(&state_machine, quotas, &membership));
+                state_machine.bootstrap(members_of(&membership), quotas);
+                self.applied_state.lock().membership = StoredMembership::new(Some(id), membership);
+                servers_changed = true;
+            }
+        }
+        self.applied_state.lock().id = Some(id);
+        self.listener.applied(&state_machine, id);
+        if servers_changed {
+            runtime::observe(|| self.describe_servers(&state_machine, id));
+        }
+        drop(state_machine);
+        runtime::observe(|| self.describe(id));
+        Ok(())
     }
 
     /// Returns the number of checkpoint attempts, including those skipped for lack of space.
@@ -289,54 +377,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let state = &*self.0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let id = entry.log_id;
-            {
-                let mut state_machine = state.state_machine.lock();
-                let mut servers_changed = false;
-                match entry.payload {
-                    EntryPayload::Blank => {}
-                    EntryPayload::Normal(EntryBody(body)) => {
-                        let repeats = state_machine.duplicates();
-                        let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
-                        let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
-                            if let Some(effect_log) = &mut effect_log {
-                                effect_log.push(format!("{effect:?}"));
-                            }
-                            servers_changed |= effect.changes_servers();
-                            probe_of(&effect).into_iter().for_each(runtime::probe);
-                            state.listener.effect(effect);
-                        });
-                        applied.map_err(|e| {
-                            io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {e}", id.index))
-                        })?;
-                        if let Some(effect_log) = effect_log {
-                            runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
-                        }
-                        if state_machine.duplicates() > repeats {
-                            runtime::probe(Probe::SendDeduplicated);
-                        }
-                    }
-                    EntryPayload::Membership(membership) => {
-                        if membership.get_joint_config().len() > 1 {
-                            runtime::probe(Probe::JointMembership);
-                        }
-                        let quotas = membership.nodes().find_map(|(_, member)| member.quotas);
-                        runtime::observe(|| describe_bootstrap(&state_machine, quotas, &membership));
-                        state_machine.bootstrap(members_of(&membership), quotas);
-                        state.applied_state.lock().membership = StoredMembership::new(Some(id), membership);
-                        servers_changed = true;
-                    }
-                }
-                state.applied_state.lock().id = Some(id);
-                state.listener.applied(&state_machine, id);
-                if servers_changed {
-                    runtime::observe(|| state.describe_servers(&state_machine, id));
-                }
-            }
-            runtime::observe(|| state.describe(id));
+            self.0.apply(entry)?;
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -367,6 +410,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         let meta = CheckpointMeta { applied: meta.last_log_id, membership: meta.last_membership.clone() };
         let (meta_id, stored) = (meta.applied, meta.clone());
         let checkpoint = state.checkpoint.clone();
+        // Queries use the old state until the new one is loaded, and must not combine it with the new records.
+        state.state_machine.lock().detach_store();
         let installed = runtime::blocking(move || {
             sealed.install()?;
             load(&checkpoint)
@@ -376,6 +421,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         let mut applied_state = state.applied_state.lock();
         *state.stored.lock() = stored;
         *current = state_machine;
+        state.halted.store(false, Ordering::SeqCst);
         *applied_state =
             AppliedState { id: meta.applied, membership: meta.membership, generation: applied_state.generation + 1 };
         drop(applied_state);
@@ -408,22 +454,14 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     }
 }
 
-/// Loads the state machine from a checkpoint. Blocks.
+/// Loads the catalog from a checkpoint, which the state machine then keeps open to read its messages. Blocks.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] for damage, or any other I/O error.
 pub fn load(checkpoint: &Checkpoint) -> io::Result<StateMachine> {
-    // Stream the records: together they may be far larger than memory.
-    let mut failed = None;
-    let reader = checkpoint.snapshot()?;
-    let records = reader.records(None)?.map_while(|record| record.map_err(|error| failed = Some(error)).ok());
-    let loaded = StateMachine::load(records);
-    if let Some(error) = failed {
-        return Err(error.into());
-    }
-    let mut state = loaded.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+    let mut state = StateMachine::load(Arc::new(CheckpointRecords::new(checkpoint.clone())))?;
     // A restored state lists no servers, so take them from the bootstrap membership.
-    if let Some(meta) = reader.meta()? {
+    if let Some(meta) = checkpoint.meta()? {
         state.bootstrap(members_of(CheckpointMeta::decode(&meta)?.membership.membership()), None);
     }
     Ok(state)

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::ControlFlow;
 
 use restante_proto::peer::BootstrapMember;
 use restante_proto::{ReplicaId, frame};
-use restante_state::IdRenewal;
+use restante_state::{IdRenewal, last_catalog_key};
 use restante_storage::{Checkpoint, Identity, MetaKey, RestoreInfo, Wal};
 
 use crate::error::StartError;
@@ -44,11 +45,12 @@ pub(crate) fn bootstrap_restored(checkpoint: &Checkpoint, identity: &Identity) -
         .map_err(|error| StartError::Damaged(format!("the bootstrap record has an invalid membership: {error}")))?;
     let meta = CheckpointMeta { applied: Some(applied), membership: StoredMembership::new(Some(applied), membership) };
     let mut renewal = IdRenewal::new(identity.cluster.id_base());
-    for record in checkpoint.snapshot()?.records(None)? {
-        let (key, value) = record?;
-        let renewed = renewal.record(&key, &value);
-        renewed.map_err(|error| StartError::Damaged(format!("cannot read a restored record: {error}")))?;
-    }
+    let mut renewed = Ok(());
+    checkpoint.scan_range(&[], &last_catalog_key(), &mut |key, value| {
+        renewed = renewal.record(key, value);
+        if renewed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    renewed.map_err(|error| StartError::Damaged(format!("cannot read a restored record: {error}")))?;
     checkpoint.flush(&renewal.finish(), &meta.encode())?;
     Ok(())
 }

@@ -41,7 +41,7 @@ impl Throttle {
 
     /// Turns the throttle on or off according to `cached`, the payload bytes in memory.
     pub fn update(&self, settings: &Settings, cached: u64) {
-        let (limit, log) = (settings.payload_cache_bytes, settings.checkpoint_interval_bytes);
+        let (limit, log) = (settings.unflushed_bytes, settings.checkpoint_interval_bytes);
         // Allow for payloads that arrive while a checkpoint is written or its file is compacted.
         let max = limit.saturating_mul(2).saturating_add(log.saturating_mul(4));
 

@@ -23,7 +23,6 @@ use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Event, Instant};
 use tokio::sync::Notify;
 
-use crate::raft::Raft;
 use crate::raft::link::Link;
 use crate::replica::Replica;
 use crate::replication::proposer::PEER_IDLE_TIMEOUT;
@@ -133,7 +132,7 @@ async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId
         let deadline = unconfirmed.front().map(|(_, deadline)| *deadline);
         tokio::select! {
             biased;
-            applied = wait_until_applied(&replica.raft, index.unwrap_or(0)), if index.is_some() => {
+            applied = wait_until_applied(replica, index.unwrap_or(0)), if index.is_some() => {
                 applied?;
                 if let Some((last_read, _)) = confirmed.pop_front() {
                     reads.pass_up_to(last_read);
@@ -156,13 +155,13 @@ async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId
     }
 }
 
-/// Waits until the entry at `index` is applied here. Fails if Raft has stopped.
-async fn wait_until_applied(raft: &Raft, index: u64) -> io::Result<()> {
-    let mut metrics = raft.metrics();
+/// Waits until the entry at `index` is applied here. Fails if Raft has stopped or the entry was skipped.
+async fn wait_until_applied(replica: &Replica, index: u64) -> io::Result<()> {
+    let mut metrics = replica.raft.metrics();
     while metrics.borrow_watched().last_applied.is_none_or(|applied| applied.index < index) {
         metrics.changed().await.map_err(|_| io::Error::other("Raft has stopped"))?;
     }
-    Ok(())
+    if replica.store.has_halted() { Err(io::Error::other("the state machine has halted")) } else { Ok(()) }
 }
 
 /// The leader's part of rounds in progress, in order.
