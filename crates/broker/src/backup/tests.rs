@@ -236,7 +236,7 @@ fn restore_keeps_client_state() {
         .backlog(bob, Offset(0), 100, 10_000)
         .unwrap()
         .iter()
-        .map(|run| (run.delivery.offset.0, run.delivery.redelivered))
+        .map(|run| (run.deliveries.first.offset.0, run.deliveries.first.redelivered))
         .collect();
     assert_eq!(marks, [(2, true), (3, true)], "they may have been delivered since");
 
@@ -246,7 +246,7 @@ fn restore_keeps_client_state() {
     assert_eq!(send(&mut state, ORIGIN, producer, 5, b"message 5"), Err(SendFailure::Gap { expected: Sequence(4) }));
     assert_eq!(send(&mut state, ORIGIN, producer, 4, b"message 4"), Ok(SendOutcome::Accepted(Offset(4))));
     // New message ids are beyond any that the old cluster could have issued.
-    let message = state.backlog(bob, Offset(4), 1, 10_000).unwrap()[0].delivery.message;
+    let message = state.backlog(bob, Offset(4), 1, 10_000).unwrap()[0].deliveries.first.message;
     assert!(message > Id::at(before + (1 << 33), 0), "{message}");
 }
 

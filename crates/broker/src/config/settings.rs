@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use restante_proto::{Name, Quotas, ServerAddress, limits};
+use restante_storage::CheckpointSettings;
 
 use crate::config::batch_limits::BatchLimits;
 
@@ -53,8 +54,8 @@ pub struct Settings {
     pub segment_bytes: u64,
     /// Bytes of recent log entries kept in memory.
     pub log_cache_bytes: u64,
-    /// Size of the checkpoint's page cache, in bytes.
-    pub checkpoint_cache_bytes: usize,
+    /// The checkpoint's page cache and message segments.
+    pub checkpoint: CheckpointSettings,
     /// Sends are rejected when free disk space falls below this many bytes.
     pub disk_reserve_bytes: u64,
     /// If pending writes make no progress for this long, the server gives up leadership and redirects its clients.
@@ -137,7 +138,7 @@ impl Settings {
             batch_limits: BatchLimits::default(),
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             log_cache_bytes: limits::LOG_CACHE_BYTES_DEFAULT,
-            checkpoint_cache_bytes: limits::CHECKPOINT_CACHE_BYTES_DEFAULT,
+            checkpoint: CheckpointSettings::default(),
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
             disk_stall_timeout: limits::DISK_STALL_TIMEOUT_DEFAULT,
             scrub_period: limits::SCRUB_PERIOD_DEFAULT,

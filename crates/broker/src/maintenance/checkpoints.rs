@@ -133,7 +133,9 @@ impl Checkpoints {
         if runtime::now() >= self.next_compaction && !self.is_writing() {
             self.next_compaction = runtime::now() + COMPACTION_INTERVAL;
             let (least, reserve) = (replica.settings.checkpoint_interval_bytes, replica.settings.disk_reserve_bytes);
-            self.writing = Some(AbortOnDrop(runtime::spawn(replica.store.clone().compact(least, reserve))));
+            let store = replica.store.clone();
+            let compact = async move { store.compact(least, reserve).await.map(drop) };
+            self.writing = Some(AbortOnDrop(runtime::spawn(compact)));
         }
     }
 

@@ -16,7 +16,7 @@ use restante_proto::ReplicaId;
 use restante_proto::peer::{LeaderRequest, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::Event;
-use restante_storage::{BLOCK_BYTES, DataDirectory, OpenError, ScrubCursor};
+use restante_storage::{CheckpointCursor, DataDirectory, OpenError, ScrubCursor};
 
 use crate::cluster::leader::ask_leader;
 use crate::error::{ExitReason, is_operator_fixable};
@@ -57,8 +57,8 @@ enum Cursor {
     Files,
     /// The WAL, from this position.
     Log(ScrubCursor),
-    /// The checkpoint, from this block.
-    Checkpoint(u64),
+    /// The checkpoint, with its message segments, from this position.
+    Checkpoint(CheckpointCursor),
 }
 
 /// Reads everything once and returns the number of bytes read.
@@ -102,16 +102,11 @@ async fn read_slice(replica: &Arc<Replica>, from: Cursor) -> io::Result<(Option<
         }
         Cursor::Log(from) => {
             let (next, read) = replica.wal.scrub(from, replica.settings.batch_limits.scrub_bytes).await?;
-            Ok((Some(next.map_or(Cursor::Checkpoint(0), Cursor::Log)), read))
+            Ok((Some(next.map_or(Cursor::Checkpoint(CheckpointCursor::default()), Cursor::Log)), read))
         }
         Cursor::Checkpoint(from) => {
             let (checkpoint, bytes) = (replica.store.checkpoint.clone(), replica.settings.batch_limits.scrub_bytes);
-            let (next, end) = runtime::blocking(move || {
-                let next = checkpoint.scrub(from, bytes)?;
-                Ok::<_, io::Error>((next, checkpoint.bytes_on_disk()? / BLOCK_BYTES))
-            })
-            .await?;
-            let read = next.unwrap_or(end).saturating_sub(from) * BLOCK_BYTES;
+            let (next, read) = runtime::blocking(move || checkpoint.scrub(from, bytes)).await?;
             Ok((next.map(Cursor::Checkpoint), read))
         }
     }

@@ -4,6 +4,7 @@
 //! in between. One may start while the other is being written, so deltas are numbered. Each includes the changes of
 //! earlier deltas that are not yet durable, and only the latest marks changes as durable.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,16 +17,14 @@ use super::types::{Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_state::Change;
-use restante_storage::{StorageError, is_full};
+use restante_storage::{Checkpoint, StorageError, is_full};
 
-/// The checkpoint file is compacted when it is this many times larger than its live data.
-const COMPACTION_RATIO: u64 = 4;
 /// After a failed attempt, back off for this multiple of the attempt's duration.
 const BACKOFF_FACTOR: u32 = 20;
 /// The minimum backoff after a failed compaction, and the maximum after a checkpoint ran out of space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Free space that a checkpoint needs in addition to twice the size of its changes.
-const SPARE_BYTES: u64 = 2 << 20;
+/// Free space that a checkpoint needs in addition to what its flush demands.
+const SPARE_BYTES: u64 = 1 << 20;
 
 impl StateStore {
     /// Takes the changes since the last durable checkpoint. Supersedes any earlier unwritten delta.
@@ -88,93 +87,57 @@ impl StateStore {
         self.writing.try_lock().is_err()
     }
 
-    /// Compacts the checkpoint file if it is at least `min_bytes` long and mostly empty. Cheap enough to call
-    /// periodically. When free space is below twice `reserve` bytes, also aborts snapshot readers that make the file
-    /// grow.
+    /// Returns unused space to the file system: does one bounded step of segment compaction, or else compacts the index
+    /// file if it is at least `min_bytes` long and mostly empty. Returns whether more work is due. Cheap enough to call
+    /// periodically. When free space is below twice `reserve` bytes, also aborts snapshot readers that pin space.
     ///
     /// # Errors
     /// Returns I/O errors, which are fatal to the server.
-    pub async fn compact(self: Arc<Self>, min_bytes: u64, reserve: u64) -> io::Result<()> {
+    pub async fn compact(self: &Arc<Self>, min_bytes: u64, reserve: u64) -> io::Result<bool> {
         if self.damage().is_some() {
-            return Ok(());
+            return Ok(false);
         }
-        let (checkpoint, disk) = (self.checkpoint.clone(), self.disk.clone());
-        let sizes =
-            runtime::blocking(move || Ok::<_, io::Error>((checkpoint.bytes_on_disk()?, disk.free_bytes()?))).await;
-        let (bytes, free) = self.failure.track(sizes)?;
-        self.checkpoint.set_low_on_space(free < reserve.saturating_mul(2));
-        // Compaction frees space on a nearly full disk, so its new file must not use up what is left.
-        let max_bytes = bytes.min(free) / COMPACTION_RATIO;
-        let (stored, known) = (self.stored(), *self.compaction.lock());
-        let state_bytes = self.state_machine.lock().stored_bytes();
-        let backoff_elapsed = known.not_before.is_none_or(|at| runtime::now() >= at);
-        let is_due =
-            backoff_elapsed && stored != known.attempted_at_index && known.is_worth_compacting(bytes, state_bytes);
-        if bytes < min_bytes || !is_due || state_bytes > max_bytes {
-            return Ok(());
-        }
-        // A snapshot being received would delete the compaction's temporary file, and vice versa.
-        let Ok(_receiving) = self.receiving.try_lock() else { return Ok(()) };
-        let _writing = self.writing.lock().await;
-        let (checkpoint, store, started) = (self.checkpoint.clone(), self.clone(), runtime::now());
-        let compacted = runtime::blocking(move || {
-            // Compaction blocks checkpoints and therefore payload eviction, so abort it if memory grows too much.
-            let in_memory = || store.state_machine.lock().unflushed_bytes();
-            let max_in_memory = in_memory().saturating_add(store.unflushed_limit);
-            let compacted = checkpoint.compact(max_bytes, &|| in_memory() <= max_in_memory);
-            Ok::<_, io::Error>((compacted?, checkpoint.bytes_on_disk()?))
+        let is_index_due = self.compact_after.lock().is_none_or(|at| runtime::now() >= at);
+        let (store, started) = (self.clone(), runtime::now());
+        let step = runtime::blocking(move || {
+            store.checkpoint.set_low_on_space(store.disk.free_bytes()? < reserve.saturating_mul(2));
+            if store.checkpoint.compact_segments()? {
+                return Ok(Compaction::MoreDue);
+            }
+            // Checkpoints wait while the index is compacted, so give up when one is urgent.
+            let gave_up = Cell::new(false);
+            let should_continue = || {
+                gave_up.set(store.state_machine.lock().unflushed_bytes() > store.unflushed_limit.max(min_bytes));
+                !gave_up.get()
+            };
+            Ok::<_, StorageError>(match is_index_due && store.checkpoint.compact_index(min_bytes, &should_continue)? {
+                true => Compaction::IndexCompacted,
+                false if gave_up.get() => Compaction::Abandoned,
+                false => Compaction::Idle,
+            })
         });
-        let compacted = compacted.await;
-        // A failed attempt has read part of the file, so do not repeat it immediately.
-        let back_off = || {
-            let not_before = Some(backoff_deadline(started).max(runtime::now() + RETRY_INTERVAL));
-            *self.compaction.lock() = CompactionState { attempted_at_index: stored, not_before, ..known };
-        };
-        match compacted {
-            Ok((true, now)) => {
+        match self.failure.track(step.await.map_err(io::Error::from))? {
+            Compaction::MoreDue => return Ok(true),
+            Compaction::IndexCompacted => {
                 runtime::probe(Probe::CheckpointCompacted);
-                tracing::info!(before = bytes, now, "compacted the checkpoint file");
-                *self.compaction.lock() =
-                    CompactionState { bytes: now, state_bytes, attempted_at_index: stored, not_before: None };
-                Ok(())
+                tracing::info!("compacted the checkpoint's index");
             }
-            // The file held more data than estimated, such as removals not yet flushed, or too many payloads arrived
-            // meanwhile.
-            Ok((false, _)) => {
-                back_off();
-                Ok(())
+            // The attempt has read part of the file, so do not repeat it immediately.
+            Compaction::Abandoned => {
+                *self.compact_after.lock() = Some(backoff_deadline(started).max(runtime::now() + RETRY_INTERVAL));
             }
-            Err(error) if is_full(&error) => {
-                back_off();
-                let checkpoint = self.checkpoint.clone();
-                // If this fails, the next attempt or the next startup removes the temporary file.
-                let _ = runtime::blocking(move || checkpoint.remove_unfinished()).await;
-                Ok(())
-            }
-            Err(error) => self.failure.track(Err(error)),
+            Compaction::Idle => {}
         }
+        Ok(false)
     }
 }
 
-/// The outcome of earlier compactions.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct CompactionState {
-    /// File size after the last compaction.
-    bytes: u64,
-    /// Estimated state size when the last compaction started.
-    state_bytes: u64,
-    /// The checkpoint's log index at the last attempt.
-    attempted_at_index: u64,
-    /// The earliest time for the next attempt.
-    not_before: Option<Instant>,
-}
-
-impl CompactionState {
-    /// Returns whether the file has doubled or the state has shrunk sharply since the last compaction. The latter is
-    /// common: the first compaction usually runs before a backlog has fully drained.
-    fn is_worth_compacting(&self, bytes: u64, state_bytes: u64) -> bool {
-        bytes / 2 > self.bytes || state_bytes < self.state_bytes / COMPACTION_RATIO
-    }
+/// The outcome of a compaction step.
+enum Compaction {
+    Idle,
+    MoreDue,
+    IndexCompacted,
+    Abandoned,
 }
 
 /// Records that a checkpoint did not fit on the disk.
@@ -207,12 +170,11 @@ impl CheckpointBuilder {
     /// Returns the free bytes that the delta needs, if the disk has fewer.
     async fn space_needed(&self) -> Option<u64> {
         let disk = self.store.disk.clone();
-        let bytes: u64 = self.changes.iter().flatten().map(Change::bytes).sum();
-        let needed = bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
+        let needed = Checkpoint::space_needed(self.changes.as_deref().unwrap_or_default()).saturating_add(SPARE_BYTES);
         let free = runtime::blocking(move || disk.free_bytes()).await;
         let no_space = free.is_ok_and(|free| free < needed);
         if no_space {
-            tracing::warn!(bytes, "not enough disk space for a checkpoint; postponing it");
+            tracing::warn!(needed, "not enough disk space for a checkpoint; postponing it");
         }
         no_space.then_some(needed)
     }
@@ -252,7 +214,7 @@ impl CheckpointBuilder {
             let free = runtime::blocking(move || disk.free_bytes()).await.unwrap_or(0);
             let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
             *self.store.shortage.lock() =
-                Some(SpaceShortage { bytes: free.saturating_add(SPARE_BYTES), state_bytes: 0, until });
+                Some(SpaceShortage { bytes: free.saturating_add(2 * SPARE_BYTES), state_bytes: 0, until });
         }
         let mut state_machine = self.store.state_machine.lock();
         if !self.is_latest() {
@@ -318,7 +280,6 @@ mod tests {
     use restante_proto::{Origin, Time};
     use restante_runtime::Disk;
     use restante_state::{Effect, StateMachine};
-    use restante_storage::Checkpoint;
     use restante_storage::testing::{FaultDisk, TestRuntime};
 
     struct NoopListener;
@@ -345,17 +306,6 @@ mod tests {
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         store.state_machine.lock().apply_entry(index, &entry, &mut |_| {}).unwrap();
         store.applied_state.lock().id = Some(LogId { leader_id: CommittedLeaderId { term: 1 }, index });
-    }
-
-    #[test]
-    fn compacts_again_after_file_grows_or_state_shrinks() {
-        TestRuntime::install(1);
-        assert!(CompactionState::default().is_worth_compacting(2, 0));
-        let known = CompactionState { bytes: 1000, state_bytes: 400, ..CompactionState::default() };
-        assert!(!known.is_worth_compacting(1000, 400));
-        assert!(!known.is_worth_compacting(2000, 100));
-        assert!(known.is_worth_compacting(2002, 400));
-        assert!(known.is_worth_compacting(1000, 99));
     }
 
     #[tokio::test]

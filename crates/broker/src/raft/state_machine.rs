@@ -16,7 +16,7 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint::{CheckpointBuilder, CompactionState, SpaceShortage};
+use super::checkpoint::{CheckpointBuilder, SpaceShortage};
 use super::failure::StorageFailure;
 use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -59,14 +59,15 @@ pub struct StateStore {
     pub(super) disk: Arc<dyn Disk>,
     /// Metadata of the durable checkpoint.
     pub(super) stored: Mutex<CheckpointMeta>,
-    pub(super) compaction: Mutex<CompactionState>,
+    /// The earliest time for the next compaction of the index, after one was abandoned.
+    pub(super) compact_after: Mutex<Option<Instant>>,
     /// Set when a checkpoint runs out of space; cleared by the next successful one.
     pub(super) shortage: Mutex<Option<SpaceShortage>>,
     /// The number of deltas taken.
     pub(super) delta_count: AtomicU64,
     /// The number of deltas skipped for lack of disk space.
     pub(super) skipped_deltas: AtomicU64,
-    /// Serializes flushes, compactions and snapshot installations.
+    /// Serializes flushes and snapshot installations.
     pub(super) writing: tokio::sync::Mutex<()>,
     /// Serializes snapshot transfers.
     pub(super) receiving: tokio::sync::Mutex<()>,
@@ -145,7 +146,7 @@ impl StateStore {
             failure: StorageFailure::default(),
             disk,
             stored: Mutex::new(meta),
-            compaction: Mutex::default(),
+            compact_after: Mutex::default(),
             shortage: Mutex::new(None),
             delta_count: AtomicU64::new(0),
             skipped_deltas: AtomicU64::new(0),

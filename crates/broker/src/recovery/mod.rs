@@ -55,9 +55,9 @@ impl RecoveredState {
             None => 1,
         };
         log.put(MetaKey::Boot, frame::encode(&boot)).await?;
-        let (cache_bytes, identity) = (settings.checkpoint_cache_bytes, identity.clone());
+        let (checkpoint_settings, identity) = (settings.checkpoint, identity.clone());
         let loaded = runtime::blocking(move || {
-            let checkpoint = Checkpoint::open_with_cache(disk, cache_bytes)?;
+            let checkpoint = Checkpoint::open_with(disk, checkpoint_settings)?;
             bootstrap_restored(&checkpoint, &identity)?;
             let mut state_machine = raft::load(&checkpoint)?;
             state_machine.init_id_base(identity.cluster.id_base());
