@@ -188,7 +188,7 @@ impl Serve {
         settings.max_pending_bytes = usize::try_from(self.max_pending_bytes.0).unwrap_or(usize::MAX);
         settings.unflushed_bytes = self.payload_cache.0;
         settings.log_cache_bytes = self.log_cache.0;
-        settings.checkpoint_cache_bytes = usize::try_from(self.checkpoint_cache.0).unwrap_or(usize::MAX);
+        settings.checkpoint.cache_bytes = usize::try_from(self.checkpoint_cache.0).unwrap_or(usize::MAX);
         settings.checkpoint_interval_bytes = self.checkpoint_interval_bytes.0;
         settings.segment_bytes = self.segment.0;
         settings.disk_reserve_bytes = self.disk_reserve.0;

@@ -240,7 +240,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.log_entries_kept = plan.retain_entries;
     settings.unflushed_bytes = plan.payload_cache;
     settings.log_cache_bytes = plan.cache_bytes;
-    settings.checkpoint_cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
+    settings.checkpoint.cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
     settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);
     settings.quotas = plan.quotas();

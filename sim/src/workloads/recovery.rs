@@ -103,8 +103,7 @@ async fn recover(
 ) -> Result<(LogState, Vec<StateDigest>, Vec<StoredMessage>), StartError> {
     let broker::RecoveredState { log, checkpoint, state_machine, .. } = stored;
     let contents = contents(&state_machine, &checkpoint)?;
-    let store =
-        StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), settings.unflushed_bytes)?;
+    let store = StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), settings.unflushed_bytes)?;
     let store = Arc::new(store);
     let mut states = Vec::from_iter(state(&store));
     if let Some(state) = states.first().copied()

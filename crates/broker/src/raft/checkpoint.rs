@@ -110,11 +110,13 @@ impl StateStore {
                 gave_up.set(store.state_machine.lock().unflushed_bytes() > store.unflushed_limit.max(min_bytes));
                 !gave_up.get()
             };
-            Ok::<_, StorageError>(match is_index_due && store.checkpoint.compact_index(min_bytes, &should_continue)? {
-                true => Compaction::IndexCompacted,
-                false if gave_up.get() => Compaction::Abandoned,
-                false => Compaction::Idle,
-            })
+            Ok::<_, StorageError>(
+                match is_index_due && store.checkpoint.compact_index(min_bytes, &should_continue)? {
+                    true => Compaction::IndexCompacted,
+                    false if gave_up.get() => Compaction::Abandoned,
+                    false => Compaction::Idle,
+                },
+            )
         });
         match self.failure.track(step.await.map_err(io::Error::from))? {
             Compaction::MoreDue => return Ok(true),
