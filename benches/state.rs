@@ -34,8 +34,8 @@ impl Writer {
 
     fn put(&mut self, command: &Command<'_>, content: &[u8]) {
         command.put(&mut self.buffer, content);
-        self.commands += 1;
-        if self.commands == ENTRY_COMMANDS {
+        self.commands += u64::from(command.id_count());
+        if self.commands >= ENTRY_COMMANDS {
             self.end();
         }
     }
@@ -153,5 +153,25 @@ fn sends_and_acks(bencher: divan::Bencher<'_, '_>) {
     bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|state| {
         let effects = apply(state, &writer.entries);
         assert_eq!(effects, ENTRIES + 3 * COMMANDS / 2, "every command counts");
+    });
+}
+
+/// Sends runs of 64 messages and acks each as a whole.
+#[divan::bench(sample_count = 20, sample_size = 1)]
+fn runs_and_acks(bencher: divan::Bencher<'_, '_>) {
+    const RUN: u64 = 64;
+    let (state, producer, registrations) = ready();
+    let mut writer = Writer::after(&state);
+    let (sizes, contents) = (vec![CONTENT.len() as u32; RUN as usize], CONTENT.repeat(RUN as usize));
+    for sent in (0..COMMANDS).step_by(RUN as usize) {
+        let (sequence, confirmed) = (Sequence(sent + 1), Sequence(sent));
+        writer.put(&Command::SendBatch { producer, sequence, confirmed, to: "recipient-0", sizes: sizes.clone() }, &contents);
+        let (registration, up_to) = (registrations[0], Offset(sent + RUN));
+        writer.put(&Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new() }, b"");
+    }
+    writer.end();
+    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|state| {
+        apply(state, &writer.entries);
+        assert_eq!(state.consumer(registrations[0]).map(|consumer| consumer.acked), Some(Offset(COMMANDS)));
     });
 }

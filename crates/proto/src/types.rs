@@ -141,6 +141,11 @@ impl Id {
     pub fn index(self) -> u64 {
         self.0 >> 16
     }
+
+    /// The position of the creating command within its log entry.
+    pub fn ordinal(self) -> u16 {
+        self.0 as u16
+    }
 }
 
 /// A random 48-bit number that a cluster adds to its registration ids, producer ids and presence cursors.

@@ -11,6 +11,7 @@ use std::io;
 
 pub use restante_proto::records::Change;
 
+use super::messages::MessagesRecord;
 use super::producers::Producer;
 use super::records::{self, Kind};
 use super::registry::Client;
@@ -185,6 +186,19 @@ impl StateMachine {
         self.messages.unflushed_bytes()
     }
 
+    /// The description of the message state that a flush would write now.
+    pub(super) fn messages_record(&self) -> MessagesRecord {
+        let mut record = self.messages.record();
+        // Only dirty clients have a tail. A reused key is listed twice.
+        for key in BTreeSet::from_iter(&self.changes.clients) {
+            self.registry
+                .try_get(*key)
+                .into_iter()
+                .for_each(|client| client.inbox.log.summarize_tail(&mut record.spans));
+        }
+        record
+    }
+
     fn take_clients(&mut self, taken: &mut PendingFlush, out: &mut Vec<Change>) {
         for key in std::mem::take(&mut self.changes.clients) {
             let Some(client) = self.registry.try_get_mut(key) else { continue };
@@ -193,6 +207,7 @@ impl StateMachine {
                     serialize::registration(client, out);
                 }
                 serialize::inbox(client, out);
+                self.messages.store_tail(&mut client.inbox.log);
                 taken.clients.push(client.id);
             }
         }

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use restante_proto::MessageId;
 use restante_proto::records::Change;
+use restante_proto::{Id, MessageId};
 
 use super::records::content_key;
 
 #[derive(Debug)]
 struct HeldEntry {
     bytes: Bytes,
-    /// The id of each run and the position of its contents, in id order. The position is empty once it is removed.
-    runs: Vec<(MessageId, Range<u32>)>,
+    /// The position of each run's contents, indexed by the ordinal in its id. Empty for removed runs and other ids.
+    runs: Vec<Range<u32>>,
     /// Number of runs that are not removed.
     live: usize,
 }
@@ -52,14 +52,17 @@ impl Contents {
             HeldEntry { bytes: entry.clone(), runs: Vec::new(), live: 0 }
         });
         let start = (contents.as_ptr() as usize - entry.as_ptr() as usize) as u32;
-        held.runs.push((run, start..start + contents.len() as u32));
+        self.held_bytes -= held.memory();
+        held.runs.resize(run.ordinal().into(), 0..0);
+        held.runs.push(start..start + contents.len() as u32);
+        self.held_bytes += held.memory();
         held.live += 1;
     }
 
     /// The bytes in `range` of a run's contents, unless they are only in the checkpoint.
     pub fn get(&self, run: MessageId, range: Range<usize>) -> Option<Bytes> {
         let held = self.entries.get(&run.index())?;
-        let start = held.runs[held.position(run)?].1.start as usize;
+        let start = held.runs.get(usize::from(run.ordinal())).filter(|position| !position.is_empty())?.start as usize;
         Some(held.bytes.slice(start + range.start..start + range.end))
     }
 
@@ -68,11 +71,13 @@ impl Contents {
             self.removed.push(run);
         }
         let Some(held) = self.entries.get_mut(&run.index()) else { return };
-        let Some(position) = held.position(run) else { return };
-        held.runs[position].1 = 0..0;
+        let Some(position) = held.runs.get_mut(usize::from(run.ordinal())).filter(|position| position.end > 0) else {
+            return;
+        };
+        *position = 0..0;
         held.live -= 1;
         if held.live == 0 {
-            self.held_bytes -= held.bytes.len() as u64;
+            self.held_bytes -= held.memory();
             self.entries.remove(&run.index());
         }
     }
@@ -80,10 +85,10 @@ impl Contents {
     /// Appends the changes since the last durable flush. `applied` is the last applied log index.
     pub fn take_changes(&mut self, applied: u64, out: &mut Vec<Change>) {
         out.extend(self.removed.iter().map(|run| Change::Remove { key: content_key(*run) }));
-        for held in self.entries.values() {
-            for (run, range) in held.runs.iter().filter(|(_, range)| !range.is_empty()) {
+        for (index, held) in &self.entries {
+            for (ordinal, range) in (0..).zip(&held.runs).filter(|(_, range)| !range.is_empty()) {
                 let content = held.bytes.slice(range.start as usize..range.end as usize);
-                out.push(Change::Put { key: content_key(*run), head: Vec::new(), content });
+                out.push(Change::Put { key: content_key(Id::at(*index, ordinal)), head: Vec::new(), content });
             }
         }
         (self.removals_taken, self.taken_up_to) = (self.removed.len(), applied);
@@ -93,20 +98,18 @@ impl Contents {
     pub fn changes_durable(&mut self) {
         self.removed = self.removed.split_off(std::mem::take(&mut self.removals_taken));
         self.entries = self.entries.split_off(&(self.taken_up_to + 1));
-        self.held_bytes = self.entries.values().map(|held| held.bytes.len() as u64).sum();
+        self.held_bytes = self.entries.values().map(|held| held.memory()).sum();
     }
 }
 
 impl HeldEntry {
-    fn position(&self, run: MessageId) -> Option<usize> {
-        self.runs.binary_search_by_key(&run, |(id, _)| *id).ok()
+    fn memory(&self) -> u64 {
+        (self.bytes.len() + size_of_val(&self.runs[..])) as u64
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::Id;
-
     use super::*;
 
     #[test]
@@ -115,7 +118,7 @@ mod tests {
         contents.insert(Id::at(1, 0), &entry, &entry[2..5]);
         contents.insert(Id::at(1, 3), &entry, &entry[6..]);
         contents.remove(Id::at(1, 0));
-        assert_eq!((contents.held_bytes(), contents.get(Id::at(1, 3), 1..3).as_deref()), (10, Some(&b"78"[..])));
+        assert_eq!((contents.held_bytes(), contents.get(Id::at(1, 3), 1..3).as_deref()), (42, Some(&b"78"[..])));
         contents.remove(Id::at(1, 3));
         let mut changes = Vec::new();
         contents.take_changes(1, &mut changes);

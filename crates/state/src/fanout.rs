@@ -246,7 +246,7 @@ impl StateMachine {
             self.append(self.recipients[index].1, Span::single(id), bytes.into());
         }
         if let Some(expires_at) = expires_at {
-            let logs = self.recipients.iter().map(|(_, key)| self.registry.get(*key).inbox.log);
+            let logs = self.recipients.iter().map(|(_, key)| &self.registry.get(*key).inbox.log);
             let slots = logs.map(|log| (log.id(), log.end())).collect();
             self.messages.timers.insert(expiry_key(expires_at, id), Timer::Expiry { slots });
         }

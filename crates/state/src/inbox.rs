@@ -213,8 +213,8 @@ mod tests {
     use crate::log::Span;
 
     fn filled(count: u16) -> (Inbox, Spans) {
-        let (mut inbox, mut spans) = (Inbox::default(), Spans::default());
-        inbox.log.append(&mut spans, Span { run: Id(1), skip: 0, count });
+        let (mut inbox, spans) = (Inbox::default(), Spans::default());
+        inbox.log.append(Span { run: Id(1), skip: 0, count });
         (inbox, spans)
     }
 
@@ -253,12 +253,12 @@ mod tests {
 
     #[test]
     fn resuming_does_not_mark_redeliveries() {
-        let (mut inbox, mut spans) = filled(5);
+        let (mut inbox, spans) = filled(5);
         inbox.attach(&spans, consumer(4), false).unwrap();
         inbox.attach(&spans, consumer(1), true).unwrap();
         assert_eq!(inbox.redelivered_up_to(), 0);
         inbox.detach(&spans, None).unwrap();
-        inbox.log.append(&mut spans, Span::single(Id(9)));
+        inbox.log.append(Span::single(Id(9)));
         inbox.attach(&spans, consumer(1), false).unwrap();
         assert_eq!(inbox.redelivered_up_to(), 4, "deliveries over the first connection count too");
     }

@@ -12,6 +12,7 @@ use rustc_hash::FxHashMap;
 use super::StateMachine;
 use super::checkpoint::Changes;
 use super::inbox::{Consumer, Inbox};
+use super::log::Log;
 use super::messages::{Messages, MessagesRecord};
 use super::producers::Producer;
 use super::records::{
@@ -235,7 +236,7 @@ impl Loader {
             return Err(LoadError::Inconsistent("an inbox's counters are invalid"));
         }
         let mut inbox = Inbox::restored(record.epoch, consumer, record.redelivered_up_to, record.possibly_seen_up_to);
-        (inbox.log, inbox.usage, inbox.retained) = (log, usage, retained);
+        (inbox.log, inbox.usage, inbox.retained) = (Log::new(log), usage, retained);
         let client = Client {
             id,
             name,

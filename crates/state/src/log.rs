@@ -1,10 +1,14 @@
 //! Logs: sequences of offsets that refer to messages.
 //!
-//! Offsets are contiguous and start at 1. Messages are appended at the end and may be removed in any order. Only a
-//! log's counters are kept in memory. Its offsets are stored in one table for all logs, with one [`Span`] per run, so
-//! appending or acking a run costs the same as one message.
+//! Offsets are contiguous and start at 1. Messages are appended at the end and may be removed in any order. The index
+//! has one [`Span`] per run, so appending or acking a run costs the same as one message.
+//!
+//! Spans are rows of one table for all logs. A log first keeps new spans in a queue of its own, its **tail**, because
+//! most are removed in order before the next checkpoint.
 
+use std::collections::VecDeque;
 use std::io;
+use std::ops::Deref;
 
 use restante_proto::MessageId;
 use restante_proto::limits::PREFETCH_MAX;
@@ -12,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::records::Kind;
 use super::store::inconsistent;
-use super::table::{Row, Table};
+use super::table::{Row, Summary, Table, hash_row};
 
 /// Maximum number of spans that one count reads. It covers any consumer's prefetch window.
 const COUNTED_SPANS_MAX: u32 = 2 * PREFETCH_MAX;
@@ -105,7 +109,7 @@ impl Spans {
 
 /// The counters of one log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Log {
+pub(super) struct LogCounters {
     id: LogId,
     /// All offsets up to this one are removed, and the next one is not.
     floor: u64,
@@ -115,7 +119,8 @@ pub(super) struct Log {
     len: u64,
 }
 
-impl Log {
+impl LogCounters {
+    /// The counters of an empty log.
     pub fn new(id: LogId) -> Self {
         Self { id, ..Self::default() }
     }
@@ -146,13 +151,56 @@ impl Log {
             && self.end <= u64::MAX / 4
             && (self.end - self.last_removed..=self.end - self.floor).contains(&self.len)
     }
+}
+
+/// A log. It dereferences to its counters.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    counters: LogCounters,
+    /// The last spans, without gaps up to the end. They are not in the table.
+    tail: VecDeque<Located>,
+}
+
+impl Deref for Log {
+    type Target = LogCounters;
+
+    fn deref(&self) -> &LogCounters {
+        &self.counters
+    }
+}
+
+impl Log {
+    /// The log whose spans are all in the table.
+    pub fn new(counters: LogCounters) -> Self {
+        Self { counters, tail: VecDeque::new() }
+    }
+
+    /// Number of spans in the tail.
+    pub fn tail_len(&self) -> u64 {
+        self.tail.len() as u64
+    }
+
+    /// Moves the tail to the table.
+    pub fn store_tail(&mut self, spans: &mut Spans) {
+        for located in std::mem::take(&mut self.tail) {
+            spans.insert([self.id.0, located.last()], located.span);
+        }
+    }
+
+    /// Adds the tail to a summary of the table, as if it were stored.
+    pub fn summarize_tail(&self, summary: &mut Summary) {
+        for located in &self.tail {
+            summary.rows += 1;
+            summary.checksum = summary.checksum.wrapping_add(hash_row(&[self.id.0, located.last()], &located.span));
+        }
+    }
 
     /// Appends messages and returns the offset of the first.
-    pub fn append(&mut self, spans: &mut Spans, span: Span) -> u64 {
+    pub fn append(&mut self, span: Span) -> u64 {
         let first = self.end + 1;
-        self.end += u64::from(span.count);
-        self.len += u64::from(span.count);
-        spans.insert([self.id.0, self.end], span);
+        self.counters.end += u64::from(span.count);
+        self.counters.len += u64::from(span.count);
+        self.tail.push_back(Located { first, span });
         first
     }
 
@@ -162,37 +210,45 @@ impl Log {
         if from > to {
             return Ok(None);
         }
-        let found = spans.locate(self.id, from)?;
-        self.check_gap(from, found.map_or(u64::MAX, |found| found.first))?;
+        let found = match self.tail.front() {
+            Some(front) if front.first <= from => {
+                // Most spans hold one message, which puts the offset at this index.
+                let guess = self.tail.get((from - front.first) as usize).filter(|guess| guess.first == from);
+                guess.or_else(|| self.tail.get(self.tail.partition_point(|located| located.last() < from))).copied()
+            }
+            front => spans.locate(self.id, from)?.or(front.copied()),
+        };
+        // A lost record must never be taken for a gap.
+        if found.map_or(self.end + 1, |found| found.first) > from.max(self.last_removed + 1) {
+            return Err(inconsistent("a span is missing"));
+        }
         Ok(found.and_then(|found| found.clamp(from, to)))
     }
 
     /// Removes and returns what [`Self::first`] returns.
     pub fn remove_first(&mut self, spans: &mut Spans, from: u64, to: u64) -> io::Result<Option<Located>> {
-        let (from, to) = (from.max(self.floor + 1), to.min(self.end));
-        if from > to {
-            return Ok(None);
+        let Some(removed) = self.first(spans, from, to)? else { return Ok(None) };
+        // A tail has no gaps, so its spans before the removed messages move to the table.
+        while let Some(before) = self.tail.pop_front_if(|front| front.first < removed.first) {
+            spans.insert([self.id.0, before.last()], before.span);
         }
-        let removed = spans.remove_first(self.id, from, to)?;
-        self.check_gap(from, removed.map_or(to + 1, |removed| removed.first))?;
-        let Some(removed) = removed else { return Ok(None) };
-        self.len = self.len.checked_sub(removed.count()).ok_or_else(|| inconsistent("a log has too many spans"))?;
-        self.last_removed = self.last_removed.max(removed.last());
-        if removed.first == self.floor + 1 {
-            self.floor = removed.last();
+        match self.tail.pop_front_if(|front| front.first == removed.first) {
+            Some(whole) => {
+                whole.clamp(removed.last() + 1, u64::MAX).into_iter().for_each(|rest| self.tail.push_front(rest))
+            }
+            None => drop(spans.remove_first(self.id, removed.first, removed.last())?),
+        }
+        let counters = &mut self.counters;
+        counters.len =
+            counters.len.checked_sub(removed.count()).ok_or_else(|| inconsistent("a log has too many spans"))?;
+        counters.last_removed = counters.last_removed.max(removed.last());
+        if removed.first == counters.floor + 1 {
+            counters.floor = removed.last();
             if self.floor < self.last_removed {
-                self.floor = self.first(spans, 0, self.end)?.map_or(self.end, |next| next.first - 1);
+                self.counters.floor = self.first(spans, 0, self.end)?.map_or(self.end, |next| next.first - 1);
             }
         }
         Ok(Some(removed))
-    }
-
-    /// Fails if the offsets `from..next` have no messages although they must, so that a lost record is never skipped.
-    fn check_gap(&self, from: u64, next: u64) -> io::Result<()> {
-        match next > from.max(self.last_removed + 1) && self.end > self.last_removed {
-            true => Err(inconsistent("a span is missing")),
-            false => Ok(()),
-        }
     }
 
     /// Number of messages up to and including `offset`. It is a lower bound if gaps are both above `offset` and below
@@ -241,41 +297,43 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn behaves_like_a_map_of_offsets(steps in prop::collection::vec((any::<bool>(), 0..40u64, 1..9u16), 0..40)) {
-            let (mut log, mut spans, mut map) = (Log::new(LogId(7)), Spans::default(), BTreeMap::new());
-            for (step, (append, from, count)) in (0..).zip(steps) {
-                if append {
-                    let span = Span { run: Id(step * 100), skip: 0, count };
-                    map.extend(expand(Located { first: log.append(&mut spans, span), span }));
-                } else {
-                    let to = from + u64::from(count) - 1;
-                    while let Some(removed) = log.remove_first(&mut spans, from, to).unwrap() {
-                        expand(removed).for_each(|(offset, id)| assert_eq!(map.remove(&offset), Some(id)));
-                    }
-                    assert_eq!(map.range(from..=to).count(), 0);
-                }
-                assert!(log.is_valid());
-                assert_eq!(log.len(), map.len() as u64);
-                assert_eq!(log.floor(), map.keys().next().map_or(log.end(), |first| first - 1));
-                for offset in 0..log.end() + 2 {
-                    let first = log.first(&spans, offset, u64::MAX).unwrap().and_then(|found| expand(found).next());
-                    assert_eq!(first, map.range(offset..).next().map(|(offset, id)| (*offset, *id)));
-                    assert_eq!(log.count_up_to(&spans, offset).unwrap(), map.range(..=offset).count() as u64);
-                }
-                for (n, offset) in (1..log.len()).zip(map.keys()) {
-                    assert_eq!(log.nth_offset(&spans, n).unwrap(), *offset);
-                }
-            }
-        }
-    }
+           #[test]
+           fn behaves_like_a_map_of_offsets(steps in prop::collection::vec((any::<bool>(), 0..40u64, 1..9u16), 0..40)) {
+               let (mut log, mut spans, mut map) = (Log::new(LogCounters::new(LogId(7))), Spans::default(), BTreeMap::new());
+               for (step, (append, from, count)) in (0..).zip(steps) {
+                   if append {
+                       let span = Span { run: Id(step * 100), skip: 0, count };
+                       map.extend(expand(Located { first: log.append(span), span }));
+    if from % 4 == 0 { log.store_tail(&mut spans); }
+                   } else {
+                       let to = from + u64::from(count) - 1;
+                       while let Some(removed) = log.remove_first(&mut spans, from, to).unwrap() {
+                           expand(removed).for_each(|(offset, id)| assert_eq!(map.remove(&offset), Some(id)));
+                       }
+                       assert_eq!(map.range(from..=to).count(), 0);
+                   }
+                   assert!(log.is_valid());
+                   assert_eq!(log.len(), map.len() as u64);
+                   assert_eq!(log.floor(), map.keys().next().map_or(log.end(), |first| first - 1));
+                   for offset in 0..log.end() + 2 {
+                       let first = log.first(&spans, offset, u64::MAX).unwrap().and_then(|found| expand(found).next());
+                       assert_eq!(first, map.range(offset..).next().map(|(offset, id)| (*offset, *id)));
+                       assert_eq!(log.count_up_to(&spans, offset).unwrap(), map.range(..=offset).count() as u64);
+                   }
+                   for (n, offset) in (1..log.len()).zip(map.keys()) {
+                       assert_eq!(log.nth_offset(&spans, n).unwrap(), *offset);
+                   }
+               }
+           }
+       }
 
     #[test]
     fn lost_span_is_an_error_and_not_a_gap() {
-        let (mut log, mut spans) = (Log::new(LogId(7)), Spans::default());
+        let (mut log, mut spans) = (Log::new(LogCounters::new(LogId(7))), Spans::default());
         for run in 1..=3 {
-            log.append(&mut spans, Span::single(Id(run)));
+            log.append(Span::single(Id(run)));
         }
+        log.store_tail(&mut spans);
         spans.remove([7, 2]).unwrap();
         assert!(log.first(&spans, 2, 3).is_err());
         assert!(log.remove_first(&mut spans, 2, 2).is_err());

@@ -10,11 +10,11 @@ use restante_proto::records::Change;
 use serde::{Deserialize, Serialize};
 
 use super::contents::Contents;
-use super::log::{Span, Spans};
+use super::log::{Located, Log, Span, Spans};
 use super::records::Kind;
 use super::runs::{Run, Runs};
 use super::store::SharedStore;
-use super::table::{Row, Summary, Table};
+use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
 use super::timers::{TimerCounts, Timers};
 
 /// An acked message that an inbox retains. Its key is the inbox's log and the message's offset.
@@ -62,6 +62,8 @@ pub(super) struct Messages {
     pub timers: Timers,
     pub contents: Contents,
     pub counts: Counts,
+    /// Number of spans in the tails of logs.
+    pub tail_spans: u64,
 }
 
 impl Messages {
@@ -81,6 +83,7 @@ impl Messages {
             timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),
             contents: Contents::stored(applied),
             counts: record.counts,
+            tail_spans: 0,
         }
     }
 
@@ -112,9 +115,25 @@ impl Messages {
         Ok(changed)
     }
 
+    /// Calls [`Log::remove_first`] and keeps count of the spans in tails.
+    pub fn remove_first(&mut self, log: &mut Log, from: u64, to: u64) -> io::Result<Option<Located>> {
+        let before = log.tail_len();
+        let removed = log.remove_first(&mut self.spans, from, to);
+        self.tail_spans -= before - log.tail_len();
+        removed
+    }
+
+    /// Calls [`Log::store_tail`] and keeps count of the spans in tails.
+    pub fn store_tail(&mut self, log: &mut Log) {
+        self.tail_spans -= log.tail_len();
+        log.store_tail(&mut self.spans);
+    }
+
     /// Number of rows in all tables.
     pub fn rows(&self) -> u64 {
-        [self.runs.len(), self.spans.len(), self.retained.len(), self.timers.table.len()].into_iter().sum()
+        [self.runs.len(), self.spans.len(), self.tail_spans, self.retained.len(), self.timers.table.len()]
+            .into_iter()
+            .sum()
     }
 
     /// Approximate memory that a flush would free, in bytes.
@@ -122,11 +141,12 @@ impl Messages {
         self.contents.held_bytes()
             + self.runs.changed_bytes()
             + self.spans.changed_bytes()
+            + self.tail_spans * CHANGED_ROW_BYTES
             + self.retained.changed_bytes()
             + self.timers.table.changed_bytes()
     }
 
-    /// The record that a flush would write now.
+    /// The record that a flush would write now, except for the tails of logs.
     pub fn record(&self) -> MessagesRecord {
         MessagesRecord {
             counts: self.counts,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::inbox::{Retained, Usage};
-use super::log::Log;
+use super::log::LogCounters;
 use super::producers::{PackedOutcome, PendingReceipt};
 use super::revisions::Revisions;
 use restante_proto::records::CONTENT_KIND;
@@ -133,7 +133,7 @@ pub(super) struct RegistrationRecord<'a> {
 pub(super) struct InboxRecord<'a> {
     pub server: &'a str,
     pub last_seen: Time,
-    pub log: Log,
+    pub log: LogCounters,
     pub usage: Usage,
     pub retained: Retained,
     /// Number of delayed messages from the client that are not due yet.

@@ -111,6 +111,11 @@ impl Registry {
     }
 
     /// The client at `key`, for keys that may have been freed.
+    pub fn try_get(&self, key: u32) -> Option<&Client> {
+        self.clients.get(key as usize)
+    }
+
+    /// The mutable form of [`Self::try_get`].
     pub fn try_get_mut(&mut self, key: u32) -> Option<&mut Client> {
         self.clients.get_mut(key as usize)
     }

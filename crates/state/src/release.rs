@@ -60,7 +60,7 @@ impl StateMachine {
 
     fn ack_range(&mut self, key: u32, mut from: u64, to: u64, work_left: &mut u64) -> io::Result<()> {
         let retains = self.inbox_settings(key).retain_messages > 0;
-        let log = self.registry.get(key).inbox.log;
+        let log = *self.registry.get(key).inbox.log;
         // Messages that are appended while a trim is waiting are not acked.
         let to = to.min(log.end());
         while from <= to {
@@ -110,7 +110,7 @@ impl StateMachine {
         retains: bool,
     ) -> io::Result<Option<Located>> {
         let log = &mut self.registry.get_mut(key).inbox.log;
-        let Some(removed) = log.remove_first(&mut self.messages.spans, from, to)? else { return Ok(None) };
+        let Some(removed) = self.messages.remove_first(log, from, to)? else { return Ok(None) };
         if retains {
             self.retain(key, removed)?;
         }
@@ -159,7 +159,8 @@ impl StateMachine {
     }
 
     /// Releases the pending messages of an inbox whose client has deregistered.
-    pub(super) fn drop_inbox(&mut self, inbox: &Inbox) -> io::Result<()> {
+    pub(super) fn drop_inbox(&mut self, inbox: &mut Inbox) -> io::Result<()> {
+        self.messages.store_tail(&mut inbox.log);
         self.subtract_backlog(inbox.backlog(), inbox.backlog_bytes());
         self.drop_range(inbox.log.id(), inbox.log.floor() + 1, inbox.end(), &mut { COMMAND_WORK_MAX })
     }

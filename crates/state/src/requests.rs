@@ -6,7 +6,7 @@ use super::StateMachine;
 use super::apply::{CommandContext, EffectSink, RequestError};
 use super::effect::{Effect, Response};
 use super::inbox::{Consumer, Inbox};
-use super::log::{Log, LogId};
+use super::log::{Log, LogCounters, LogId};
 use super::producers::Producer;
 use super::registry::Client;
 use super::validate::REASSIGNED_CLIENTS_MAX;
@@ -117,7 +117,7 @@ impl StateMachine {
             assigned_server: server,
             last_seen: self.time,
             producers: Default::default(),
-            inbox: Inbox::new(Log::new(LogId(context.id.0))),
+            inbox: Inbox::new(Log::new(LogCounters::new(LogId(context.id.0)))),
             scheduled: 0,
             config: None,
             dirty: false,
@@ -175,8 +175,8 @@ impl StateMachine {
         }
         self.clear_client_config(key)?;
         self.emit_presence(key, PresenceChange::Deregistered, emit);
-        let client = self.registry.remove(key);
-        self.drop_inbox(&client.inbox)?;
+        let mut client = self.registry.remove(key);
+        self.drop_inbox(&mut client.inbox)?;
         self.changes.registration_removed(client.id, self.id_base);
         emit(Effect::Fenced { registration: client.id, epoch: client.inbox.epoch(), by: None });
         self.issue_due_receipts(emit);

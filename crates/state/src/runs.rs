@@ -41,6 +41,7 @@ pub(super) struct Run {
 
 impl Row for Run {
     const KIND: Kind = Kind::Run;
+    const ORDERED: bool = false;
 }
 
 /// Fields that most runs do not need.

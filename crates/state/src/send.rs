@@ -162,8 +162,9 @@ impl StateMachine {
         self.touch_client(key);
         let inbox = &mut self.registry.get_mut(key).inbox;
         inbox.usage.backlog_bytes += bytes;
+        self.messages.tail_spans += 1;
         self.messages.counts.backlog += u64::from(span.count);
         self.messages.counts.backlog_bytes += bytes;
-        Offset(inbox.log.append(&mut self.messages.spans, span))
+        Offset(inbox.log.append(span))
     }
 }

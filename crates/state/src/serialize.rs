@@ -119,7 +119,7 @@ pub(super) fn inbox(client: &Client, to: &mut impl Records) {
     let record = InboxRecord {
         server: &client.assigned_server,
         last_seen: client.last_seen,
-        log: inbox.log,
+        log: *inbox.log,
         usage: inbox.usage,
         retained: inbox.retained,
         scheduled: client.scheduled,
@@ -296,7 +296,7 @@ impl StateMachine {
                 meta(self, to);
                 self.servers.progress.iter().for_each(|(replica_id, existing)| progress(*replica_id, existing, to));
                 membership(&self.servers, to);
-                messages(&self.messages.record(), to);
+                messages(&self.messages_record(), to);
                 (DigestCursor::Client(0), 1)
             }
             DigestCursor::Client(index) => {

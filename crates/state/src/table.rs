@@ -4,26 +4,29 @@
 //! removed between two checkpoints never reaches the disk. Where a row is has no influence on any result.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 use std::io;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use restante_proto::records::Change;
+use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::records::{self, BadRecord, Kind};
 use super::store::SharedStore;
 
-/// Approximate memory of one changed row, including its share of the tree and of a flush, in bytes.
-const CHANGED_ROW_BYTES: u64 = 320;
+/// Approximate memory of one changed row, including its share of the map and of a flush, in bytes.
+pub(super) const CHANGED_ROW_BYTES: u64 = 320;
 
 /// The value type of a table.
 pub(super) trait Row: Clone + Serialize + DeserializeOwned {
     /// The kind of its checkpoint records.
     const KIND: Kind;
+    /// Whether the table is searched with [`Table::first`]. Keeping the order makes every change slower.
+    const ORDERED: bool = true;
 }
 
 /// The number of rows in a table, and the wrapping sum of their [`records::hash`]es.
@@ -50,7 +53,9 @@ struct Changed<V> {
 #[derive(Debug)]
 pub(super) struct Table<const N: usize, V> {
     store: SharedStore,
-    changed: BTreeMap<[u64; N], Changed<V>>,
+    changed: FxHashMap<[u64; N], Changed<V>>,
+    /// The keys of the changed rows that are not removed, if [`Row::ORDERED`].
+    order: BTreeSet<[u64; N]>,
     summary: Summary,
 }
 
@@ -63,7 +68,7 @@ impl<const N: usize, V> Default for Table<N, V> {
 impl<const N: usize, V> Table<N, V> {
     /// Opens the table whose records are in `store`.
     pub fn open(store: SharedStore, summary: Summary) -> Self {
-        Self { store, changed: BTreeMap::new(), summary }
+        Self { store, changed: FxHashMap::default(), order: BTreeSet::new(), summary }
     }
 }
 
@@ -88,7 +93,10 @@ impl<const N: usize, V: Row> Table<N, V> {
         let changed = match self.changed.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => match read(&self.store, key)? {
-                Some(stored) => entry.insert(stored),
+                Some(stored) => {
+                    self.order.extend(V::ORDERED.then_some(key));
+                    entry.insert(stored)
+                }
                 None => return Ok(None),
             },
         };
@@ -101,6 +109,7 @@ impl<const N: usize, V: Row> Table<N, V> {
         let changed =
             self.changed.entry(key).or_insert(Changed { value: None, counted: 0, may_be_stored: false, taken: false });
         (changed.value, changed.taken) = (Some(value), false);
+        self.order.extend(V::ORDERED.then_some(key));
         self.summary.rows = self.summary.rows.saturating_add(1);
     }
 
@@ -114,6 +123,9 @@ impl<const N: usize, V: Row> Table<N, V> {
             }
             Entry::Vacant(entry) => read(&self.store, key)?.and_then(|stored| entry.insert(stored).value.take()),
         };
+        if V::ORDERED {
+            self.order.remove(&key);
+        }
         self.summary.rows = self.summary.rows.saturating_sub(u64::from(removed.is_some()));
         Ok(removed)
     }
@@ -133,8 +145,9 @@ impl<const N: usize, V: Row> Table<N, V> {
         if from > to || self.summary.rows == 0 {
             return Ok(None);
         }
-        let mut in_range = self.changed.range(from..).take_while(|(key, _)| **key <= to);
-        let changed = in_range.find_map(|(key, changed)| Some((*key, changed.value.as_ref()?)));
+        debug_assert!(V::ORDERED);
+        let changed = self.order.range(from..).next().filter(|key| **key <= to);
+        let changed = changed.and_then(|key| Some((*key, self.changed.get(key)?.value.as_ref()?)));
         let mut stored = Ok(None);
         if !changed.is_some_and(|(key, value)| is_first(key, value)) {
             let [from, to] = [from, changed.map_or(to, |(key, _)| key)].map(|ids| records::key(V::KIND, &ids));
@@ -152,15 +165,17 @@ impl<const N: usize, V: Row> Table<N, V> {
     /// The table's current summary. Takes time proportional to the number of changed rows.
     pub fn summary(&self) -> Summary {
         let checksum = self.changed.iter().fold(self.summary.checksum, |sum, (key, changed)| {
-            let hash = |value| records::hash(&records::key(V::KIND, key), &records::encode(value));
-            sum.wrapping_sub(changed.counted).wrapping_add(changed.value.as_ref().map_or(0, hash))
+            sum.wrapping_sub(changed.counted)
+                .wrapping_add(changed.value.as_ref().map_or(0, |value| hash_row(key, value)))
         });
         Summary { checksum, ..self.summary }
     }
 
     /// Appends the changes since the last durable flush, in key order, and returns the summary that includes them.
     pub fn take_changes(&mut self, out: &mut Vec<Change>) -> Summary {
-        for (key, changed) in &mut self.changed {
+        let mut rows: Vec<_> = self.changed.iter_mut().collect();
+        rows.sort_unstable_by_key(|(key, _)| **key);
+        for (key, changed) in rows {
             let key = records::key(V::KIND, key);
             let head = changed.value.as_ref().map(records::encode);
             let hash = head.as_ref().map_or(0, |head| records::hash(&key, head));
@@ -177,7 +192,14 @@ impl<const N: usize, V: Row> Table<N, V> {
     /// Drops the rows from memory that have not changed since they were last taken.
     pub fn changes_durable(&mut self) {
         self.changed.retain(|_, changed| !changed.taken);
+        self.changed.shrink_to_fit();
+        self.order.retain(|key| self.changed.contains_key(key));
     }
+}
+
+/// What a row contributes to the checksum of its table.
+pub(super) fn hash_row<V: Row>(key: &[u64], value: &V) -> u64 {
+    records::hash(&records::key(V::KIND, key), &records::encode(value))
 }
 
 /// Reads a row from the store.
@@ -194,6 +216,7 @@ fn unreadable(error: BadRecord) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use proptest::prelude::*;

@@ -124,7 +124,7 @@ impl Verifier {
         // The spans of a deregistered client remain until a trim has removed them.
         let state = &self.loader.state;
         if let Some(owner) = state.owner_of(log) {
-            let counters = state.registry.get(owner).inbox.log;
+            let counters = &state.registry.get(owner).inbox.log;
             if before < counters.floor() || last > counters.end() {
                 return Err(LoadError::Inconsistent("a span lies outside its log"));
             }

@@ -38,13 +38,15 @@ impl Cluster {
         let entry = encode_entry(Time(index), &[Batch { header, frames }]);
         let mut effects = Vec::new();
         let collect = &mut |effect: Effect<'_>| match effect {
-            Effect::Sent { origin, producer, sequence, result, duplicate: repeated } => {
-                effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: repeated });
+            Effect::Sent { origin, producer, sequence, count, result, duplicate: repeated } => {
+                effects.push(Effect::Sent { origin, producer, sequence, count, result, duplicate: repeated });
             }
             Effect::Responded { origin, request_id, response: answer } => {
                 effects.push(Effect::Responded { origin, request_id, response: answer })
             }
-            Effect::Appended { registration, offset } => effects.push(Effect::Appended { registration, offset }),
+            Effect::Appended { registration, offset, count } => {
+                effects.push(Effect::Appended { registration, offset, count })
+            }
             Effect::Skipped { reason, .. } => panic!("{reason}"),
             _ => {}
         };
@@ -101,8 +103,6 @@ fn results(effects: &[Effect<'_>]) -> Vec<Result<SendOutcome, SendFailure>> {
 fn large_topic_stores_payload_once_and_entry_fanout_is_bounded() {
     const SUBSCRIBERS: usize = 10_000;
     let (mut cluster, producer) = Cluster::with_subscribers(SUBSCRIBERS);
-    cluster.state.take_changes();
-    cluster.state.changes_durable();
     let fit = limits::FANOUT_ENTRY_MAX / SUBSCRIBERS;
     for sequence in 1..=fit as u64 + 2 {
         cluster.send(producer, sequence, Target::Topic("all"));
@@ -120,11 +120,11 @@ fn large_topic_stores_payload_once_and_entry_fanout_is_bounded() {
     let arrived = effects.iter().filter(|effect| matches!(effect, Effect::Appended { .. })).count();
     assert_eq!(arrived, fit * SUBSCRIBERS);
     assert_eq!(cluster.state.totals().backlog, (fit * SUBSCRIBERS) as u64);
-    assert!(cluster.state.totals().content_bytes_in_memory < (fit as u64 + 3) * 1200, "each payload is in memory once");
+    assert_eq!(cluster.state.totals().content_bytes, (fit * CONTENT.len()) as u64, "each payload is stored once");
     // The send that got `Busy` succeeds on retry.
     cluster.send(producer, fit as u64 + 1, Target::Topic("all"));
     assert!(cluster.apply().iter().any(|effect| matches!(effect, Effect::Sent { result: Ok(_), .. })));
-    let changes = cluster.state.take_changes();
+    let changes = cluster.state.take_changes().expect("a usable state");
     let contents = changes.iter().filter(|change| matches!(change, Change::Put { content, .. } if !content.is_empty()));
     assert_eq!(contents.count(), fit + 1, "each payload is written once");
 }

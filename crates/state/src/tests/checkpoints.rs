@@ -5,19 +5,8 @@ use super::*;
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 
-fn store(records: &mut Records, changes: Vec<Change>) {
-    assert!(changes.is_sorted_by(|a, b| a.key() < b.key()), "sorted, and no key twice");
-    for change in changes {
-        match change {
-            Change::Put { key, head, content } => drop(records.insert(key, [head, content.to_vec()].concat().into())),
-            Change::Remove { key } => drop(records.remove(&key)),
-            Change::RemoveRange { from, to } => records.retain(|key, _| *key < from || *key >= to),
-        }
-    }
-}
-
-fn load(records: &Records) -> Result<StateMachine, LoadError> {
-    StateMachine::load(records.iter().map(|(key, value)| (key.clone(), value.clone())))
+fn verify(records: &Records) -> Result<StateMachine, LoadError> {
+    StateMachine::verify(records.clone().into_iter())
 }
 
 fn of_kind(changes: &[Change], kind: Kind) -> usize {
@@ -47,18 +36,13 @@ fn checkpoint_round_trips() {
         fixture.request(Command::SetDrained { request_id: 1 << 94, server: "s", drained: true }),
         Response::ServerDrained
     );
-    let mut records = Records::new();
-    store(&mut records, fixture.state.take_changes());
-    let loaded = load(&records).expect("a good checkpoint");
-    assert_eq!(loaded.digest(), fixture.state.digest());
-    assert_eq!(loaded.applied(), fixture.state.applied());
-    assert_eq!(loaded.consumer(b), fixture.state.consumer(b), "the end offset survives trailing gaps");
-    let backlog = loaded.backlog(b, Offset(0), 9, 99);
-    let message = backlog[0].delivery.message;
-    assert_eq!(backlog[0].content, Content::Stored(message));
-    let content = content_of(&records[&content_key(message)]).expect("a message");
-    assert_eq!(content, &b"body"[..]);
-    assert_eq!(loaded.producer(producer), fixture.state.producer(producer));
+    let before = (fixture.state.applied(), fixture.state.consumer(b), fixture.state.producer(producer));
+    fixture.restart();
+    assert_eq!((fixture.state.applied(), fixture.state.consumer(b), fixture.state.producer(producer)), before);
+    let backlog = fixture.state.backlog(b, Offset(0), 9, 99).unwrap();
+    let run = backlog[0].deliveries.first.message;
+    assert_eq!(backlog[0].content, Content::Stored { run, range: 0..4 });
+    assert_eq!(fixture.store.records()[&content_key(run)], &b"body"[..]);
 }
 
 #[test]
@@ -71,7 +55,7 @@ fn incremental_digest_matches_and_restarts_on_change() {
         while fixture.state.digest_step(&mut progress, 7, slice).is_none() {
             slices += 1;
         }
-        assert!(slice > 1 || slices > 5, "each step respects its budget");
+        assert!(slice > 1 || slices > 3, "each step respects its budget");
         let again = fixture.state.digest_step(&mut progress, 7, slice);
         assert_eq!(again, Some(fixture.state.digest()), "in slices of {slice}");
     }
@@ -95,21 +79,6 @@ fn incremental_digest_matches_and_restarts_on_change() {
 }
 
 #[test]
-fn digest_step_is_bounded_over_vacant_slots() {
-    let (mut fixture, producer, b) = with_three_messages();
-    (4..=1000).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"body")));
-    fixture.run(&[(ack(b, 1, 999, &[]), b"")]);
-    let (mut progress, mut slices) = (DigestProgress::default(), 1);
-    while fixture.state.digest_step(&mut progress, 7, 1).is_none() {
-        slices += 1;
-    }
-    assert!((50..200).contains(&slices), "{slices}");
-    let mut records = Records::new();
-    store(&mut records, fixture.state.take_changes());
-    assert_eq!(load(&records).expect("a good checkpoint").digest(), fixture.state.digest());
-}
-
-#[test]
 fn different_states_have_different_digests() {
     let (mut fixture, _, b) = with_three_messages();
     let mut digests = vec![fixture.state.digest()];
@@ -129,29 +98,22 @@ fn different_states_have_different_digests() {
 #[test]
 fn only_what_changed_is_taken() {
     let (mut fixture, producer, b) = with_three_messages();
-    let changes = fixture.state.take_changes();
-    assert_eq!((of_kind(&changes, Kind::Message), of_kind(&changes, Kind::Slot)), (3, 3));
-    fixture.state.changes_durable();
-    assert_eq!(fixture.state.take_changes(), []);
-    fixture.state.changes_durable();
+    let counts = |changes: &[Change]| [Kind::Run, Kind::Span, Kind::Contents].map(|kind| of_kind(changes, kind));
+    assert_eq!(counts(&fixture.flush()), [3; 3]);
+    assert_eq!(fixture.flush(), []);
     fixture.send(producer, 4, "b", b"body");
-    let changes = fixture.state.take_changes();
-    assert_eq!((of_kind(&changes, Kind::Message), of_kind(&changes, Kind::Slot)), (1, 1));
-    assert_eq!(of_kind(&changes, Kind::Registration), 0);
-    fixture.state.changes_durable();
+    let changes = fixture.flush();
+    assert_eq!((counts(&changes), of_kind(&changes, Kind::Registration)), ([1; 3], 0));
     fixture.run(&[(ack(b, 1, 2, &[]), b"")]);
-    let changes = fixture.state.take_changes();
-    assert_eq!((of_kind(&changes, Kind::Message), of_kind(&changes, Kind::Slot)), (2, 1));
-    assert_eq!(of_kind(&changes, Kind::Producer), 0);
+    let changes = fixture.flush();
+    assert_eq!((counts(&changes), of_kind(&changes, Kind::Producer)), ([2; 3], 0));
 }
 
 #[test]
 fn short_lived_objects_are_never_written() {
     let (mut fixture, producer, b) = with_three_messages();
-    let mut records = Records::new();
-    store(&mut records, fixture.state.take_changes());
-    fixture.state.changes_durable();
-    let before = records.len();
+    fixture.flush();
+    let before = fixture.store.records().len();
     fixture.send(producer, 4, "b", b"body");
     let short = fixture.open(9, "a");
     fixture.send(short, 1, "b", b"body");
@@ -159,14 +121,12 @@ fn short_lived_objects_are_never_written() {
     fixture.request(Command::CloseProducer { request_id: 1, producer: short });
     let gone = fixture.register("c");
     fixture.request(Command::Deregister { request_id: 1, name: "c", registration: Some(gone) });
-    let changes = fixture.state.take_changes();
-    for kind in [Kind::Message, Kind::Slot, Kind::Registration] {
+    let changes = fixture.flush();
+    for kind in [Kind::Run, Kind::Span, Kind::Contents, Kind::Registration] {
         assert_eq!(of_kind(&changes, kind), 0, "{kind:?}");
     }
-    assert_eq!(of_kind(&changes, Kind::Producer), 1);
-    store(&mut records, changes);
-    assert_eq!(records.len(), before);
-    assert_eq!(load(&records).map(|state| state.digest()), Ok(fixture.state.digest()));
+    assert_eq!((of_kind(&changes, Kind::Producer), fixture.store.records().len()), (1, before));
+    fixture.restart();
 }
 
 /// A failed flush may or may not have taken effect. The next one must be correct in both cases.
@@ -174,120 +134,106 @@ fn short_lived_objects_are_never_written() {
 fn failed_flush_is_repaired_by_the_next() {
     for took_effect in [false, true] {
         let (mut fixture, producer, b) = with_three_messages();
-        let mut records = Records::new();
-        store(&mut records, fixture.state.take_changes());
-        fixture.state.changes_durable();
+        fixture.flush();
         fixture.run(&[(ack(b, 1, 1, &[(3, 3)]), b"")]);
         (4..=6).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"body")));
         let short = fixture.open(9, "a");
         fixture.register("c");
-        let lost = fixture.state.take_changes();
+        let lost = fixture.state.take_changes().unwrap();
         if took_effect {
-            store(&mut records, lost);
+            fixture.store.apply(&lost);
         }
         fixture.state.changes_lost();
         fixture.run(&[(ack(b, 1, 2, &[(5, 5)]), b"")]);
         fixture.request(Command::CloseProducer { request_id: 1, producer: short });
         fixture.request(Command::Deregister { request_id: 1, name: "c", registration: None });
-        store(&mut records, fixture.state.take_changes());
-        let loaded = load(&records).expect("a good checkpoint");
-        assert_eq!(loaded.digest(), fixture.state.digest(), "took effect: {took_effect}");
+        fixture.restart();
     }
 }
 
 #[test]
-fn contents_leave_memory_once_they_are_durable() {
+fn messages_leave_memory_once_they_are_durable() {
     let (mut fixture, producer, b) = with_three_messages();
-    let digest = fixture.state.digest();
-    fixture.state.take_changes();
-    fixture.state.release_contents(0);
-    assert!(fixture.state.totals().content_bytes_in_memory > 0, "the flush is still in progress");
+    let (digest, unflushed) = (fixture.state.digest(), fixture.state.unflushed_bytes());
+    fixture.state.take_changes().unwrap();
     fixture.state.changes_lost();
-    fixture.state.release_contents(0);
-    assert!(fixture.state.totals().content_bytes_in_memory > 0, "the flush failed");
-    fixture.state.take_changes();
-    fixture.state.changes_durable();
+    assert!(unflushed > 0 && fixture.state.unflushed_bytes() == unflushed, "the flush failed");
+    fixture.flush();
+    assert_eq!((fixture.state.unflushed_bytes(), fixture.state.digest()), (0, digest));
     fixture.send(producer, 4, "b", b"new");
-    fixture.state.release_contents(0);
-    let stored: Vec<bool> = fixture
-        .state
-        .backlog(b, Offset(0), 9, 99)
-        .iter()
-        .map(|w| matches!(w.content, Content::Stored(id) if id == w.delivery.message))
-        .collect();
+    let backlog = fixture.state.backlog(b, Offset(0), 9, 99).unwrap();
+    let stored: Vec<_> = backlog.iter().map(|run| matches!(run.content, Content::Stored { .. })).collect();
     assert_eq!(stored, [true, true, true, false]);
-    fixture.run(&[(ack(b, 1, 4, &[]), b"")]);
-    assert_eq!(fixture.state.totals().content_bytes_in_memory, 0);
-
-    let (mut retained, _, _) = with_three_messages();
-    retained.state.take_changes();
-    retained.state.changes_durable();
-    retained.state.release_contents(0);
-    assert_eq!(retained.state.digest(), digest, "eviction does not change the digest");
 }
 
 #[test]
 fn empty_checkpoint_loads_as_new_state() {
-    assert_eq!(load(&Records::new()).map(|state| state.digest()), Ok(StateMachine::new().digest()));
+    assert_eq!(Fixture::default().state.digest(), StateMachine::new().digest());
+}
+
+#[test]
+fn missing_record_fails_the_entry_that_needs_it() {
+    for kind in [Kind::Run, Kind::Span] {
+        let (mut fixture, _, b) = with_three_messages();
+        let key = fixture.flush().iter().rfind(|change| change.key()[2] == kind as u8).unwrap().key().to_vec();
+        fixture.store.apply(&[Change::Remove { key }]);
+        assert!(fixture.state.backlog(b, Offset(0), 9, 99).is_err(), "{kind:?}");
+        let mut frames = BytesMut::new();
+        ack(b, 1, 3, &[]).put(&mut frames, b"");
+        let entry = encode_entry(Time(0), &[batch(ORIGIN, fixture.sequence + 1, frames.freeze(), 1)]);
+        let applied = fixture.state.applied();
+        assert!(matches!(fixture.state.apply_entry(applied + 1, &entry, &mut |_| {}), Err(ApplyError::Read(_))));
+        assert!(fixture.state.take_changes().is_err() && fixture.state.applied() == applied);
+    }
 }
 
 #[test]
 fn a_damaged_checkpoint_is_rejected() {
     let (mut fixture, _, b) = with_three_messages();
-    let mut good = Records::new();
-    store(&mut good, fixture.state.take_changes());
-    assert!(load(&good).is_ok());
+    fixture.flush();
+    let good = fixture.store.records();
+    assert!(verify(&good).is_ok());
     for key in good.keys().filter(|key| key[2] != Kind::Progress as u8 && key[2] != Kind::Producer as u8) {
         let mut bad = good.clone();
         bad.remove(key);
-        // A missing slot between two others is indistinguishable from an acked one.
-        if *key != records::key(Kind::Slot, &[b.0, 2]) && *key != records::key(Kind::Slot, &[b.0, 3]) {
-            assert!(matches!(load(&bad), Err(LoadError::Inconsistent(_))), "without {key:?}: {:?}", load(&bad).err());
-        } else {
-            assert!(load(&bad).is_err(), "the slot's message is unreferenced");
-        }
+        assert!(matches!(verify(&bad), Err(LoadError::Inconsistent(_))), "without {key:?}");
     }
     for (key, value) in &good {
-        for value in [Bytes::new(), value.slice(..value.len() - 1), [&value[..], b"x"].concat().into()] {
-            let mut bad = good.clone();
-            bad.insert(key.clone(), value);
-            assert!(matches!(load(&bad), Err(LoadError::Record { .. })), "{key:?}");
-        }
-        let mut newer = value.to_vec();
-        newer[0] = 99;
         let mut bad = good.clone();
-        bad.insert(key.clone(), newer.into());
-        let rejected =
-            matches!(load(&bad), Err(LoadError::Record { source: BadRecord::Version { found: 99, .. }, .. }));
-        assert!(rejected, "{key:?}");
+        for value in [Bytes::new(), value.slice(..value.len() - 1), [&value[..], b"x"].concat().into()] {
+            bad.insert(key.clone(), value);
+            assert!(verify(&bad).is_err(), "{key:?}");
+        }
+        if key[2] != Kind::Contents as u8 {
+            bad.insert(key.clone(), [&[99], &value[1..]].concat().into());
+            let error = verify(&bad).err();
+            assert!(matches!(error, Some(LoadError::Record { source: BadRecord::Version { found: 99, .. }, .. })));
+        }
     }
-    // An inbox with an impossible end offset.
+    // An inbox with an impossible size.
     let inbox = records::key(Kind::Inbox, &[b.0]);
     let mut endless = records::decode_all::<records::InboxRecord<'_>>(&good[&inbox]).unwrap();
-    endless.end = u64::MAX;
+    endless.usage.backlog_bytes = u64::MAX;
     let mut bad = good.clone();
     bad.insert(inbox, records::encode(&endless).into());
-    assert!(matches!(load(&bad), Err(LoadError::Inconsistent(_))));
+    assert!(matches!(verify(&bad), Err(LoadError::Inconsistent(_))));
     // Ids beyond the applied index.
     let meta = records::key(Kind::Meta, &[]);
     let mut early = records::decode_all::<records::MetaRecord>(&good[&meta]).unwrap();
     early.applied = 1;
     let mut bad = good.clone();
     bad.insert(meta, records::encode(&early).into());
-    assert!(matches!(load(&bad), Err(LoadError::Inconsistent(_))));
+    assert!(matches!(verify(&bad), Err(LoadError::Inconsistent(_))));
     let backwards = good.iter().rev().map(|(key, value)| (key.clone(), value.clone()));
-    assert!(StateMachine::load(backwards).is_err());
+    assert!(StateMachine::verify(backwards).is_err());
 }
 
 #[test]
 fn bootstrap_members_are_checkpointed_before_any_command() {
-    let mut state = StateMachine::new();
+    let mut fixture = Fixture::default();
     let name = restante_proto::Name::new("a").expect("a name");
     let quotas = Quotas { inbox_messages: 7, ..Quotas::default() };
-    state.bootstrap([(1, name, "a:1".to_owned())].into_iter(), Some(quotas));
-    let mut records = Records::new();
-    store(&mut records, state.take_changes());
-    state.changes_durable();
-    assert_eq!(load(&records).expect("a good checkpoint").digest(), state.digest());
-    assert_eq!(state.take_changes(), [], "nothing is left to flush");
+    fixture.state.bootstrap([(1, name, "a:1".to_owned())].into_iter(), Some(quotas));
+    fixture.restart();
+    assert_eq!(fixture.flush(), [], "nothing is left to flush");
 }

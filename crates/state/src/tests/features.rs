@@ -59,10 +59,6 @@ impl Fixture {
         self.entry(&[]);
     }
 
-    fn pending(&self, registration: RegistrationId) -> Vec<PendingMessage> {
-        self.state.backlog(registration, Offset(0), usize::MAX, usize::MAX)
-    }
-
     /// Attaches a sessionless consumer to `name`, fencing the current one.
     fn take_over(&mut self, name: &str) {
         let expected = self.state.registration(name).expect("a client").epoch;
@@ -74,7 +70,7 @@ impl Fixture {
 
     fn ack_all(&mut self, name: &str) {
         let RegistrationView { registration, epoch, .. } = self.state.registration(name).expect("a client");
-        let Some(up_to) = self.pending(registration).last().map(|last| last.delivery.offset) else { return };
+        let Some(up_to) = self.pending(registration).last().map(|last| last.offset) else { return };
         let ack = Command::AckSessionless { request_id: 1, name, registration, epoch, up_to, ranges: Vec::new() };
         assert!(matches!(self.request(ack), Response::Acked { .. }));
     }
@@ -86,9 +82,11 @@ impl Fixture {
             Change::Remove { .. } | Change::RemoveRange { .. } => None,
         };
         let applied = self.state.applied() + 1000;
-        let backup = self.state.take_changes().into_iter().filter_map(record);
+        self.flush();
+        let backup = self.store.records().into_iter();
         let restored = backup.filter_map(|(key, value)| restored_record(&key, &value, applied).expect("a record"));
-        self.state = StateMachine::load(restored.filter_map(record)).expect("a consistent backup");
+        self.store = Arc::new(restored.filter_map(record).collect());
+        self.state = StateMachine::load(self.store.clone()).expect("a consistent backup");
         self.sequence = 0;
     }
 
@@ -157,7 +155,7 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
     fixture.advance_to(99);
     assert_eq!(fixture.pending(b).len(), usize::from(due == 0), "{case}: before the due time");
     fixture.advance_to(149);
-    let marks: Vec<bool> = fixture.pending(b).iter().map(|message| message.delivery.redelivered).collect();
+    let marks: Vec<bool> = fixture.pending(b).iter().map(|message| message.redelivered).collect();
     let may_have_been_seen = due == 0 && matches!(interruption, Interruption::Takeover | Interruption::Restore);
     assert_eq!(marks, [may_have_been_seen], "{case}: one copy, marked only if a consumer may have seen it");
     assert_eq!(fixture.pending(reply_inbox), [], "{case}: a reply inbox gets no broadcast");
@@ -183,7 +181,7 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
     }
     fixture.advance_to(150);
     fixture.request(Command::CloseProducer { request_id: 1, producer });
-    let outcomes: Vec<_> = fixture.pending(a).iter().map(|message| Some(message.delivery.receipt?.outcome)).collect();
+    let outcomes: Vec<_> = fixture.pending(a).iter().map(|message| Some(message.receipt?.outcome)).collect();
     assert_eq!(outcomes, [Some(expected)], "{case}: one delivery receipt");
     fixture.advance_to(20_000);
     let retained = fixture.state.inbox_settings_of("b").map_or(0, |(_, retained)| retained);

@@ -3,31 +3,60 @@
 mod checkpoints;
 mod features;
 mod rules;
+mod runs;
 mod sessionless;
+
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use super::*;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, RequestId, Sequence};
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 
-/// A state machine with a batch counter and a clock for building its entries.
-#[derive(Default)]
+/// A state machine with its checkpoint, and a batch counter and a clock for building its entries.
 struct Fixture {
     state: StateMachine,
+    store: Arc<MemoryStore>,
     sequence: u64,
     time: u64,
 }
 
+impl Default for Fixture {
+    fn default() -> Self {
+        let store = Arc::new(MemoryStore::default());
+        Self { state: StateMachine::load(store.clone()).unwrap(), store, sequence: 0, time: 0 }
+    }
+}
+
 impl Fixture {
+    /// Writes a checkpoint and returns its changes.
+    fn flush(&mut self) -> Vec<Change> {
+        let changes = self.state.take_changes().unwrap();
+        assert!(changes.is_sorted_by(|a, b| a.key() < b.key()), "sorted, and no key twice");
+        self.store.apply(&changes);
+        self.state.changes_durable();
+        changes
+    }
+
+    /// Writes a checkpoint, verifies it and loads the state from it.
+    fn restart(&mut self) {
+        self.flush();
+        let digest = self.state.digest();
+        assert_eq!(StateMachine::verify(self.store.records().into_iter()).unwrap().digest(), digest);
+        self.state = StateMachine::load(self.store.clone()).unwrap();
+        assert_eq!(self.state.digest(), digest);
+    }
+
     /// Applies `commands` as one entry and returns their effects.
     fn run(&mut self, commands: &[(Command<'_>, &[u8])]) -> Vec<Effect<'static>> {
         let mut frames = BytesMut::new();
         commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
-        self.run_frames(frames.freeze(), commands.len() as u32)
+        self.run_frames(frames.freeze(), commands.iter().map(|(command, _)| command.id_count()).sum())
     }
 
     fn run_frames(&mut self, frames: Bytes, commands: u32) -> Vec<Effect<'static>> {
@@ -83,9 +112,13 @@ impl Fixture {
         self.run(&[(send(producer, sequence, 0, to), content)])
     }
 
+    fn pending(&self, registration: RegistrationId) -> Vec<Delivery> {
+        let backlog = self.state.backlog(registration, Offset(0), usize::MAX, usize::MAX).unwrap();
+        backlog.iter().flat_map(|run| run.deliveries.iter()).collect()
+    }
+
     fn backlog(&self, registration: RegistrationId) -> Vec<(u64, bool)> {
-        let backlog = self.state.backlog(registration, Offset(0), usize::MAX, usize::MAX);
-        backlog.iter().map(|w| (w.delivery.offset.0, w.delivery.redelivered)).collect()
+        self.pending(registration).iter().map(|delivery| (delivery.offset.0, delivery.redelivered)).collect()
     }
 }
 
@@ -115,13 +148,13 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
         Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
         // The `duplicate` flag is covered by the model test.
-        Effect::Sent { origin, producer, sequence, result, .. } => {
-            Effect::Sent { origin, producer, sequence, result, duplicate: false }
+        Effect::Sent { origin, producer, sequence, count, result, .. } => {
+            Effect::Sent { origin, producer, sequence, count, result, duplicate: false }
         }
         Effect::Responded { origin, request_id, response: answer } => {
             Effect::Responded { origin, request_id, response: answer }
         }
-        Effect::Appended { registration, offset } => Effect::Appended { registration, offset },
+        Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
         Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },

@@ -4,7 +4,7 @@ use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
 use restante_proto::{ErrorCode, Name, SendOutcome, SendRejection};
 
 fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-    Effect::Sent { origin: ORIGIN, producer, sequence: Sequence(sequence), result, duplicate: false }
+    Effect::Sent { origin: ORIGIN, producer, sequence: Sequence(sequence), count: 1, result, duplicate: false }
 }
 
 fn accepted(offset: u64) -> Result<SendOutcome, SendFailure> {
@@ -166,7 +166,7 @@ fn deregistering_ends_everything_and_frees_the_name() {
 #[test]
 fn duplicate_send_is_stored_once() {
     let (mut fixture, producer, b) = two_clients();
-    let arrived = Effect::Appended { registration: b, offset: Offset(1) };
+    let arrived = Effect::Appended { registration: b, offset: Offset(1), count: 1 };
     assert_eq!(fixture.send(producer, 1, "b", b"x"), [sent(producer, 1, accepted(1)), arrived]);
     assert_eq!(fixture.send(producer, 1, "b", b"x"), [sent(producer, 1, accepted(1))]);
     assert_eq!(fixture.backlog(b), [(1, false)]);
@@ -532,7 +532,7 @@ fn servers_are_added_and_removed_by_commands() {
 }
 
 #[test]
-fn expiry_index_shrinks_as_copies_are_acked() {
+fn expiry_withdraws_only_the_copies_that_are_still_pending() {
     let mut fixture = Fixture::default();
     let names: Vec<String> = (0..20).map(|n| format!("client{n}")).collect();
     let clients: Vec<RegistrationId> = names.iter().map(|name| fixture.register(name)).collect();
@@ -540,18 +540,13 @@ fn expiry_index_shrinks_as_copies_are_acked() {
     let options = SendOptions { ttl_ms: 1000, ..SendOptions::default() };
     let (sequence, confirmed, to) = (Sequence(1), Sequence(0), Target::Broadcast);
     fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);
-    let slots = |fixture: &Fixture| fixture.state.expiring.values().map(|expiring| expiring.slots.len()).sum::<usize>();
-    assert_eq!(slots(&fixture), 20);
-    for (read, (name, client)) in (1..).zip(names.iter().zip(&clients).skip(1)) {
+    for (name, client) in names.iter().zip(&clients).skip(1) {
         fixture.run(&[(attach(7, name, 0, 1), b""), (ack(*client, 1, 1, &[]), b"")]);
-        let left = 20 - read;
-        assert!((left..=2 * left).contains(&slots(&fixture)), "{} slots for {left} pending copies", slots(&fixture));
     }
-    // The last copy still expires after pruning.
-    assert_eq!((slots(&fixture), fixture.backlog(clients[0]).len()), (1, 1));
+    fixture.restart();
     fixture.time = 1000;
-    fixture.entry(&[]);
-    assert_eq!((slots(&fixture), fixture.backlog(clients[0]).len()), (0, 0));
+    assert_eq!(fixture.entry(&[]), [Effect::Withdrawn { registration: clients[0], offset: Offset(1), dropped: false }]);
+    assert_eq!((fixture.state.totals().expiring, fixture.state.totals().messages), (0, 0));
 }
 
 #[test]
@@ -576,8 +571,8 @@ fn reading_is_bounded_by_messages_and_bytes() {
     let (mut fixture, producer, b) = two_clients();
     (1..=4).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"12345")));
     let read = |from, messages, bytes| {
-        let backlog = fixture.state.backlog(b, Offset(from), messages, bytes);
-        backlog.iter().map(|w| w.delivery.offset.0).collect::<Vec<_>>()
+        let backlog = fixture.state.backlog(b, Offset(from), messages, bytes).unwrap();
+        backlog.iter().map(|run| run.deliveries.first.offset.0).collect::<Vec<_>>()
     };
     assert_eq!(read(0, 9, 99), [1, 2, 3, 4]);
     assert_eq!(read(2, 2, 99), [2, 3]);
@@ -585,7 +580,10 @@ fn reading_is_bounded_by_messages_and_bytes() {
     assert_eq!(read(2, 9, 9), [2]);
     assert_eq!(read(2, 0, 0), [2], "at least one message is returned");
     assert_eq!(read(5, 9, 99), [0u64; 0]);
-    assert_eq!(fixture.state.backlog(b, Offset(3), 1, 9)[0].content, Content::Memory(Bytes::from_static(b"12345")));
+    assert_eq!(
+        fixture.state.backlog(b, Offset(3), 1, 9).unwrap()[0].content,
+        Content::Memory(Bytes::from_static(b"12345"))
+    );
 }
 
 #[test]

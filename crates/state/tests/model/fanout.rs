@@ -165,7 +165,14 @@ impl Model {
             Ok(admitted) => admitted,
             Err(result) => {
                 let repeated = result.is_ok();
-                return effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: repeated });
+                return effects.push(Effect::Sent {
+                    origin,
+                    producer,
+                    sequence,
+                    count: 1,
+                    result,
+                    duplicate: repeated,
+                });
             }
         };
         let sender = self.producers[at].owner;
@@ -259,7 +266,7 @@ impl Model {
             _ => SendOutcome::Reached { inboxes: reached.len() as u32, full },
         };
         self.producers[at].sends.push((key, content.to_vec(), outcome));
-        effects.push(Effect::Sent { origin, producer, sequence, result: Ok(outcome), duplicate: false });
+        effects.push(Effect::Sent { origin, producer, sequence, count: 1, result: Ok(outcome), duplicate: false });
         effects.append(&mut arrived);
         if options.receipt && rejected.is_none() {
             let left = if is_delayed { 0 } else { reached.len() as u32 };
@@ -290,7 +297,7 @@ impl Model {
             let client = self.client(*registration).expect("a recipient");
             client.messages.push(message.clone());
             let offset = Offset(client.messages.len() as u64);
-            effects.push(Effect::Appended { registration: *registration, offset });
+            effects.push(Effect::Appended { registration: *registration, offset, count: 1 });
         }
     }
 
@@ -433,6 +440,6 @@ impl Model {
             receipt: Some(receipt),
             expires: None,
         });
-        effects.push(Effect::Appended { registration: sender, offset: Offset(client.messages.len() as u64) });
+        effects.push(Effect::Appended { registration: sender, offset: Offset(client.messages.len() as u64), count: 1 });
     }
 }

@@ -35,7 +35,7 @@ fn time() -> impl Strategy<Value = u64> {
 }
 
 fn quotas() -> impl Strategy<Value = Quotas> {
-    (1u64..8, 5u64..40, 1u32..4, 1u32..6, 1u64..5, 20u64..200).prop_map(
+    (1u64..12, 5u64..40, 1u32..4, 1u32..9, 1u64..5, 20u64..200).prop_map(
         |(inbox_messages, inbox_bytes, producers_per_client, producer_prefetch, clients, producer_idle_ms)| Quotas {
             inbox_messages,
             inbox_bytes,
@@ -52,6 +52,8 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         // Most clients confirm slightly behind their last send.
         Operation::Send { producer, ahead, confirmed: confirmed - 1, to, content }
     });
+    let run = (0usize..3, near(), near(), name(), 0usize..5)
+        .prop_map(|(producer, ahead, confirmed, to, run)| Operation::SendBatch { producer, ahead, confirmed, to, run });
     let ack = (0usize..4, near(), 0i64..5, prop::collection::vec((-1i64..4, -1i64..3), 0..3)).prop_map(
         |(client, epoch, up_to, mut ranges)| {
             // Make most range lists well-formed.
@@ -138,7 +140,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         1 => prop::collection::vec(any::<u8>(), 0..4).prop_map(Operation::Garbage),
     ];
     prop_oneof![
-        mix.sends => send,
+        mix.sends => prop_oneof![send, run],
         mix.acks => ack,
         mix.consumers * 2 => attach,
         mix.consumers => detach,
@@ -175,7 +177,7 @@ pub fn history(mix: Mix) -> impl Strategy<Value = Vec<Step>> {
         mix.checkpoints * 3 => Just(Step::Take),
         mix.checkpoints * 3 => (any::<bool>(), any::<bool>())
             .prop_map(|(durable, effective)| Step::Finish { durable, effective: durable || effective }),
-        mix.checkpoints => (0u64..300).prop_map(|keep| Step::Release { max_bytes: keep }),
+        mix.checkpoints => (0u32..6).prop_map(|after| Step::FailReads { after }),
         mix.checkpoints => Just(Step::Restart),
     ];
     (quotas(), prop::collection::vec(step, 1..30)).prop_map(|(quotas, mut steps)| {

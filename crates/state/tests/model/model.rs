@@ -231,8 +231,21 @@ impl Model {
             Command::Send { producer, sequence, confirmed, to } => {
                 let (producer, sequence) = (*producer, *sequence);
                 let (result, repeated, arrived) = self.send((id, producer, sequence), *confirmed, to, content, effects);
-                effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: repeated });
-                effects.extend(arrived.map(|(registration, offset)| Effect::Appended { registration, offset }));
+                effects.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: repeated });
+                effects.extend(arrived.map(|(registration, offset)| Effect::Appended {
+                    registration,
+                    offset,
+                    count: 1,
+                }));
+            }
+            Command::SendBatch { producer, sequence, confirmed, to, sizes } => {
+                let mut rest = content;
+                for (index, size) in (0..).zip(sizes) {
+                    let (content, sequence) = (&rest[..*size as usize], Sequence(sequence.0.saturating_add(index)));
+                    rest = &rest[content.len()..];
+                    let send = Command::Send { producer: *producer, sequence, confirmed: *confirmed, to };
+                    self.command(origin, Id(id.0 + index), &send, content, effects);
+                }
             }
             Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
                 self.send_with_options(
@@ -259,7 +272,7 @@ impl Model {
                 } else {
                     let (producer, sequence) = (*producer, Sequence(0));
                     let result = Err(SendFailure::ProducerClosed);
-                    effects.push(Effect::Sent { origin, producer, sequence, result, duplicate: false });
+                    effects.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: false });
                 }
             }
             Command::Confirm { producer, confirmed } => {
@@ -465,6 +478,31 @@ impl Model {
             );
         }
     }
+}
+
+/// Replaces the effects of each run by those of sending its messages one by one, which the model produces.
+pub fn expand_runs(effects: Effects) -> Effects {
+    let mut expanded = Effects::new();
+    let mut effects = effects.into_iter();
+    while let Some(effect) = effects.next() {
+        let Effect::Sent { origin, producer, sequence, count: count @ 2.., result, duplicate } = effect else {
+            expanded.push(effect);
+            continue;
+        };
+        let appended = effects.next();
+        let Some(Effect::Appended { registration, offset: first, .. }) = appended else {
+            panic!("a run was sent but not appended: {appended:?}")
+        };
+        assert_eq!(appended, Some(Effect::Appended { registration, offset: first, count }));
+        assert_eq!(result, Ok(SendOutcome::Accepted(first)));
+        for index in 0..u64::from(count) {
+            let (sequence, offset) = (Sequence(sequence.0 + index), Offset(first.0 + index));
+            let result = Ok(SendOutcome::Accepted(offset));
+            expanded.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+            expanded.push(Effect::Appended { registration, offset, count: 1 });
+        }
+    }
+    expanded
 }
 
 fn is_malformed(up_to: Offset, ranges: &[(Offset, Offset)]) -> bool {

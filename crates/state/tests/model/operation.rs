@@ -21,6 +21,9 @@ const SETTINGS: [InboxSettings; 5] = [
     InboxSettings { overflow: Overflow::Reject, retain_messages: u32::MAX, retain_ms: 9 },
 ];
 const CONTENTS: [&[u8]; 4] = [b"", b"x", b"bx", b"a longer one"];
+/// Runs of `CONTENTS`, as sizes and concatenated contents. Some start like the end of others, so that resends overlap.
+const RUNS: [(&[u32], &[u8]); 5] =
+    [(&[1], b"x"), (&[1, 1, 1], b"xxx"), (&[1, 2], b"xbx"), (&[2, 0, 1, 1, 2], b"bxxxbx"), (&[0, 0], b"")];
 
 #[derive(Debug, Clone)]
 pub enum Step {
@@ -33,13 +36,9 @@ pub enum Step {
     /// Starts a checkpoint flush.
     Take,
     /// Ends the flush. A failed flush may still have taken effect.
-    Finish {
-        durable: bool,
-        effective: bool,
-    },
-    Release {
-        max_bytes: u64,
-    },
+    Finish { durable: bool, effective: bool },
+    /// Makes the checkpoint unreadable after this many reads. The state restarts if an entry then fails.
+    FailReads { after: u32 },
     /// Restarts from the checkpoint and replays the log.
     Restart,
 }
@@ -66,6 +65,14 @@ pub enum Operation {
         confirmed: i64,
         to: usize,
         content: usize,
+    },
+    SendBatch {
+        producer: usize,
+        ahead: i64,
+        confirmed: i64,
+        to: usize,
+        /// An index into `RUNS`.
+        run: usize,
     },
     SendWithOptions {
         producer: usize,
@@ -252,6 +259,14 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let last = last(producer);
             let (sequence, confirmed) = (Sequence(plus(last + 1, ahead)), Sequence(plus(last, confirmed)));
             return Some((Command::Send { producer, sequence, confirmed, to: NAMES[to] }, CONTENTS[content]));
+        }
+        Operation::SendBatch { producer, ahead, confirmed, to, run } => {
+            let producer = pick(&seen_ids.producers, producer);
+            let last = last(producer);
+            let (sequence, confirmed) = (Sequence(plus(last + 1, ahead)), Sequence(plus(last, confirmed)));
+            let (sizes, contents) = RUNS[run % RUNS.len()];
+            let sizes = sizes.to_vec();
+            return Some((Command::SendBatch { producer, sequence, confirmed, to: NAMES[to], sizes }, contents));
         }
         Operation::SendWithOptions { producer, ahead, confirmed, ref to, receipt, expires, delay, content } => {
             let producer = pick(&seen_ids.producers, producer);

@@ -1,20 +1,48 @@
 //! Runs a history on both the state machine and the model. All effects and queries must agree after every step, across
-//! flushes, failed flushes, evictions and restarts.
+//! flushes, failed flushes, read errors and restarts.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::client::{PresenceChange, PresenceEvent};
+use restante_proto::client::{Delivery, PresenceChange, PresenceEvent};
 use restante_proto::internal::{is_internal_request_id, is_reply_name};
 use restante_proto::{Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
 use restante_state::{
-    BatchOutcome, Change, ConsumerKind, Content, Effect, PendingMessage, Response, StateMachine, content_key,
-    content_of,
+    ApplyError, BatchOutcome, Change, ConsumerKind, Content, Effect, MemoryStore, PendingRun, RecordStore,
+    RecordVisitor, Response, StateMachine, content_key,
 };
 
-use super::model::{Client, Effects, Message, Model};
+use super::model::{Client, Effects, Message, Model, expand_runs};
 use super::operation::{self, NAMES, Operation, SeenIds, Step, resolve};
+
+/// A checkpoint whose reads can be made to fail.
+#[derive(Debug, Default)]
+struct Disk {
+    records: MemoryStore,
+    /// The read that brings this to 0 fails.
+    countdown: AtomicI64,
+}
+
+impl Disk {
+    fn read(&self) -> io::Result<&MemoryStore> {
+        let fails = self.countdown.fetch_sub(1, Ordering::Relaxed) == 1;
+        if fails { Err(io::Error::other("injected read error")) } else { Ok(&self.records) }
+    }
+}
+
+impl RecordStore for Disk {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.read()?.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: RecordVisitor<'_>) -> io::Result<()> {
+        self.read()?.scan(from, to, visit)
+    }
+}
 
 /// The state machine and the model, with the log, the checkpoint and any flush in progress.
 #[derive(Default)]
@@ -23,7 +51,9 @@ struct Run {
     model: Model,
     seen_ids: SeenIds,
     log: Vec<(u64, Bytes)>,
-    disk: BTreeMap<Vec<u8>, Bytes>,
+    disk: Arc<Disk>,
+    /// The countdown of `disk` for the next entry.
+    failing_read: i64,
     flushing: Option<Vec<Change>>,
     /// Each client's server and online status, reconstructed from presence events.
     present: BTreeMap<Id, (Name, bool)>,
@@ -33,47 +63,55 @@ impl Run {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Entry { elapsed_ms, utc_step_ms, batches } => self.entry(*elapsed_ms, *utc_step_ms, batches),
-            Step::Take => self.flushing = Some(self.state.take_changes()),
+            Step::Take => self.flushing = Some(self.state.take_changes().expect("a usable state")),
             Step::Finish { durable, effective } => {
                 let Some(changes) = self.flushing.take() else { return };
                 if *effective {
-                    self.store(changes);
+                    self.store(&changes);
                 }
                 if *durable { self.state.changes_durable() } else { self.state.changes_lost() }
             }
-            Step::Release { max_bytes: keep } => {
-                let digest = self.state.digest();
-                self.state.release_contents(*keep);
-                assert_eq!(self.state.digest(), digest);
-            }
+            Step::FailReads { after } => self.failing_read = i64::from(*after) + 1,
             Step::Restart => {
-                self.flushing = None;
-                let records = self.disk.iter().map(|(key, value)| (key.clone(), value.clone()));
-                let mut state = StateMachine::load(records).expect("a checkpoint of our own");
-                for (index, entry) in
-                    self.log.iter().filter(|(index, _)| *index > state.applied()).cloned().collect::<Vec<_>>()
-                {
-                    state.apply_entry(index, &entry, &mut |_| {}).expect("an entry of our own");
-                }
-                assert_eq!(state.digest(), self.state.digest(), "after a restart");
-                assert_eq!(state.next_due(), self.state.next_due(), "after a restart");
-                self.state = state;
+                let before = (self.state.digest(), self.state.next_due());
+                self.restart();
+                assert_eq!((self.state.digest(), self.state.next_due()), before, "after a restart");
             }
         }
         self.compare();
     }
 
-    fn store(&mut self, changes: Vec<Change>) {
-        assert!(changes.is_sorted_by(|a, b| a.key() < b.key()), "sorted, and no key twice");
-        for change in changes {
-            match change {
-                Change::Put { key, head, content } => {
-                    self.disk.insert(key, [head, content.to_vec()].concat().into());
-                }
-                Change::Remove { key } => drop(self.disk.remove(&key)),
-                Change::RemoveRange { from, to } => self.disk.retain(|key, _| *key < from || *key >= to),
-            }
+    fn restart(&mut self) {
+        self.flushing = None;
+        self.state = StateMachine::load(self.disk.clone()).expect("a checkpoint of our own");
+        let applied = self.state.applied();
+        for (index, entry) in self.log.iter().filter(|(index, _)| *index > applied) {
+            self.state.apply_entry(*index, entry, &mut |_| {}).expect("an entry of our own");
         }
+    }
+
+    fn store(&mut self, changes: &[Change]) {
+        assert!(changes.is_sorted_by(|a, b| a.key() < b.key()), "sorted, and no key twice");
+        self.disk.records.apply(changes);
+        let verified = StateMachine::verify(self.disk.records.records().into_iter()).expect("a consistent checkpoint");
+        if verified.applied() == self.state.applied() {
+            assert_eq!(verified.digest(), self.state.digest());
+        }
+    }
+
+    /// Applies an entry and returns its effects. After a read error, restarts and applies it again.
+    fn apply(&mut self, index: u64, entry: &Bytes) -> Effects {
+        let mut seen = Effects::new();
+        self.disk.countdown.store(std::mem::take(&mut self.failing_read), Ordering::Relaxed);
+        let applied = self.state.apply_entry(index, entry, &mut |effect| seen.push(owned(&effect)));
+        self.disk.countdown.store(0, Ordering::Relaxed);
+        let Err(error) = applied else { return seen };
+        assert!(matches!(&error, ApplyError::Read(error) if error.kind() == io::ErrorKind::Other), "{error}");
+        assert!(self.state.has_failed() && self.state.take_changes().is_err());
+        self.restart();
+        let again = self.apply(index, entry);
+        assert!(again.starts_with(&seen), "the effects before a read error are valid");
+        again
     }
 
     fn entry(&mut self, later: u64, utc_step_ms: i64, batches: &[operation::Batch]) {
@@ -97,18 +135,17 @@ impl Run {
             let verdict = self.model.batch(origin, sequence);
             expected.push(Effect::Batch { origin, sequence, outcome: verdict });
             let mut frames = BytesMut::new();
+            let first = place;
             for operation in operations {
-                let id = Id::at(index, place);
-                place += 1;
-                let effects = self.operation(operation, &mut frames, verdict, origin, id);
+                let (ids, effects) = self.operation(operation, &mut frames, verdict, origin, Id::at(index, place));
+                place += ids;
                 expected.extend(effects);
             }
-            let (bytes, commands) = (frames.len() as u32, operations.len() as u32);
+            let (bytes, commands) = (frames.len() as u32, u32::from(place - first));
             encoded.push(Batch { header: BatchHeader { origin, sequence, bytes, commands }, frames: frames.freeze() });
         }
         let entry = encode_entry(stamp, &encoded);
-        let mut seen = Effects::new();
-        self.state.apply_entry(index, &entry, &mut |effect| seen.push(owned(&effect))).expect("an entry of our own");
+        let mut seen = expand_runs(self.apply(index, &entry));
         self.log.push((index, entry));
         seen.retain(|effect| match effect {
             Effect::Presence(event) => {
@@ -138,7 +175,8 @@ impl Run {
         }
     }
 
-    /// Encodes an operation's command, and runs it on the model if its batch is applied.
+    /// Encodes an operation's command, and runs it on the model if its batch is applied. Returns the number of ids
+    /// that it takes, and its effects.
     fn operation(
         &mut self,
         operation: &Operation,
@@ -146,7 +184,7 @@ impl Run {
         verdict: BatchOutcome,
         origin: Origin,
         id: Id,
-    ) -> Effects {
+    ) -> (u16, Effects) {
         let mut effects = Effects::new();
         let command = resolve(operation, &self.model, &self.seen_ids);
         match (&command, operation) {
@@ -154,12 +192,13 @@ impl Run {
             (None, Operation::Garbage(garbage)) => frame::put(frames, 99, garbage, b""),
             (None, _) => unreachable!("only garbage is no command"),
         }
+        let ids = command.as_ref().map_or(1, |(command, _)| command.id_count() as u16);
         if verdict != BatchOutcome::Applied {
-            return effects;
+            return (ids, effects);
         }
         let Some((command, content)) = command else {
             self.model.malformed += 1;
-            return vec![Effect::Skipped { origin, reason: "" }];
+            return (ids, vec![Effect::Skipped { origin, reason: "" }]);
         };
         self.model.command(origin, id, &command, content, &mut effects);
         for effect in &effects {
@@ -173,7 +212,7 @@ impl Run {
                 _ => {}
             }
         }
-        effects
+        (ids, effects)
     }
 
     fn compare(&self) {
@@ -280,7 +319,7 @@ impl Run {
         for id in &self.seen_ids.registrations {
             let Some(client) = model.clients.iter().find(|client| client.id == *id) else {
                 assert_eq!(state.consumer(*id), None);
-                assert_eq!(state.backlog(*id, Offset(0), 9, 9), []);
+                assert_eq!(self.backlog(*id, 0, 9, 9), []);
                 continue;
             };
             let consumer = state.consumer(*id).expect("the client is registered");
@@ -294,11 +333,10 @@ impl Run {
             };
             assert_eq!(consumer.kind, reading);
             assert_eq!(consumer.prefetch, client.consumer.map_or(0, |(_, prefetch)| prefetch));
-            let seen = state.backlog(*id, Offset(0), usize::MAX, usize::MAX);
+            let seen = self.backlog(*id, 0, usize::MAX, usize::MAX);
             let backlog = client.backlog();
             assert_eq!(seen.len(), backlog.len());
-            for (seen, (offset, message)) in seen.iter().zip(&backlog) {
-                let d = &seen.delivery;
+            for ((d, content), (offset, message)) in seen.iter().zip(&backlog) {
                 assert_eq!((d.offset.0, d.message, d.producer), (*offset, message.id, message.producer));
                 assert_eq!(
                     (d.sequence.0, d.timestamp.0, &*d.from),
@@ -307,7 +345,7 @@ impl Run {
                 assert_eq!(d.redelivered, client.redelivered.contains(offset), "position {offset}");
                 assert_eq!(d.redelivered, d.offset < consumer.redelivered_below);
                 assert_eq!((d.topic.as_deref(), d.receipt), (message.topic.as_deref(), message.receipt));
-                self.compare_content(seen, message);
+                assert_eq!(*content, message.content);
             }
             if is_reply_name(&client.name) {
                 assert_eq!(state.inbox_settings_of(&client.name), None);
@@ -316,9 +354,9 @@ impl Run {
             }
             for (from, to) in [(0, 99), (2, 3), (client.ack_floor() + 1, client.messages.len() as u64), (3, 2)] {
                 let expected = backlog.iter().filter(|(p, _)| from <= *p && *p <= to).count() as u64;
-                assert_eq!(state.unacked(*id, Offset(from), Offset(to)), expected);
+                assert_eq!(state.unacked(*id, Offset(from), Offset(to)).expect("a readable checkpoint"), expected);
             }
-            let some = state.backlog(*id, Offset(2), 2, 14);
+            let some = self.backlog(*id, 2, 2, 14);
             let mut bytes = 0;
             let expected: Vec<u64> = backlog
                 .iter()
@@ -331,35 +369,50 @@ impl Run {
                 })
                 .map(|(_, (p, _))| *p)
                 .collect();
-            assert_eq!(some.iter().map(|w| w.delivery.offset.0).collect::<Vec<_>>(), expected);
+            assert_eq!(some.iter().map(|(delivery, _)| delivery.offset.0).collect::<Vec<_>>(), expected);
         }
     }
 
     fn compare_settings(&self, client: &Client) {
         let state = &self.state;
-        let (registration, seen, more) =
-            state.retained(&client.name, Offset(0), usize::MAX, usize::MAX).expect("the client is registered");
+        let retained = |from, max_messages, max_bytes| {
+            let page =
+                state.retained(&client.name, Offset(from), max_messages, max_bytes).expect("a readable checkpoint");
+            let (registration, runs, more) = page.expect("the client is registered");
+            (registration, self.messages(&runs), more)
+        };
+        let (registration, seen, more) = retained(0, usize::MAX, usize::MAX);
         assert_eq!((registration, seen.len(), more), (client.id, client.retained.len(), false));
-        for (seen, (offset, message, _)) in seen.iter().zip(&client.retained) {
-            assert_eq!((seen.delivery.offset.0, seen.delivery.message), (*offset, message.id));
-            self.compare_content(seen, message);
+        for ((delivery, content), (offset, message, _)) in seen.iter().zip(&client.retained) {
+            assert_eq!((delivery.offset.0, delivery.message), (*offset, message.id));
+            assert_eq!(*content, message.content);
         }
         if let Some((offset, ..)) = client.retained.get(1) {
-            let (_, seen, more) =
-                state.retained(&client.name, Offset(*offset), 1, 99).expect("the client is registered");
-            assert_eq!((seen[0].delivery.offset.0, more), (*offset, client.retained.len() > 2));
+            let (_, seen, more) = retained(*offset, 1, 99);
+            assert_eq!((seen[0].0.offset.0, more), (*offset, client.retained.len() > 2));
         }
         assert_eq!(state.inbox_settings_of(&client.name), Some((client.settings, client.retained.len() as u64)));
         assert_eq!(state.subscriptions(&client.name).map(|(changes, ..)| changes), Some(client.revision));
     }
 
-    fn compare_content(&self, seen: &PendingMessage, mail: &Message) {
-        assert_eq!(seen.delivery.content_bytes as usize, mail.content.len());
-        let content = match &seen.content {
-            Content::Memory(content) => content.clone(),
-            Content::Stored(message) => content_of(&self.disk[&content_key(*message)]).expect("a message's record"),
-        };
-        assert_eq!(content, mail.content);
+    fn backlog(&self, inbox: Id, from: u64, max_messages: usize, max_bytes: usize) -> Vec<(Delivery, Bytes)> {
+        self.messages(&self.state.backlog(inbox, Offset(from), max_messages, max_bytes).expect("a readable checkpoint"))
+    }
+
+    /// The metadata and content of each message in `runs`.
+    fn messages(&self, runs: &[PendingRun]) -> Vec<(Delivery, Bytes)> {
+        let mut messages = Vec::new();
+        for PendingRun { deliveries, content, .. } in runs {
+            let mut contents = match content {
+                Content::Memory(contents) => contents.clone(),
+                Content::Stored { run, range } => {
+                    self.disk.get(&content_key(*run)).ok().flatten().expect("stored contents").slice(range.clone())
+                }
+            };
+            messages.extend(deliveries.iter().zip(deliveries.sizes().map(|size| contents.split_to(size as usize))));
+            assert!(contents.is_empty());
+        }
+        messages
     }
 
     fn compare_producers(&self) {
@@ -399,13 +452,13 @@ fn in_order(mut effects: Effects) -> Effects {
 fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
         Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
-        Effect::Sent { origin, producer, sequence: number, result, duplicate: repeated } => {
-            Effect::Sent { origin, producer, sequence: number, result, duplicate: repeated }
+        Effect::Sent { origin, producer, sequence: number, count, result, duplicate: repeated } => {
+            Effect::Sent { origin, producer, sequence: number, count, result, duplicate: repeated }
         }
         Effect::Responded { origin, request_id, response: answer } => {
             Effect::Responded { origin, request_id, response: answer }
         }
-        Effect::Appended { registration, offset } => Effect::Appended { registration, offset },
+        Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
         Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
@@ -422,10 +475,9 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
 /// Runs a history. Panics if the state machine and the model disagree.
 pub fn check(steps: &[Step]) {
     let mut run = Run::default();
+    run.restart();
     steps.iter().for_each(|step| run.step(step));
     // A final flush and restart must reproduce the state.
-    [Step::Take, Step::Finish { durable: true, effective: true }, Step::Release { max_bytes: 0 }, Step::Restart]
-        .iter()
-        .for_each(|step| run.step(step));
-    assert_eq!(run.state.totals().content_bytes_in_memory, 0);
+    [Step::Take, Step::Finish { durable: true, effective: true }, Step::Restart].iter().for_each(|step| run.step(step));
+    assert_eq!(run.state.unflushed_bytes(), 0);
 }
