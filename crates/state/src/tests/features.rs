@@ -200,7 +200,8 @@ fn message_that_is_stored_or_due_after_its_deadline_expires() {
         let (sequence, confirmed, to) = (Sequence(sequence), Sequence(0), Target::Client("a"));
         fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);
     }
-    let expiries: Vec<_> = fixture.pending(a).iter().map(|message| message.expires_at).collect();
+    let expiries: Vec<_> =
+        fixture.state.backlog(a, Offset(0), 9, 99).unwrap().iter().map(|message| message.expires_at).collect();
     assert_eq!(expiries, [Some(Time(90))], "servers withhold it until the next entry removes it");
     fixture.advance_to(120);
     assert_eq!((fixture.pending(a), fixture.state.totals().messages), (vec![], 0));

@@ -16,7 +16,7 @@ use restante_state::{
     RecordVisitor, Response, StateMachine, content_key,
 };
 
-use super::model::{Client, Effects, Message, Model, expand_runs};
+use super::model::{Client, Effects, Model, expand_runs};
 use super::operation::{self, NAMES, Operation, SeenIds, Step, resolve};
 
 /// A checkpoint whose reads can be made to fail.
