@@ -165,7 +165,10 @@ fn runs_and_acks(bencher: divan::Bencher<'_, '_>) {
     let (sizes, contents) = (vec![CONTENT.len() as u32; RUN as usize], CONTENT.repeat(RUN as usize));
     for sent in (0..COMMANDS).step_by(RUN as usize) {
         let (sequence, confirmed) = (Sequence(sent + 1), Sequence(sent));
-        writer.put(&Command::SendBatch { producer, sequence, confirmed, to: "recipient-0", sizes: sizes.clone() }, &contents);
+        writer.put(
+            &Command::SendBatch { producer, sequence, confirmed, to: "recipient-0", sizes: sizes.clone() },
+            &contents,
+        );
         let (registration, up_to) = (registrations[0], Offset(sent + RUN));
         writer.put(&Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new() }, b"");
     }

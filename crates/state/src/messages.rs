@@ -98,12 +98,12 @@ impl Messages {
         self.runs.insert([id.0], run);
     }
 
-    /// Calls `change` to drop references to a run, and removes the run if none is left.
-    pub fn release<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Run) -> io::Result<T>) -> io::Result<T> {
+    /// Calls `change` to change the references to a run, and removes the run if none is left.
+    pub fn update<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Run) -> io::Result<T>) -> io::Result<T> {
         let run = self.runs.run_mut(id)?;
         let before = run.live_messages();
         let changed = change(run)?;
-        self.counts.messages = self.counts.messages.saturating_sub(before.saturating_sub(run.live_messages()));
+        self.counts.messages = (self.counts.messages + run.live_messages()).saturating_sub(before);
         if run.live_messages() == 0 {
             let bytes = run.sizes.total();
             self.runs.remove([id.0])?;

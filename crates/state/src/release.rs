@@ -130,7 +130,7 @@ impl StateMachine {
     /// Releases pending copies of messages, and returns the size of their contents. `reason` is `None` for a delayed
     /// message that reached no inbox. Call [`Self::issue_due_receipts`] afterwards.
     pub(super) fn release(&mut self, span: Span, reason: Option<ReleaseReason>) -> io::Result<u64> {
-        let (bytes, expires_at, receipt) = self.messages.release(span.run, |run| {
+        let (bytes, expires_at, receipt) = self.messages.update(span.run, |run| {
             let bytes = run.sizes.sum(run.indexes(span)?);
             let pending = run.pending.checked_sub(span.count.into());
             run.pending = pending.ok_or_else(|| inconsistent("a run has more copies than it counts"))?;

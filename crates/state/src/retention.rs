@@ -27,12 +27,14 @@ impl StateMachine {
     pub(super) fn retain(&mut self, key: u32, acked: Located) -> io::Result<()> {
         let retain_ms = self.inbox_settings(key).retain_ms;
         let until = (retain_ms > 0).then(|| Time(self.time.0.saturating_add(retain_ms)));
-        let run = self.messages.runs.run_mut(acked.span.run)?;
-        if run.receipt().is_some() {
-            return Ok(());
-        }
-        let bytes = run.sizes.sum(run.indexes(acked.span)?);
-        run.retained = run.retained.saturating_add(acked.span.count.into());
+        let bytes = self.messages.update(acked.span.run, |run| {
+            if run.receipt().is_some() {
+                return Ok(None);
+            }
+            run.retained = run.retained.saturating_add(acked.span.count.into());
+            Ok(Some(run.sizes.sum(run.indexes(acked.span)?)))
+        })?;
+        let Some(bytes) = bytes else { return Ok(()) };
         let inbox = &mut self.client_mut(key).inbox;
         let (log, retained) = (inbox.log.id(), &mut inbox.retained);
         retained.from = if retained.messages == 0 { acked.first } else { retained.from.min(acked.first) };
@@ -83,7 +85,7 @@ impl StateMachine {
         if let Some(until) = until {
             self.messages.timers.remove(retention_key(until, log, offset))?;
         }
-        let bytes = self.messages.release(span.run, |run| {
+        let bytes = self.messages.update(span.run, |run| {
             run.retained = run.retained.saturating_sub(1);
             Ok(run.sizes.sum(run.indexes(span)?))
         })?;

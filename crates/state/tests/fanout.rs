@@ -197,9 +197,12 @@ fn delayed_fanout_is_truncated_to_the_limit() {
     let change = ClientUpdate::SubscribeFilter("*");
     cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     cluster.apply();
-    cluster.put(&Command::Tick, b"");
-    let arrived = cluster.apply().iter().filter(|effect| matches!(effect, Effect::Appended { .. })).count();
-    assert_eq!(arrived, 2 * limits::FANOUT_MAX);
+    // Each of them takes all the work that one entry spends on timers.
+    for _ in 0..2 {
+        cluster.put(&Command::Tick, b"");
+        let arrived = cluster.apply().iter().filter(|effect| matches!(effect, Effect::Appended { .. })).count();
+        assert_eq!(arrived, limits::FANOUT_MAX);
+    }
     assert_eq!(
         cluster.state.registration("one-more").map(|last| last.backlog),
         Some(0),

@@ -63,10 +63,8 @@ impl Fixture {
         self.sequence += 1;
         let batch = batch(ORIGIN, self.sequence, frames, commands);
         let mut effects = self.entry(&[batch]);
-        assert_eq!(
-            effects.remove(0),
-            Effect::Batch { origin: ORIGIN, sequence: self.sequence, outcome: BatchOutcome::Applied }
-        );
+        let applied = Effect::Batch { origin: ORIGIN, sequence: self.sequence, outcome: BatchOutcome::Applied };
+        effects.remove(effects.iter().position(|effect| *effect == applied).expect("the batch is applied"));
         // Presence events are covered by the model test.
         effects.retain(|effect| !matches!(effect, Effect::Presence(_)));
         effects
