@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use restante_proto::command::Command;
 use restante_proto::sharing::{Recipients, SendOptions};
-use restante_proto::{Name, ProducerId, Sequence};
+use restante_proto::{Name, ProducerId, Sequence, limits};
 
 /// A message to send.
 #[derive(Debug, Clone)]
@@ -24,11 +24,20 @@ impl OutgoingMessage {
 
     /// Builds the command that sends this message.
     pub(crate) fn command(&self, producer: ProducerId, sequence: Sequence, confirmed: Sequence) -> Command<'_> {
-        match &self.to {
-            Recipients::Client(to) if self.options == SendOptions::default() => {
-                Command::Send { producer, sequence, confirmed, to }
+        match self.plain_recipient() {
+            Some(to) => Command::Send { producer, sequence, confirmed, to },
+            None => {
+                let (to, options) = (self.to.target(), self.options);
+                Command::SendWithOptions { producer, sequence, confirmed, to, options }
             }
-            to => Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: self.options },
+        }
+    }
+
+    /// The recipient of a message to one client with default options.
+    fn plain_recipient(&self) -> Option<&Name> {
+        match &self.to {
+            Recipients::Client(to) if self.options == SendOptions::default() => Some(to),
+            _ => None,
         }
     }
 
@@ -40,5 +49,35 @@ impl OutgoingMessage {
             Recipients::Topic(name) => format!("topic {name}"),
             Recipients::Broadcast => "all clients".to_owned(),
         }
+    }
+}
+
+/// Returns as many of the first `messages` as one command can carry, and that command. Returns `None` if there are none.
+pub(crate) fn leading_run(
+    messages: &[OutgoingMessage],
+    (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
+) -> Option<(&[OutgoingMessage], Command<'_>)> {
+    let first = messages.first()?;
+    let mut bytes = 0;
+    let run = messages.iter().take(limits::RUN_MESSAGES_MAX).take_while(|message| {
+        bytes += message.content.len();
+        bytes <= limits::RUN_BYTES_MAX && message.plain_recipient() == first.plain_recipient()
+    });
+    let sizes: Vec<u32> = first.plain_recipient().map_or(Vec::new(), |_| run.map(|m| m.content.len() as u32).collect());
+    Some(match first.plain_recipient() {
+        Some(to) if sizes.len() > 1 => {
+            (&messages[..sizes.len()], Command::SendBatch { producer, sequence, confirmed, to, sizes })
+        }
+        _ => (&messages[..1], first.command(producer, sequence, confirmed)),
+    })
+}
+
+/// The producer and the first sequence of a command that sends messages.
+pub(crate) fn first_send(command: &Command<'_>) -> Option<(ProducerId, Sequence)> {
+    match *command {
+        Command::Send { producer, sequence, .. }
+        | Command::SendBatch { producer, sequence, .. }
+        | Command::SendWithOptions { producer, sequence, .. } => Some((producer, sequence)),
+        _ => None,
     }
 }

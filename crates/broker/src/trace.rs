@@ -8,7 +8,9 @@ use std::fmt;
 use restante_proto::batch::Batch;
 use restante_proto::command::Command;
 use restante_proto::{ProducerId, RegistrationId, Sequence, frame};
-use restante_state::{PendingMessage, check_command};
+use restante_state::{PendingRun, check_command};
+
+use crate::message::first_send;
 
 /// Identifies a send in log output.
 pub(crate) struct SendId(pub ProducerId, pub Sequence);
@@ -24,12 +26,18 @@ fn is_enabled() -> bool {
     tracing::enabled!(tracing::Level::DEBUG)
 }
 
-/// Logs a send received from a native client.
+/// The sends that `command` consists of, if any.
+fn sends_of(command: &Command<'_>) -> impl Iterator<Item = SendId> {
+    let count = u64::from(command.id_count());
+    first_send(command).into_iter().flat_map(move |(producer, first)| {
+        (0..count).map(move |index| SendId(producer, Sequence(first.0.saturating_add(index))))
+    })
+}
+
+/// Logs the sends received from a native client.
 pub(crate) fn received(command: &Command<'_>) {
-    if let Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. } = command
-        && is_enabled()
-    {
-        tracing::debug!(send = %SendId(*producer, *sequence), "received from a client");
+    if is_enabled() {
+        sends_of(command).for_each(|send| tracing::debug!(%send, "received from a client"));
     }
 }
 
@@ -41,24 +49,20 @@ pub(crate) fn proposed(batches: &[Batch]) {
     for batch in batches {
         let mut frames = batch.frames.clone();
         while let Ok(Some(split)) = frame::split_bytes(&mut frames) {
-            if let Ok((
-                Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. },
-                _,
-            )) = check_command(split.kind, &split.payload)
-            {
+            if let Ok((command, _)) = check_command(split.kind, &split.payload) {
                 let origin = batch.header.origin.replica_id;
-                tracing::debug!(send = %SendId(producer, sequence), origin, "proposed");
+                sends_of(&command).for_each(|send| tracing::debug!(%send, origin, "proposed"));
             }
         }
     }
 }
 
 /// Logs messages delivered to a consumer.
-pub(crate) fn delivered(registration: RegistrationId, messages: &[PendingMessage]) {
+pub(crate) fn delivered(registration: RegistrationId, runs: &[PendingRun]) {
     if !is_enabled() {
         return;
     }
-    for PendingMessage { delivery, .. } in messages {
+    for delivery in runs.iter().flat_map(|run| run.deliveries.iter()) {
         let (send, offset) = (SendId(delivery.producer, delivery.sequence), delivery.offset);
         tracing::debug!(%send, %registration, %offset, from = %delivery.from, "delivered to the consumer");
     }

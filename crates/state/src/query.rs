@@ -229,6 +229,11 @@ impl StateMachine {
         self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
     }
 
+    /// Whether an ack or deregistration is unfinished. Every further entry continues it.
+    pub fn is_trimming(&self) -> bool {
+        self.messages.timers.count(TimerKind::Trim) > 0
+    }
+
     /// The next timer in elapsed time. `now` converts the deadlines that are in UTC.
     fn next_due_at(&self, now: Stamp) -> Option<Time> {
         self.producers

@@ -63,7 +63,7 @@ impl<'a> Operation<'a> {
 
 fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
     match command {
-        Command::Send { to, .. } => (Action::Send, Resource::Client(to)),
+        Command::Send { to, .. } | Command::SendBatch { to, .. } => (Action::Send, Resource::Client(to)),
         Command::SendWithOptions { to, .. } => match to {
             Target::Client(name) => (Action::Send, Resource::Client(name)),
             Target::Clients(names) => (Action::Send, Resource::Clients(names)),

@@ -20,7 +20,7 @@ use crate::api::error::RequestError;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_arguments, validate_resource};
-use crate::message::OutgoingMessage;
+use crate::message::{OutgoingMessage, first_send};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::Sender;
 use crate::registry::SessionId;
@@ -66,20 +66,11 @@ fn not_for_clients() -> ErrorCode {
     ErrorCode::Malformed("clients may not send this command".to_owned())
 }
 
-/// Returns the producer and sequence number of a send.
-fn send_id(command: &Command<'_>) -> Option<(ProducerId, Sequence)> {
-    match *command {
-        Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. } => {
-            Some((producer, sequence))
-        }
-        _ => None,
-    }
-}
-
 /// Extracts the producer and first recipient of a send, for the flow sampler.
 fn flow_sample<'a>(command: &Command<'a>) -> Option<(ProducerId, &'a str)> {
     match command {
         Command::Send { producer, to, .. }
+        | Command::SendBatch { producer, to, .. }
         | Command::SendWithOptions { producer, to: Target::Client(to) | Target::Topic(to), .. } => {
             Some((*producer, to))
         }
@@ -153,17 +144,21 @@ impl Session {
         }
     }
 
-    /// Checks and admits one send. Only sends are rejected on a full disk, because consuming and acking free space.
-    pub(crate) async fn admit_send(&self, message: &OutgoingMessage) -> Result<(), RequestError> {
-        // The producer and sequence number are assigned after admission, and the check does not use them.
-        let command = message.command(Id(0), Sequence(0), Sequence(0));
-        check(Operation::Command(&command, &message.content)).map_err(RequestError::Rejected)?;
+    /// Checks and admits the messages of one command. Only sends are rejected on a full disk, because consuming and
+    /// acking free space.
+    pub(crate) async fn admit_sends(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
+        for message in messages {
+            // The producer and sequence number are assigned after admission, and the check does not use them.
+            let command = message.command(Id(0), Sequence(0), Sequence(0));
+            check(Operation::Command(&command, &message.content)).map_err(RequestError::Rejected)?;
+        }
         if self.node.replica.wal.disk_full() {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
             self.metrics().hit(Limit::Disk);
             return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }
-        self.with_deadline(self.throttle(message.content.len())).await.map_err(|_| RequestError::Busy)?;
+        let bytes = messages.iter().map(|message| message.content.len()).sum();
+        self.with_deadline(self.throttle(bytes)).await.map_err(|_| RequestError::Busy)?;
         self.wait_for_capacity().await
     }
 
@@ -178,7 +173,7 @@ impl Session {
         commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
         // Throttle before waiting for capacity, so that the capacity is still there afterwards. A run that starts with
         // another command is not throttled, because acks free memory.
-        if commands.first().is_some_and(|(command, _)| send_id(command).is_some()) {
+        if commands.first().is_some_and(|(command, _)| first_send(command).is_some()) {
             self.throttle(run.iter().map(Bytes::len).sum()).await;
         }
         if !self.node.registry.is_within_window(id) {
@@ -236,20 +231,21 @@ impl Session {
         let (mut taken, mut batched, mut routed) = (0, false, None);
         for entry @ (command, encoded) in commands {
             taken += 1;
-            if disk_full && let Some((producer, sequence)) = send_id(command) {
+            if disk_full && let Some((producer, sequence)) = first_send(command) {
                 runtime::probe(Probe::DiskFullRejectedSend);
                 metrics.hit(Limit::Disk);
+                // A run fails as a whole, so only its first sequence is reported.
                 let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
                 registry.reply(id, Reply::SendFailed { producer, sequence, reason });
                 continue;
             }
             trace::received(command);
-            // Sample one message per run.
+            // Sample one message per call.
             if !batched
                 && metrics.sampler.is_watched()
                 && let Some((producer, to)) = flow_sample(command)
             {
-                metrics.sampler.record(Sender::Producer(producer), to, encoded.len());
+                metrics.sampler.record(Sender::Producer(producer), to, encoded.len() / command.id_count() as usize);
             }
             registry.submit(id, entry, &mut routed);
             batched = true;
@@ -322,6 +318,20 @@ mod tests {
         assert!(error_for(&Vec::new(), payload_bytes + 1).is_some_and(|reason| reason.contains("the payload has")));
         assert!(error_for(&headers(max + 1), 10).is_some_and(|reason| reason.contains("the headers")));
         assert!(error_for_content(b"").is_some(), "even empty headers take one byte");
+    }
+
+    #[test]
+    fn every_content_of_a_run_is_checked() {
+        let is_valid = |contents: &[&[u8]]| {
+            let sizes = contents.iter().map(|content| content.len() as u32).collect();
+            let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
+            let header = frame::encode(&Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes });
+            check_encoded(&[&header[..], &contents.concat()].concat(), "a").is_ok()
+        };
+        let with_headers = command::encode_content(&vec![("a".to_owned(), "b".to_owned())], b"x");
+        assert!(is_valid(&[b"\0a", &with_headers, b"\0"]));
+        assert!(!is_valid(&[b"\0a", b"", b"\0"]), "even empty headers take one byte");
+        assert!(!is_valid(&[b"\0a", &with_headers[..3], b"\0\0\0"]), "headers cannot extend into the next message");
     }
 
     #[test]

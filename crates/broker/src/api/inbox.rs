@@ -1,5 +1,6 @@
 //! Reading and acking an inbox one request at a time.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,13 +10,14 @@ use restante_proto::internal::is_reply_name;
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
-use restante_state::{ConsumerKind, PendingMessage, Response};
+use restante_state::{ConsumerKind, PendingRun, Response, StateMachine};
 
 use crate::api::access::Resource;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
-use crate::delivery::contents::load_contents;
+use crate::delivery::contents::{count_messages, split_messages, truncate_messages};
 use crate::delivery::expiry::withhold_expired;
+use crate::delivery::failure::{READ_RETRY_DELAY, ReadFailure};
 use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
@@ -68,6 +70,9 @@ pub struct InboxPage {
     pub permit: Permit,
 }
 
+/// A page without its messages, the runs to fill it with, and the offset up to which they must be marked as redelivered.
+type UnloadedPage = (InboxPage, Vec<PendingRun>, Offset);
+
 /// Unregisters an inbox or delivery receipt watcher on drop.
 pub(crate) struct Watch<'a> {
     pub session: &'a Session,
@@ -107,7 +112,8 @@ impl Session {
             let changed = wake.notified();
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
-            let (page, mut pending) = self.read_page(registration, options)?;
+            let Some(page) = self.query(|state| self.read_page(state, registration, options)).await? else { continue };
+            let (page, mut pending, seen_up_to) = page?;
             let now = self.node.replica.clock.recent_time().max(self.state().time());
             // An empty page would hide the live messages behind an expired one, so wait for its removal.
             if withhold_expired(&mut pending, now)
@@ -124,8 +130,10 @@ impl Session {
             }
             let permit = self.reserve_response(&mut pending).await?;
             trace::delivered(registration, &pending);
-            let failure = RequestError::Unavailable(ErrorCode::Stopping);
-            let messages = load_contents(&self.node.replica.store, pending).await.ok_or(failure)?;
+            let Some(mut messages) = self.load_messages(pending).await? else { continue };
+            for (delivery, _) in messages.iter_mut().take_while(|(delivery, _)| delivery.offset <= seen_up_to) {
+                delivery.redelivered = true;
+            }
             // All of the messages were acked while they were being loaded.
             if messages.is_empty() && page.backlog > 0 && !timed_out {
                 continue;
@@ -137,9 +145,37 @@ impl Session {
         }
     }
 
+    /// Runs a query that may read the checkpoint. Returns `None` if it should be retried.
+    async fn query<T>(&self, query: impl FnOnce(&StateMachine) -> io::Result<T>) -> Result<Option<T>, RequestError> {
+        let result = {
+            let state = self.state();
+            query(&state).map_err(|error| ReadFailure::record_query(&self.node.replica.store, &state, &error))
+        };
+        self.pause_after_failure(result).await
+    }
+
+    /// Loads the messages of `runs`, omitting those removed meanwhile. Returns `None` if the read should be retried.
+    async fn load_messages(&self, runs: Vec<PendingRun>) -> Result<Option<Vec<(Delivery, Bytes)>>, RequestError> {
+        let loaded = self.node.dispatcher.loader.load(runs).await;
+        let loaded = loaded.map_err(|error| ReadFailure::record(&self.node.replica.store, &error));
+        self.pause_after_failure(loaded.map(split_messages)).await
+    }
+
+    /// Turns a transient failure into `None` after the retry delay, as long as the request has time left.
+    async fn pause_after_failure<T>(&self, read: Result<T, ReadFailure>) -> Result<Option<T>, RequestError> {
+        match read {
+            Ok(value) => Ok(Some(value)),
+            Err(ReadFailure::Permanent) => Err(RequestError::Unavailable(ErrorCode::Stopping)),
+            Err(ReadFailure::Transient) => {
+                self.with_deadline(runtime::sleep(READ_RETRY_DELAY)).await.map_err(|_| RequestError::Busy)?;
+                Ok(None)
+            }
+        }
+    }
+
     /// Shortens a page to this connection's share of the response pool, keeping at least one message, and reserves
     /// memory for it before its payloads are loaded.
-    async fn reserve_response(&self, pending: &mut Vec<PendingMessage>) -> Result<Permit, RequestError> {
+    async fn reserve_response(&self, pending: &mut Vec<PendingRun>) -> Result<Permit, RequestError> {
         // A pipeline reserves memory for its replies before it runs the query.
         if self.is_pipelined {
             return Ok(None);
@@ -147,14 +183,14 @@ impl Session {
         let pool = &self.broker.0.response_pool;
         let max = limits::HTTP_SMALL_BYTES + pool.share();
         let (mut count, mut bytes) = (0, 0);
-        for message in pending.iter() {
-            let total = bytes + message.delivery.content_bytes as usize + limits::DELIVERY_BYTES_MAX;
+        for size in pending.iter().flat_map(|run| run.deliveries.sizes()) {
+            let total = bytes + size as usize + limits::DELIVERY_BYTES_MAX;
             if count > 0 && total > max {
                 break;
             }
             (count, bytes) = (count + 1, total);
         }
-        pending.truncate(count);
+        truncate_messages(pending, count);
         if bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);
         }
@@ -167,27 +203,27 @@ impl Session {
 
     fn read_page(
         &self,
+        state_machine: &StateMachine,
         registration: RegistrationId,
         options: PeekOptions,
-    ) -> Result<(InboxPage, Vec<PendingMessage>), RequestError> {
-        let state_machine = self.state();
-        let ended = RequestError::Rejected(ErrorCode::RegistrationEnded);
-        let state = state_machine.consumer(registration).ok_or(ended.clone())?;
+    ) -> io::Result<Result<UnloadedPage, RequestError>> {
+        let rejected = |code| Ok(Err(RequestError::Rejected(code)));
+        let Some(state) = state_machine.consumer(registration) else { return rejected(ErrorCode::RegistrationEnded) };
+        let before = state_machine.unacked(registration, Offset(1), options.after)?;
         let mut max = limits::HTTP_INBOX_MESSAGES_MAX;
         if let Some((expected, epoch)) = options.consumer {
             if expected != registration {
-                return Err(ended);
+                return rejected(ErrorCode::RegistrationEnded);
             }
             if epoch != state.epoch {
-                return Err(RequestError::Rejected(ErrorCode::EpochMismatch { current: state.epoch }));
+                return rejected(ErrorCode::EpochMismatch { current: state.epoch });
             }
             if state.kind == ConsumerKind::Session {
-                return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
+                return rejected(ErrorCode::AttachedBySession);
             }
             if state.kind == ConsumerKind::Sessionless {
                 // Respect the prefetch limit, so that the next consumer's redelivery marks cover everything this one
                 // may have seen.
-                let before = state_machine.unacked(registration, Offset(1), options.after);
                 max = max.min(u64::from(state.prefetch).saturating_sub(before) as usize);
             }
         }
@@ -195,29 +231,22 @@ impl Session {
             max = max.min(options.limit);
         }
         let from = Offset(options.after.0.saturating_add(1));
-        let mut pending = match max {
-            0 => Vec::new(),
-            max => {
-                state_machine.backlog(registration, from, max, self.node.replica.settings.batch_limits.response_bytes)
-            }
-        };
-        // The last consumer may have seen these messages. Mark them as the next attach would, because a caller can ack
+        let bytes = self.node.replica.settings.batch_limits.response_bytes;
+        let pending = if max == 0 { Vec::new() } else { state_machine.backlog(registration, from, max, bytes)? };
+        // The last consumer may have seen some messages. Mark them as the next attach would, because a caller can ack
         // without attaching.
-        if state.kind == ConsumerKind::None {
-            let exposed = pending.iter_mut().filter(|message| message.delivery.offset <= state.possibly_seen_up_to);
-            exposed.for_each(|message| message.delivery.redelivered = true);
-        }
+        let seen_up_to = if state.kind == ConsumerKind::None { state.possibly_seen_up_to } else { Offset(0) };
         let page = InboxPage {
             registration,
             epoch: state.epoch,
             reading: state.kind,
             acked: state.acked,
-            backlog: state_machine.unacked(registration, from, state.end),
-            skipped: state_machine.unacked(registration, Offset(1), options.after) > 0,
+            backlog: state_machine.unacked(registration, from, state.end)?,
+            skipped: before > 0,
             messages: Vec::new(),
             permit: None,
         };
-        Ok((page, pending))
+        Ok(Ok((page, pending, seen_up_to)))
     }
 
     /// Attaches as the inbox's consumer, fencing the current one. If `epoch` is given it must be current. Otherwise the
@@ -281,6 +310,9 @@ impl Session {
     }
 
     /// Acks everything up to `up_to` plus `ranges`, and returns the new ack floor.
+    ///
+    /// A very large ack takes several log entries. If the request times out before the last of them, the result is
+    /// [`RequestError::Unknown`] and the ack still completes.
     pub async fn ack(
         &self,
         name: &Name,
@@ -297,16 +329,48 @@ impl Session {
             }
         }
         let request_id = new_request_id();
+        let covered: Vec<_> = std::iter::once((Offset(0), up_to)).chain(ranges.iter().copied()).collect();
         let command = Command::AckSessionless { request_id, name, registration, epoch, up_to, ranges };
         let before = self.state().consumer(registration);
-        match self.propose(request_id, &command).await? {
-            Response::Acked { up_to, .. } => {
-                if let Some(before) = before {
-                    self.metrics().acked.inc_by(up_to.0.saturating_sub(before.acked.0));
+        let Response::Acked { up_to: mut floor, .. } = self.propose(request_id, &command).await? else {
+            return Err(RequestError::Unknown);
+        };
+        if floor < last {
+            self.with_deadline(self.wait_until_removed(registration, &covered))
+                .await
+                .map_err(|_| RequestError::Unknown)?
+                .map_err(RequestError::after_partial_success)?;
+            // The floor in the response predates the entries that completed the ack.
+            floor = self.state().consumer(registration).map_or(floor, |consumer| consumer.acked);
+        }
+        if let Some(before) = before {
+            self.metrics().acked.inc_by(floor.0.saturating_sub(before.acked.0));
+        }
+        Ok(floor)
+    }
+
+    /// Waits until an applied ack has removed all messages in the `covered` ranges of an inbox.
+    async fn wait_until_removed(
+        &self,
+        registration: RegistrationId,
+        covered: &[(Offset, Offset)],
+    ) -> Result<(), RequestError> {
+        let is_complete = |state: &StateMachine| -> io::Result<bool> {
+            for (from, to) in covered.iter().filter(|_| state.is_trimming()) {
+                let next = state.backlog(registration, *from, 1, 0)?;
+                if next.first().is_some_and(|run| run.deliveries.first.offset <= *to) {
+                    return Ok(false);
                 }
-                Ok(up_to)
             }
-            _ => Err(RequestError::Unknown),
+            Ok(true)
+        };
+        loop {
+            let applied = self.node.registry.applied.notified();
+            match self.query(is_complete).await? {
+                Some(true) => return Ok(()),
+                Some(false) => applied.await,
+                None => {}
+            }
         }
     }
 
@@ -327,15 +391,14 @@ impl Session {
         let max = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
         let bytes = self.node.replica.settings.batch_limits.response_bytes;
         loop {
-            let retained = self.state().retained(name, from, max, bytes);
+            let Some(retained) = self.query(|state| state.retained(name, from, max, bytes)).await? else { continue };
             let (registration, mut retained, more) =
                 retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
-            let count = retained.len();
+            let count = count_messages(&retained);
             let permit = self.reserve_response(&mut retained).await?;
-            let more = more || retained.len() < count;
+            let more = more || count_messages(&retained) < count;
             let is_empty = retained.is_empty();
-            let failure = RequestError::Unavailable(ErrorCode::Stopping);
-            let found = load_contents(&self.node.replica.store, retained).await.ok_or(failure)?;
+            let Some(found) = self.load_messages(retained).await? else { continue };
             // Retry if the whole page expired while loading, because an empty page would look like the end.
             if is_empty || !found.is_empty() {
                 return Ok((registration, found, more, permit));

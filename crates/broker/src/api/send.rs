@@ -19,7 +19,7 @@ use crate::api::access::Resource;
 use crate::api::error::RequestError;
 use crate::api::inbox::Watch;
 use crate::api::session::Session;
-use crate::message::OutgoingMessage;
+use crate::message::{OutgoingMessage, leading_run};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::Sender;
 use crate::random::new_request_id;
@@ -120,7 +120,7 @@ impl Session {
             self.metrics().sampler.record(Sender::Client(sender.clone()), &message.describe(), bytes);
         }
         loop {
-            self.admit_send(message).await?;
+            self.admit_sends(std::slice::from_ref(message)).await?;
             // Register for the notification before checking, so that no wakeup is lost.
             let applied = self.node.registry.applied.notified();
             let mut applied = std::pin::pin!(applied);
@@ -207,13 +207,13 @@ impl Session {
         (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
         message: &OutgoingMessage,
     ) -> Result<Placement, RequestError> {
-        self.admit_send(message).await?;
+        self.admit_sends(std::slice::from_ref(message)).await?;
         if self.metrics().sampler.is_watched() {
             self.metrics().sampler.record(Sender::Producer(producer), &message.describe(), message.content.len());
         }
         let send = message.command(producer, sequence, confirmed);
-        let pending = self.node.registry.send_sessionless(&send, &message.content);
-        let Some(pending) = pending else {
+        let pending = self.node.registry.send_sessionless(&send, std::slice::from_ref(message));
+        let Some(pending) = pending.and_then(|mut pending| pending.pop()) else {
             return Err(RequestError::Rejected(ErrorCode::Malformed(
                 "the producer is in use by a native connection".to_owned(),
             )));
@@ -271,18 +271,19 @@ impl Session {
         // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
         while outcomes.len() < sends.len() {
             let (mut pending, mut capacity) = (Vec::new(), Ok(()));
-            for (index, message) in sends.iter().enumerate().skip(outcomes.len()) {
-                capacity = self.admit_send(message).await;
+            let mut index = outcomes.len();
+            while let Some((run, send)) =
+                leading_run(&sends[index..], (producer, Sequence(index as u64 + 1), Sequence(0)))
+            {
+                capacity = self.admit_sends(run).await;
                 match capacity {
                     Ok(()) => {}
                     // Nothing was sent, so the whole request is safe to retry.
                     Err(failure) if index == 0 => return Err(failure),
                     Err(_) => break,
                 }
-                let sequence = Sequence(index as u64 + 1);
-                let send = message.command(producer, sequence, Sequence(0));
-                pending
-                    .push(self.node.registry.send_sessionless(&send, &message.content).ok_or(RequestError::Unknown)?);
+                pending.extend(self.node.registry.send_sessionless(&send, run).ok_or(RequestError::Unknown)?);
+                index += run.len();
             }
             for pending in pending {
                 outcomes.push(match self.with_deadline(pending).await {

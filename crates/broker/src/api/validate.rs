@@ -29,6 +29,7 @@ pub(crate) fn validate_resource(resource: Resource<'_>) -> Result<(), ErrorCode>
 pub(crate) fn validate_arguments(command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
     match command {
         Command::Send { .. } | Command::SendWithOptions { .. } => validate_content(content),
+        Command::SendBatch { sizes, .. } => validate_run(sizes, content),
         Command::Register { server, .. } | Command::Attach { server, .. } | Command::AssignServer { server, .. } => {
             validate_name(server)
         }
@@ -47,7 +48,18 @@ fn validate_name(name: &str) -> Result<(), ErrorCode> {
     Name::check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))
 }
 
+fn validate_run(sizes: &[u32], mut contents: &[u8]) -> Result<(), ErrorCode> {
+    sizes.iter().try_for_each(|size| {
+        let content = contents.split_off(..*size as usize);
+        validate_content(content.ok_or_else(|| ErrorCode::Malformed("the run is shorter than its sizes".to_owned()))?)
+    })
+}
+
 fn validate_content(content: &[u8]) -> Result<(), ErrorCode> {
+    // Most messages have no headers, which is encoded as one zero byte.
+    if matches!(content, [0, payload @ ..] if payload.len() <= limits::PAYLOAD_BYTES_MAX) {
+        return Ok(());
+    }
     // Limit how much is decoded: small encoded headers can expand greatly in memory.
     let front = &content[..content.len().min(limits::HEADERS_BYTES_MAX)];
     let (_, rest) = frame::take::<command::Headers>(front).map_err(|e| {

@@ -52,6 +52,8 @@ pub struct Settings {
     pub batch_limits: BatchLimits,
     /// Size of a WAL segment, in bytes.
     pub segment_bytes: u64,
+    /// Memory for the runs that were recently read from the checkpoint for delivery, in bytes.
+    pub run_cache_bytes: u64,
     /// Bytes of recent log entries kept in memory.
     pub log_cache_bytes: u64,
     /// The checkpoint's page cache and message segments.
@@ -137,6 +139,7 @@ impl Settings {
             snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,
             batch_limits: BatchLimits::default(),
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
+            run_cache_bytes: 16 << 20,
             log_cache_bytes: limits::LOG_CACHE_BYTES_DEFAULT,
             checkpoint: CheckpointSettings::default(),
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,

@@ -1,50 +1,161 @@
-//! Loads message contents from memory or the checkpoint.
+//! Loads the contents of runs from the checkpoint.
 
 use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use restante_proto::MessageId;
 use restante_proto::client::Delivery;
 use restante_runtime as runtime;
-use restante_runtime::Probe;
-use restante_state::{Content, PendingMessage, content_key, content_of};
+use restante_state::{Content, PendingRun, content_key};
 use restante_storage::Checkpoint;
 
-use crate::raft::StateStore;
+use crate::delivery::cache::RunCache;
 
-/// Reads the contents of messages from memory or the checkpoint. An element is `None` if its message was removed
-/// meanwhile.
-pub(crate) fn read_contents(checkpoint: &Checkpoint, pending: &[PendingMessage]) -> io::Result<Vec<Option<Bytes>>> {
-    let keys = pending.iter().filter_map(|message| match &message.content {
+/// A cached run is evicted after one to two of these intervals without use.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the contents that are no longer in their log entries.
+pub(crate) struct ContentLoader {
+    checkpoint: Checkpoint,
+    /// Never held during a read.
+    cache: Mutex<RunCache>,
+}
+
+impl ContentLoader {
+    pub fn new(checkpoint: Checkpoint, cache_bytes: u64) -> Self {
+        Self { checkpoint, cache: Mutex::new(RunCache::new(usize::try_from(cache_bytes).unwrap_or(usize::MAX))) }
+    }
+
+    /// Brings a run's contents into memory if that needs no I/O, and returns whether they are there. They may share a
+    /// much larger buffer.
+    pub fn try_load(&self, pending: &mut PendingRun) -> bool {
+        let Content::Stored { run, range } = &pending.content else { return true };
+        let mut cache = self.cache.lock();
+        let Some(value) = cache.get(*run).filter(|value| range.end <= value.len()) else { return false };
+        if is_last_use(pending, range, &value) {
+            cache.remove(*run);
+        }
+        pending.content = Content::Memory(value.slice(range.clone()));
+        true
+    }
+
+    /// Brings the contents of `runs` into buffers that hold little else, so that a slow client may keep them. Omits
+    /// the runs that the checkpoint no longer has.
+    pub async fn load(self: &Arc<Self>, mut runs: Vec<PendingRun>) -> io::Result<Vec<PendingRun>> {
+        let mut is_complete = true;
+        for run in &mut runs {
+            is_complete &= self.try_load_copy(run);
+        }
+        if is_complete {
+            return Ok(runs);
+        }
+        let loader = self.clone();
+        runtime::blocking(move || {
+            // Among consecutive offsets only the first and the last run can be partial, which bounds what one read
+            // holds beyond the wanted bytes.
+            for group in runs.chunk_by_mut(|a, b| a.deliveries.last_offset().0 + 1 == b.deliveries.first.offset.0) {
+                loader.read(group)?;
+            }
+            runs.retain(|run| stored(run).is_none());
+            Ok(runs)
+        })
+        .await
+    }
+
+    /// Empties the cache while it is not used. Never returns.
+    pub async fn evict_unused(&self) {
+        loop {
+            runtime::sleep(EVICTION_INTERVAL).await;
+            self.cache.lock().evict_unused();
+        }
+    }
+
+    fn try_load_copy(&self, pending: &mut PendingRun) -> bool {
+        let is_loaded = self.try_load(pending);
+        if let Content::Memory(contents) = &mut pending.content {
+            *contents = Bytes::copy_from_slice(contents);
+        }
+        is_loaded
+    }
+
+    /// Reads the stored contents among `runs`. Blocks.
+    fn read(&self, runs: &mut [PendingRun]) -> io::Result<()> {
+        // An earlier read may have cached a run that has gaps.
+        if let Some(first) = runs.first_mut().filter(|first| stored(first).is_some()) {
+            self.try_load_copy(first);
+        }
+        let keys: Vec<_> = runs.iter().filter_map(stored).map(|(run, _)| content_key(run)).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let mut values = self.checkpoint.get_all(&keys)?.into_iter();
+        for pending in runs {
+            let Some((run, range)) = stored(pending) else { continue };
+            let Some(value) = values.next().flatten() else { continue };
+            let Some(wanted) = value.get(range.clone()) else {
+                let reason = format!("run {run} has {} bytes of contents, but its index names {range:?}", value.len());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+            };
+            // Copy, because the values of one read share a buffer.
+            let contents = Bytes::copy_from_slice(wanted);
+            if !is_last_use(pending, &range, &value) {
+                let whole =
+                    if contents.len() == value.len() { contents.clone() } else { Bytes::copy_from_slice(&value) };
+                self.cache.lock().insert(run, whole);
+            }
+            pending.content = Content::Memory(contents);
+        }
+        Ok(())
+    }
+}
+
+/// The location of a run's contents, unless they are in memory.
+pub(crate) fn stored(pending: &PendingRun) -> Option<(MessageId, Range<usize>)> {
+    match &pending.content {
         Content::Memory(_) => None,
-        Content::Stored(id) => Some(content_key(*id)),
+        Content::Stored { run, range } => Some((*run, range.clone())),
+    }
+}
+
+/// Whether `range` completes a run of several messages. Such a run has one recipient, whereas a single message may be
+/// in other inboxes too.
+fn is_last_use(pending: &PendingRun, range: &Range<usize>, value: &[u8]) -> bool {
+    range.end == value.len() && (range.start > 0 || pending.deliveries.count() > 1)
+}
+
+/// Number of messages in `runs`.
+pub(crate) fn count_messages(runs: &[PendingRun]) -> usize {
+    runs.iter().map(|run| run.deliveries.count()).sum()
+}
+
+/// Keeps the first `count` messages of `runs`.
+pub(crate) fn truncate_messages(runs: &mut Vec<PendingRun>, mut count: usize) {
+    runs.retain_mut(|PendingRun { deliveries, content, .. }| {
+        let kept = deliveries.count().min(count);
+        count -= kept;
+        deliveries.rest.truncate(kept.saturating_sub(1));
+        let bytes = deliveries.content_bytes() as usize;
+        match content {
+            Content::Memory(contents) => contents.truncate(bytes),
+            Content::Stored { range, .. } => range.end = range.start + bytes,
+        }
+        kept > 0
     });
-    let mut values = checkpoint.get_all(&keys.collect::<Vec<_>>())?.into_iter();
-    let content = |message: &PendingMessage| match &message.content {
-        // Copy the payload: a slice would keep its whole log entry in memory while a slow client reads.
-        Content::Memory(bytes) => Ok(Some(Bytes::copy_from_slice(bytes))),
-        Content::Stored(_) => values.next().flatten().map(|value| content_of(&value)).transpose(),
-    };
-    let contents: Result<Vec<_>, _> = pending.iter().map(content).collect();
-    contents.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Loads the contents of messages, omitting those removed meanwhile. Returns `None` on a read error.
-pub(crate) async fn load_contents(store: &StateStore, pending: Vec<PendingMessage>) -> Option<Vec<(Delivery, Bytes)>> {
-    let stored = pending.iter().any(|message| matches!(message.content, Content::Stored(_)));
-    let checkpoint = store.checkpoint.clone();
-    let read = move || {
-        let contents = read_contents(&checkpoint, &pending)?;
-        let found =
-            pending.into_iter().zip(contents).filter_map(|(message, content)| Some((message.delivery, content?)));
-        io::Result::Ok(found.collect::<Vec<_>>())
-    };
-    let found = if stored { runtime::blocking(read).await } else { read() };
-    found.inspect_err(|error| report_read_error(store, error)).ok()
-}
-
-/// Records an error of [`read_contents`], so that the server stops or quarantines its data.
-pub(crate) fn report_read_error(store: &StateStore, error: &io::Error) {
-    runtime::probe(Probe::PayloadReadFailed);
-    tracing::error!(%error, "cannot read payloads from the checkpoint");
-    store.failure.record(error);
+/// Splits loaded runs into their messages.
+pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
+    let mut messages = Vec::with_capacity(count_messages(&runs));
+    for PendingRun { deliveries, content, .. } in runs {
+        let Content::Memory(mut contents) = content else { continue };
+        for delivery in deliveries.iter() {
+            let content = contents.split_to(delivery.content_bytes as usize);
+            messages.push((delivery, content));
+        }
+    }
+    messages
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::delivery::pull::{Fetch, pull};
+use crate::delivery::contents::ContentLoader;
+use crate::delivery::failure::ReadFailure;
+use crate::delivery::pull::{Fetch, Source, pull};
 use crate::registry::outbox::Drained;
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replica::Replica;
@@ -14,13 +16,15 @@ pub(crate) struct Dispatcher {
     replica: Arc<Replica>,
     registry: Arc<SessionRegistry>,
     fetches: mpsc::UnboundedSender<Fetch>,
+    pub loader: Arc<ContentLoader>,
 }
 
 impl Dispatcher {
     /// Creates a dispatcher, and the queue that [`run_fetches`](super::fetch::run_fetches) must serve for it.
     pub fn new(replica: Arc<Replica>, registry: Arc<SessionRegistry>) -> (Self, mpsc::UnboundedReceiver<Fetch>) {
         let (fetches, queue) = mpsc::unbounded_channel();
-        (Self { replica, registry, fetches }, queue)
+        let loader = ContentLoader::new(replica.store.checkpoint.clone(), replica.settings.run_cache_bytes);
+        (Self { replica, registry, fetches, loader: Arc::new(loader) }, queue)
     }
 
     /// Pulls deliveries for a session's ready consumers and empties its outbox.
@@ -34,8 +38,14 @@ impl Dispatcher {
         }
         let (mut pulled, drained) = {
             let state = self.replica.store.state_machine.lock();
+            let source = Source {
+                state: &state,
+                now: self.replica.clock.recent_time(),
+                try_load: &|run| self.loader.try_load(run),
+                record_error: &|error| ReadFailure::record_query(&self.replica.store, &state, error),
+            };
             let mut registry = self.registry.lock();
-            (pull(&state, &mut registry, id, self.replica.clock.recent_time()), registry.drain(id))
+            (pull(&source, &mut registry, id), registry.drain(id))
         };
         self.replica.metrics.record_deliveries(&mut pulled.stats, self.replica.clock.recent_utc());
         for fetch in pulled.fetches {

@@ -4,11 +4,14 @@
 //! its connection can take more, and encodes them after the locks are released.
 //!
 //! A consumer has at most `prefetch` unacked messages, counting only applied acks, so that the next consumer's
-//! redelivery marks cover everything this one may have seen. Evicted payloads are read from the checkpoint in the
-//! background. A message larger than a frame first reserves its size from the shared outbox pool.
+//! redelivery marks cover everything this one may have seen. The unit of work is the run: one header and one slice
+//! of contents. Contents that are only in the checkpoint are read in the background, through a small cache. A message
+//! larger than a frame first reserves its size from the shared outbox pool.
 
+mod cache;
 pub(crate) mod contents;
 pub(crate) mod dispatcher;
 pub(crate) mod expiry;
+pub(crate) mod failure;
 pub(crate) mod fetch;
 pub(crate) mod pull;

@@ -1,11 +1,14 @@
-//! Selects the messages that a session's consumers receive next. Performs no I/O.
+//! Selects the messages that a session's consumers receive next. Reads the index, but no contents.
 
-use bytes::Bytes;
+use std::io;
+
 use restante_proto::client::Reply;
 use restante_proto::{Epoch, Offset, RegistrationId, Time};
-use restante_state::{Content, PendingMessage, StateMachine};
+use restante_state::{Content, PendingRun, StateMachine};
 
+use crate::delivery::contents::{count_messages, stored};
 use crate::delivery::expiry::withhold_expired;
+use crate::delivery::failure::ReadFailure;
 use crate::metrics::DeliveryStats;
 use crate::pool::Holder;
 use crate::registry::consumers::LocalConsumer;
@@ -26,10 +29,23 @@ pub(crate) struct Fetch {
 }
 
 pub(crate) enum Need {
-    /// Payloads on disk. An oversized message already holds its permit.
-    Contents(Vec<PendingMessage>, Permit),
+    /// Contents on disk. An oversized message already holds its permit.
+    Contents(Vec<PendingRun>, Permit),
+    /// An index that can be read again.
+    Index(ReadFailure),
     /// Outbox capacity for a message of this many bytes.
     Capacity(Holder, usize),
+}
+
+/// Where a pull takes its messages from.
+pub(crate) struct Source<'a> {
+    pub state: &'a StateMachine,
+    /// A lower bound on elapsed time.
+    pub now: Time,
+    /// Brings a run's contents into memory if that needs no I/O, and returns whether they are there.
+    pub try_load: &'a dyn Fn(&mut PendingRun) -> bool,
+    /// Records the error of a query.
+    pub record_error: &'a dyn Fn(&io::Error) -> ReadFailure,
 }
 
 /// The side effects of a pull, to be handled once the locks are released.
@@ -48,12 +64,11 @@ enum Step {
     Fetch(Fetch),
 }
 
-/// Fills a session's outbox from its ready consumers. Consumers that do not get their turn stay ready. `now` is a
-/// lower bound on elapsed time.
-pub(crate) fn pull(state: &StateMachine, registry: &mut RegistryState, id: SessionId, now: Time) -> Pulled {
+/// Fills a session's outbox from its ready consumers. Consumers that do not get their turn stay ready.
+pub(crate) fn pull(source: &Source<'_>, registry: &mut RegistryState, id: SessionId) -> Pulled {
     let mut pulled = Pulled::default();
     while let Some(registration) = registry.next_ready(id) {
-        while let Some(step) = next_frame(state, registry, registration, now, &mut pulled.stats) {
+        while let Some(step) = next_frame(source, registry, registration, &mut pulled.stats) {
             match step {
                 Step::Queued => {}
                 Step::Fetch(fetch) => {
@@ -75,22 +90,28 @@ pub(crate) fn pull(state: &StateMachine, registry: &mut RegistryState, id: Sessi
 
 /// Tries to queue one frame of deliveries. Returns `None` if the consumer can receive nothing now.
 fn next_frame(
-    state: &StateMachine,
+    source: &Source<'_>,
     registry: &mut RegistryState,
     registration: RegistrationId,
-    now: Time,
     stats: &mut DeliveryStats,
 ) -> Option<Step> {
-    let sizes = registry.session_limits();
+    let (state, sizes) = (source.state, registry.session_limits());
     let consumer = registry.consumers.get_mut(&registration).filter(|consumer| !consumer.fetching)?;
     let (session, epoch, permit) = (consumer.session, consumer.epoch, consumer.reserved.take());
+    let fetch = |registry: &mut RegistryState, need| {
+        registry.consumers.get_mut(&registration)?.fetching = true;
+        Some(Step::Fetch(Fetch { registration, session, epoch, need }))
+    };
     let cursor = state.consumer(registration).filter(|cursor| cursor.epoch == epoch)?;
     let next = consumer.next.max(Offset(cursor.acked.0 + 1));
-    let unacked = state.unacked(registration, Offset(1), Offset(next.0 - 1));
+    let unacked = match state.unacked(registration, Offset(1), Offset(next.0 - 1)) {
+        Ok(unacked) => unacked,
+        Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
+    };
     let credit = u64::from(cursor.prefetch).saturating_sub(unacked) as usize;
     consumer.full = credit == 0;
     let outbox = registry.session(session)?;
-    if credit == 0 || outbox.ending {
+    if credit == 0 || outbox.ending || next > cursor.end {
         return None;
     }
     // Skip this check when holding a permit, or the consumer would have to wait for a new one.
@@ -98,53 +119,54 @@ fn next_frame(
         return Some(Step::OutboxFull);
     }
 
-    let mut messages = state.backlog(registration, next, credit.min(sizes.frame_messages), sizes.frame_bytes);
-    withhold_expired(&mut messages, now.max(state.time()));
-    let last = messages.last()?.delivery.offset;
+    let mut runs = match state.backlog(registration, next, credit.min(sizes.frame_messages), sizes.frame_bytes) {
+        Ok(runs) => runs,
+        Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
+    };
+    withhold_expired(&mut runs, source.now.max(state.time()));
     // Only a frame with a single message can exceed the frame size.
-    let bytes = messages.first()?.delivery.content_bytes as usize;
+    let bytes = runs.first()?.deliveries.first.content_bytes as usize;
     let holder = (bytes > sizes.frame_bytes).then(|| outbox.holder.clone());
     let reserved =
         holder.as_ref().and_then(|holder| permit.or_else(|| registry.outbox_pool.try_acquire(holder, bytes)));
-    let consumer = registry.consumers.get_mut(&registration)?;
-    let fetch = |need| Some(Step::Fetch(Fetch { registration, session, epoch, need }));
     if let (Some(holder), None) = (holder, &reserved) {
-        consumer.fetching = true;
         stats.record_stall();
-        return fetch(Need::Capacity(holder, bytes));
+        return fetch(registry, Need::Capacity(holder, bytes));
     }
 
-    consumer.next = Offset(last.0 + 1);
-    for message in messages.iter().filter(|message| message.wants_receipt) {
-        consumer.note_receipt_requested(message.delivery.offset);
+    // A frame is either all in memory or all on disk. Slices pin their log entries or cached runs, so they must not
+    // wait for a read: the session that is pulling encodes them at once.
+    let in_memory = runs.iter_mut().map(source.try_load).take_while(|is_loaded| *is_loaded).count();
+    let on_disk = runs.iter().take_while(|run| stored(run).is_some()).count();
+    runs.truncate(in_memory.max(on_disk));
+    let consumer = registry.consumers.get_mut(&registration)?;
+    consumer.next = Offset(runs.last()?.deliveries.last_offset().0 + 1);
+    for run in runs.iter().filter(|run| run.wants_receipt) {
+        consumer.note_receipt_requested(run.deliveries.first.offset);
     }
-    if messages.iter().any(|message| matches!(message.content, Content::Stored(_))) {
-        consumer.fetching = true;
-        return fetch(Need::Contents(messages, reserved));
+    if in_memory == 0 {
+        return fetch(registry, Need::Contents(runs, reserved));
     }
-    // These slices pin their log entries, but only until the session that is pulling has encoded them.
-    let mut contents = Vec::with_capacity(messages.len());
-    contents.extend(messages.iter_mut().filter_map(|message| match &mut message.content {
-        Content::Memory(bytes) => Some(std::mem::take(bytes)),
-        Content::Stored(_) => None,
-    }));
-    queue_frame(registry, registration, messages, contents, reserved, stats);
+    queue_frame(registry, registration, runs, reserved, stats);
     Some(Step::Queued)
 }
 
-/// Queues `messages` for the consumer of an inbox as one event.
+/// Queues `runs`, whose contents must be in memory, as one event for the consumer of an inbox.
 pub(crate) fn queue_frame(
     registry: &mut RegistryState,
     registration: RegistrationId,
-    messages: Vec<PendingMessage>,
-    contents: Vec<Bytes>,
+    runs: Vec<PendingRun>,
     reserved: Permit,
     stats: &mut DeliveryStats,
 ) {
     let Some(&LocalConsumer { session, epoch, .. }) = registry.consumers.get(&registration) else { return };
-    stats.record(messages.len(), messages.last().map(|message| message.visible_since));
-    trace::delivered(registration, &messages);
-    let deliveries = messages.into_iter().map(|message| message.delivery).collect();
+    stats.record(count_messages(&runs), runs.last().map(|run| run.visible_since));
+    trace::delivered(registration, &runs);
+    let loaded = runs.into_iter().map_while(|run| match run.content {
+        Content::Memory(contents) => Some((run.deliveries, contents)),
+        Content::Stored { .. } => None,
+    });
+    let (deliveries, contents) = loaded.unzip();
     if let Some(outbox) = registry.session(session) {
         outbox.push(Reply::Deliver { registration, epoch, deliveries }, contents);
         outbox.permits.extend(reserved);
@@ -183,17 +205,23 @@ mod tests {
         let mut state_machine = StateMachine::new();
         state_machine.apply_entry(1, &entry, &mut |effect| registry.effect(&effect)).unwrap();
 
+        let source = Source {
+            state: &state_machine,
+            now: Time(0),
+            try_load: &|run| stored(run).is_none(),
+            record_error: &|error| panic!("{error}"),
+        };
         let outboxes = registry.lock().outbox_pool.clone();
         let half = || outboxes.try_acquire(&Holder::default(), limits::OUTBOXES_BYTES_MAX / 2);
         let (granted, _rest) = (half(), half());
-        let pulled = pull(&state_machine, &mut registry.lock(), session, Time(0));
+        let pulled = pull(&source, &mut registry.lock(), session);
         assert!(matches!(pulled.fetches[..], [Fetch { need: Need::Capacity(_, 101), .. }]));
         {
             let mut registry = registry.lock();
             let consumer = registry.consumers.get_mut(&inbox).unwrap();
             (consumer.fetching, consumer.reserved) = (false, granted);
             registry.mark_ready(inbox);
-            assert!(pull(&state_machine, &mut registry, session, Time(0)).fetches.is_empty());
+            assert!(pull(&source, &mut registry, session).fetches.is_empty());
         }
         let sent = registry.lock().drain(session);
         assert_eq!(sent.events.last().unwrap().contents, [vec![0; 101]]);

@@ -44,6 +44,7 @@ use crate::replication::apply::EffectRouter;
 use crate::replication::forwarder::run_forwarder;
 use crate::replication::proposer::{Proposer, run_proposer};
 use crate::replication::read_index::{ReadIndex, run_read_index};
+use crate::replication::trims::run_trims;
 use crate::task::{AbortOnDrop, ExitSignal};
 
 /// How long a stopping server waits for clients to disconnect.
@@ -172,6 +173,7 @@ impl Node {
             exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_proposer(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_read_index(replica(), self.read_index.clone())),
+            exit.spawn_critical(run_trims(replica(), registry())),
             exit.spawn_critical(reconcile(replica())),
             exit.spawn_critical(reassign_clients(replica(), registry())),
             exit.spawn_critical(reap_reply_inboxes(replica(), registry())),
@@ -179,7 +181,8 @@ impl Node {
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];
         let fetch_queue = self.fetch_queue.lock().take();
-        tasks.extend(fetch_queue.map(|queue| exit.spawn_critical(run_fetches(replica(), registry(), queue))));
+        let loader = self.dispatcher.loader.clone();
+        tasks.extend(fetch_queue.map(|queue| exit.spawn_critical(run_fetches(replica(), registry(), loader, queue))));
         tasks
     }
 

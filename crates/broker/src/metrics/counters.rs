@@ -54,8 +54,10 @@ impl Counters {
     /// Counts one effect. Effects must be passed in order.
     pub fn effect(&self, metrics: &Metrics, effect: &Effect<'_>) {
         match effect {
-            Effect::Sent { origin, duplicate: true, .. } if *origin == self.origin => add(&self.duplicates, 1),
-            Effect::Sent { origin, result, .. } if *origin == self.origin => self.sent(metrics, result),
+            Effect::Sent { origin, count, duplicate: true, .. } if *origin == self.origin => {
+                add(&self.duplicates, (*count).into())
+            }
+            Effect::Sent { origin, count, result, .. } if *origin == self.origin => self.sent(metrics, *count, result),
             // The preceding `Effect::Acked` was sessionless, so take it back.
             Effect::Responded { response: Response::Acked { .. }, .. } => {
                 let acked = self.acked.load(Ordering::Relaxed).saturating_sub(self.last_acked.load(Ordering::Relaxed));
@@ -91,13 +93,13 @@ impl Counters {
         }
     }
 
-    fn sent(&self, metrics: &Metrics, result: &Result<SendOutcome, SendFailure>) {
+    fn sent(&self, metrics: &Metrics, count: u32, result: &Result<SendOutcome, SendFailure>) {
         match result {
             Ok(SendOutcome::Accepted(_) | SendOutcome::Reached { .. } | SendOutcome::Scheduled(_)) => {
-                add(&self.accepted, 1);
+                add(&self.accepted, count.into());
             }
             Ok(SendOutcome::Rejected(reason)) => {
-                add(&self.rejected, 1);
+                add(&self.rejected, count.into());
                 match reason {
                     SendRejection::InboxFull | SendRejection::NoCapacityForReceipt => metrics.hit(Limit::Inbox),
                     SendRejection::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
@@ -107,7 +109,7 @@ impl Counters {
                 }
             }
             Err(failure) => {
-                add(&self.rejected, 1);
+                add(&self.rejected, count.into());
                 match failure {
                     SendFailure::TooManyInFlight { .. } => metrics.hit(Limit::ProducerMaxInFlight),
                     SendFailure::Unavailable(ErrorCode::Busy) => metrics.hit(Limit::Fanout),
@@ -185,11 +187,11 @@ mod tests {
     const LOCAL: Origin = Origin { replica_id: 1, boot: 1 };
 
     fn sent(origin: Origin, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-        Effect::Sent { origin, producer: Id(1), sequence: Sequence(1), result, duplicate: false }
+        Effect::Sent { origin, producer: Id(1), sequence: Sequence(1), count: 1, result, duplicate: false }
     }
 
     fn duplicate(result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-        Effect::Sent { origin: LOCAL, producer: Id(1), sequence: Sequence(1), result, duplicate: true }
+        Effect::Sent { origin: LOCAL, producer: Id(1), sequence: Sequence(1), count: 1, result, duplicate: true }
     }
 
     #[test]

@@ -27,11 +27,12 @@ const INITIAL_BUFFER_BYTES: usize = 64 << 10;
 pub(crate) struct Batcher {
     /// The replica and boot that these batches come from.
     pub origin: Origin,
-    /// Maximum number of commands per batch.
+    /// Maximum number of ids per batch, unless it holds a single command. See [`Command::id_count`].
     commands_max: usize,
     /// Sequence of the last sealed batch.
     sequence: u64,
     open: BytesMut,
+    /// Number of ids that the commands in `open` take.
     open_commands: u32,
     /// Whether a caller is waiting for a command in the open batch.
     urgent: bool,
@@ -74,15 +75,9 @@ impl Batcher {
         }
     }
 
-    /// Appends an encoded command and marks the batch urgent.
-    fn push_frame(&mut self, payload: &[u8]) {
-        self.append(payload);
-        self.urgent = true;
-    }
-
     /// Appends an encoded command that may wait up to [`LINGER`] for other commands.
     pub fn push_lingering(&mut self, payload: &[u8], now: Instant) {
-        self.append(payload);
+        self.append(1, payload, []);
         self.linger_since.get_or_insert(now);
     }
 
@@ -91,18 +86,20 @@ impl Batcher {
         self.urgent |= self.open_commands > 0;
     }
 
-    fn append(&mut self, payload: &[u8]) {
-        let bytes = frame::HEADER_BYTES + payload.len();
-        if self.open_commands > 0
-            && (self.open.len() + bytes > limits::BATCH_BYTES_MAX || self.open_commands as usize >= self.commands_max)
+    /// Appends the frame of a command that takes `ids` ids. Its payload is `head` followed by `contents`.
+    fn append<'a>(&mut self, ids: u32, head: &[u8], contents: impl IntoIterator<Item = &'a [u8]> + Clone) {
+        let payload_bytes = head.len() + contents.clone().into_iter().map(<[u8]>::len).sum::<usize>();
+        let bytes = frame::HEADER_BYTES + payload_bytes;
+        if self.open.len() + bytes > limits::BATCH_BYTES_MAX || (self.open_commands + ids) as usize > self.commands_max
         {
             self.seal();
         }
         self.open.reserve(bytes);
-        self.open.put_u32_le((payload.len() + 1) as u32);
+        self.open.put_u32_le((payload_bytes + 1) as u32);
         self.open.put_u8(command::KIND);
-        self.open.put_slice(payload);
-        self.open_commands += 1;
+        self.open.put_slice(head);
+        contents.into_iter().for_each(|content| self.open.put_slice(content));
+        self.open_commands += ids;
     }
 
     /// Encodes and appends a command. Returns the sequence of its batch.
@@ -115,18 +112,21 @@ impl Batcher {
 
     /// Appends a command that is already encoded as `payload`.
     pub fn push_encoded(&mut self, command: &Command<'_>, payload: &[u8]) {
-        self.push_frame(payload);
+        self.append(command.id_count(), payload, []);
+        self.urgent = true;
         if let Some(request_id) = command.request_id().filter(|_| is_replay_unsafe(command)) {
             self.cancellable.push_back((self.next_sequence(), request_id));
         }
     }
 
-    /// Appends a send command followed by its content. Returns the sequence of its batch.
-    pub fn push_content(&mut self, send: &Command<'_>, content: &[u8]) -> u64 {
-        let mut payload = BytesMut::with_capacity(content.len() + 128);
-        frame::put_postcard(&mut payload, send);
-        payload.put_slice(content);
-        self.push_frame(&payload);
+    /// Appends a send command followed by its contents. Returns the sequence of its batch.
+    pub fn push_contents<'a>(
+        &mut self,
+        send: &Command<'_>,
+        contents: impl IntoIterator<Item = &'a [u8]> + Clone,
+    ) -> u64 {
+        self.append(send.id_count(), &frame::encode(send), contents);
+        self.urgent = true;
         self.next_sequence()
     }
 
@@ -411,11 +411,24 @@ mod tests {
         let mut batches = batcher();
         let large = vec![0; limits::BATCH_BYTES_MAX / 2 + 1];
         for _ in 0..6 {
-            batches.push_frame(&large);
+            batches.push_encoded(&Command::Tick, &large);
         }
         assert_eq!(forwarded(&mut batches), [1, 2, 3, 4, 5], "batch 6 stays open while five are in flight");
         batches.applied_up_to(2);
         assert_eq!(forwarded(&mut batches), [6]);
+    }
+
+    #[test]
+    fn run_counts_one_command_per_message_and_is_never_split() {
+        let mut batches = Batcher::new(Origin { replica_id: 1, boot: 1 }, 5);
+        let (producer, sequence) = (restante_proto::Id(7), restante_proto::Sequence(1));
+        for count in [2, 3, 1, 9, 2] {
+            let sizes = vec![1; count];
+            let send = Command::SendBatch { producer, sequence, confirmed: sequence, to: "bob", sizes };
+            batches.push_contents(&send, vec![&[0][..]; count]);
+        }
+        let ids: Vec<_> = std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.commands).collect();
+        assert_eq!(ids, [5, 1, 9, 2]);
     }
 
     #[test]

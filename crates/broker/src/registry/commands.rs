@@ -106,6 +106,7 @@ impl RegistryState {
     ) {
         match *command {
             Command::Send { producer, .. }
+            | Command::SendBatch { producer, .. }
             | Command::SendWithOptions { producer, .. }
             | Command::CollectReceipts { producer, .. } => {
                 let route = (producer, self.batcher.next_sequence());

@@ -1,6 +1,6 @@
 //! Routes the effects of applied entries to waiting sessions.
 
-use restante_proto::client::{PresenceChange, Reply, SendFailure};
+use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Offset, ProducerId, RequestId, SendOutcome, Sequence};
 use restante_state::{BatchOutcome, Effect, Response, StateMachine};
@@ -24,17 +24,17 @@ impl RegistryState {
                     self.on_batch_applied(*index, outcome);
                 }
             }
-            Effect::Sent { origin, producer, sequence, result, .. } => {
+            Effect::Sent { origin, producer, sequence, count, result, .. } => {
                 let ours = *origin == self.batcher.origin;
                 if ours {
-                    self.on_sessionless_sent(*producer, *sequence, result);
+                    self.on_sessionless_sent(*producer, *sequence, *count, result);
                 }
                 // An outcome holds for every copy of a send, but a failure only for the copy that failed. Ignore
                 // failures of copies from other servers: ours is still to come.
                 if (ours || result.is_ok())
                     && let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
                 {
-                    self.on_sent(id, *producer, *sequence, result);
+                    self.on_sent(id, *producer, *sequence, *count, result);
                 }
             }
             Effect::Responded { origin, request_id, response: answer } => {
@@ -135,11 +135,12 @@ impl RegistryState {
         id: SessionId,
         producer: ProducerId,
         sequence: Sequence,
+        count: u32,
         result: &Result<SendOutcome, SendFailure>,
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         match result {
-            Ok(outcome) => session.publish_ack(producer, sequence, *outcome),
+            Ok(first) => session.publish_acks(producer, sequence, OutcomeRun { first: *first, count }),
             Err(failure) => {
                 let reason = failure.clone();
                 if reason == SendFailure::ProducerClosed {

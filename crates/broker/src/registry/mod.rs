@@ -67,6 +67,8 @@ pub(crate) struct SessionRegistry {
     pub throttle: Throttle,
     /// Notified when the server stops serving clients.
     pub stopped_serving: Notify,
+    /// Notified after each applied entry that leaves an ack or deregistration unfinished.
+    pub trim_unfinished: Notify,
 }
 
 /// The state behind the registry's mutex.
@@ -162,6 +164,7 @@ impl SessionRegistry {
             presence,
             throttle: Throttle::default(),
             stopped_serving: Notify::new(),
+            trim_unfinished: Notify::new(),
         }
     }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::client::Reply;
-use restante_proto::{ProducerId, RegistrationId, SendOutcome, Sequence, limits};
+use restante_proto::client::{OutcomeRun, Reply};
+use restante_proto::{ProducerId, RegistrationId, Sequence, limits};
 use tokio::sync::Notify;
 
 use crate::pool::{Holder, PoolPermit};
@@ -15,8 +15,8 @@ use crate::registry::{RegistryState, SessionId};
 /// Reads from a session pause when its outbox holds this many bytes. The limit is lower when there are many sessions.
 pub(crate) const OUTBOX_PAUSE_BYTES: usize = 4 << 20;
 
-/// Maximum publish acks per event.
-const ACKS_PER_EVENT: usize = 1024;
+/// An event with this many publish acks takes no more.
+const ACKS_PER_EVENT: u64 = 1024;
 /// Allowance for the names that a listed row owns on the heap.
 const ROW_HEAP_BYTES: usize = 32;
 
@@ -39,9 +39,10 @@ impl SessionEvent {
             size_of_val(rows) + rows.len() * ROW_HEAP_BYTES
         }
         let listed = match &self.reply {
-            Reply::Deliver { deliveries, .. }
-            | Reply::Retained { messages: deliveries, .. }
-            | Reply::Peeked { messages: deliveries, .. } => size_of_val(&deliveries[..]),
+            Reply::Deliver { deliveries, .. } => {
+                deliveries.iter().map(|run| size_of_val(run) + size_of_val(&run.rest[..])).sum()
+            }
+            Reply::Retained { messages, .. } | Reply::Peeked { messages, .. } => size_of_val(&messages[..]),
             Reply::PublishAcks { outcomes, .. } => size_of_val(&outcomes[..]),
             Reply::Clients { clients, .. } => rows(clients),
             Reply::Topics { topics, .. } => rows(topics),
@@ -61,6 +62,8 @@ pub(crate) struct Outbox {
     events: Vec<SessionEvent>,
     /// Estimated memory of `events`.
     bytes: usize,
+    /// The sequence after the last publish ack that was queued.
+    next_ack: u64,
     pub wake: Arc<Notify>,
     /// The session's connection.
     pub holder: Holder,
@@ -111,19 +114,21 @@ impl Outbox {
         bytes
     }
 
-    /// Queues a publish ack. Acks for consecutive sequences share an event.
-    pub fn publish_ack(&mut self, producer: ProducerId, sequence: Sequence, outcome: SendOutcome) {
+    /// Queues the publish acks from `sequence` on. Acks for consecutive sequences share an event.
+    pub fn publish_acks(&mut self, producer: ProducerId, sequence: Sequence, run: OutcomeRun) {
         if let Some(SessionEvent { reply: Reply::PublishAcks { producer: last, first, outcomes }, .. }) =
             self.events.last_mut()
             && *last == producer
-            && first.0 + outcomes.len() as u64 == sequence.0
-            && outcomes.len() < ACKS_PER_EVENT
+            && self.next_ack == sequence.0
+            && sequence.0 - first.0 < ACKS_PER_EVENT
         {
-            outcomes.push(outcome);
-            self.bytes += size_of::<SendOutcome>();
+            let before = outcomes.len();
+            run.append_to(outcomes);
+            self.bytes += (outcomes.len() - before) * size_of::<OutcomeRun>();
         } else {
-            self.push(Reply::PublishAcks { producer, first: sequence, outcomes: vec![outcome] }, Vec::new());
+            self.push(Reply::PublishAcks { producer, first: sequence, outcomes: vec![run] }, Vec::new());
         }
+        self.next_ack = sequence.0.saturating_add(run.count.into());
     }
 
     /// Queued bytes that are covered by permits, capped at the size of one message.

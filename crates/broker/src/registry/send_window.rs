@@ -113,7 +113,7 @@ mod tests {
             let mut runs = 0;
             while registry.is_within_window(greedy) {
                 let mut registry = registry.lock();
-                registry.batcher.push_content(&Command::Tick, &vec![0; RUN]);
+                registry.batcher.push_contents(&Command::Tick, [&vec![0; RUN][..]]);
                 registry.note_pending(greedy, RUN);
                 runs += 1;
             }

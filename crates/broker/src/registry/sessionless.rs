@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use restante_proto::client::SendFailure;
+use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence};
 use restante_state::{Response, StateMachine};
 use tokio::sync::{Notify, oneshot};
 
-use crate::message::OutgoingMessage;
+use crate::message::{OutgoingMessage, first_send};
 use crate::registry::producer_pool::{ProducerPool, Reservation};
 use crate::registry::{RegistryState, SessionRegistry, Waiter};
 use crate::trace::SendId;
@@ -78,6 +78,16 @@ impl SessionlessWaiters {
         }
         if waiters.is_empty() {
             self.sends.remove(&(producer, sequence));
+        }
+    }
+
+    /// Reports the outcomes of a run in batch `batch`. Takes one lookup if no request waits for them.
+    pub fn run_sent(&mut self, batch: u64, producer: ProducerId, first: Sequence, outcomes: OutcomeRun) {
+        let sequences = (producer, first)..(producer, Sequence(first.0.saturating_add(outcomes.count.into())));
+        if self.sends.range(sequences).next().is_some() {
+            for (sequence, outcome) in (first.0..).zip(outcomes.iter()) {
+                self.sent(batch, producer, Sequence(sequence), &Ok(outcome));
+            }
         }
     }
 
@@ -167,22 +177,24 @@ pub(crate) enum PooledSend {
 }
 
 impl SessionRegistry {
-    /// Submits a sessionless send on the caller's own producer. Returns `None` while a native session uses that
-    /// producer.
-    pub fn send_sessionless(&self, send: &Command<'_>, content: &[u8]) -> Option<oneshot::Receiver<SendResult>> {
-        let (Command::Send { producer, sequence, .. } | Command::SendWithOptions { producer, sequence, .. }) = send
-        else {
-            return None;
-        };
+    /// Submits the command that sends `messages` on the caller's own producer, and returns a receiver for the result of
+    /// each. Returns `None` while a native session uses that producer.
+    pub fn send_sessionless(
+        &self,
+        send: &Command<'_>,
+        messages: &[OutgoingMessage],
+    ) -> Option<Vec<oneshot::Receiver<SendResult>>> {
+        let (producer, first) = first_send(send)?;
         let mut registry = self.lock();
-        if registry.producers.get(producer).is_some_and(|route| registry.sessions.contains_key(&route.session)) {
+        if registry.producers.get(&producer).is_some_and(|route| registry.sessions.contains_key(&route.session)) {
             return None;
         }
-        let batch = registry.batcher.push_content(send, content);
-        let rx = registry.sessionless.track_send(*producer, *sequence, batch);
+        let batch = registry.batcher.push_contents(send, messages.iter().map(|message| &message.content[..]));
+        let track = |index| registry.sessionless.track_send(producer, Sequence(first.0.saturating_add(index)), batch);
+        let results = (0..messages.len() as u64).map(track).collect();
         drop(registry);
         self.forward.notify_one();
-        Some(rx)
+        Some(results)
     }
 
     /// Submits a send on the pooled producer of `sender`. `request_ids` are used if a producer must be opened and
@@ -198,7 +210,7 @@ impl SessionRegistry {
         let sent = match registry.sessionless.producers.reserve(sender, max_in_flight, request_ids[0]) {
             Reservation::Sequence { producer, sequence, confirmed } => {
                 let send = message.command(producer, sequence, confirmed);
-                let batch = registry.batcher.push_content(&send, &message.content);
+                let batch = registry.batcher.push_contents(&send, [&message.content[..]]);
                 PooledSend::Sent(SendId(producer, sequence), registry.sessionless.track_send(producer, sequence, batch))
             }
             Reservation::Open { request_id, evicted, opened } => {
@@ -246,8 +258,18 @@ impl RegistryState {
         }
     }
 
-    /// Reports the result of a send in one of this server's batches to its sessionless waiter.
-    pub(crate) fn on_sessionless_sent(&mut self, producer: ProducerId, sequence: Sequence, result: &SendResult) {
+    /// Reports the result of `count` sends in one of this server's batches to their sessionless waiters.
+    pub(crate) fn on_sessionless_sent(
+        &mut self,
+        producer: ProducerId,
+        sequence: Sequence,
+        count: u32,
+        result: &SendResult,
+    ) {
+        // Pooled producers send no runs.
+        if let (Ok(first), 2..) = (result, count) {
+            return self.sessionless.run_sent(self.applying, producer, sequence, OutcomeRun { first: *first, count });
+        }
         self.sessionless.sent(self.applying, producer, sequence, result);
         self.sessionless.producers.answered(producer, sequence);
         if let Err(failure) = result {

@@ -1,4 +1,4 @@
-use restante_proto::client::SendFailure;
+use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::{Epoch, Id, Offset, SendOutcome, Sequence, frame};
 use restante_state::{Effect, StateMachine};
 
@@ -178,7 +178,8 @@ fn send_failures_are_reported_only_for_the_local_copy() {
     let (registry, id) = attaching_session();
     let producer = Id(9);
     registry.lock().route_producer(producer, id);
-    let sent = |origin, result| Effect::Sent { origin, producer, sequence: Sequence(1), result, duplicate: false };
+    let sent =
+        |origin, result| Effect::Sent { origin, producer, sequence: Sequence(1), count: 1, result, duplicate: false };
     let failure = SendFailure::TooManyInFlight { max_in_flight: 2 };
     registry.effect(&sent(OTHER, Err(failure.clone())));
     assert_eq!(replies(&registry, id), []);
@@ -187,7 +188,24 @@ fn send_failures_are_reported_only_for_the_local_copy() {
     let outcome = SendOutcome::Accepted(Offset(1));
     registry.effect(&sent(OTHER, Ok(outcome)));
     registry.lock().wake();
-    assert_eq!(replies(&registry, id), [Reply::PublishAcks { producer, first: Sequence(1), outcomes: vec![outcome] }]);
+    assert_eq!(
+        replies(&registry, id),
+        [Reply::PublishAcks { producer, first: Sequence(1), outcomes: vec![outcome.into()] }]
+    );
+}
+
+#[test]
+fn publish_acks_of_consecutive_runs_share_an_event() {
+    let (registry, id) = attaching_session();
+    let producer = Id(9);
+    registry.lock().route_producer(producer, id);
+    let run = |offset, count| OutcomeRun { first: SendOutcome::Accepted(Offset(offset)), count };
+    for (sequence, OutcomeRun { first, count }) in [(1, run(5, 3)), (4, run(8, 2)), (6, run(20, 1)), (4, run(8, 1))] {
+        let (sequence, result) = (Sequence(sequence), Ok(first));
+        registry.effect(&Effect::Sent { origin: ORIGIN, producer, sequence, count, result, duplicate: false });
+    }
+    let acks = |first, outcomes| Reply::PublishAcks { producer, first: Sequence(first), outcomes };
+    assert_eq!(replies(&registry, id), [acks(1, vec![run(5, 5), run(20, 1)]), acks(4, vec![run(8, 1)])]);
 }
 
 #[test]
@@ -255,6 +273,7 @@ fn pooled_producer_is_closed_after_a_failed_send() {
             origin: ORIGIN,
             producer: Id(7),
             sequence: Sequence(sequence),
+            count: 1,
             result,
             duplicate: false,
         });

@@ -52,6 +52,9 @@ impl crate::raft::ApplyListener for EffectRouter {
         if presence {
             self.registry.presence.notify_waiters();
         }
+        if state.is_trimming() {
+            self.registry.trim_unfinished.notify_one();
+        }
         if forward {
             self.registry.forward.notify_one();
         }

@@ -5,3 +5,4 @@ pub(crate) mod apply;
 pub(crate) mod forwarder;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
+pub(crate) mod trims;
