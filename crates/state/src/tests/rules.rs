@@ -125,7 +125,7 @@ fn delayed_messages_per_sender_are_limited() {
     assert_eq!(fixture.run(&[delayed_send(max + 1)]), [sent(producer, max + 1, too_many)]);
     // The delayed messages become due.
     fixture.time = 5;
-    fixture.entry(&[]);
+    (0..2).for_each(|_| drop(fixture.entry(&[])));
     let scheduled = Ok(SendOutcome::Scheduled(restante_proto::Timestamp(10)));
     assert_eq!(fixture.run(&[delayed_send(max + 2)]), [sent(producer, max + 2, scheduled)]);
 }
