@@ -154,7 +154,12 @@ impl Session {
             Request::Hello { .. } => {
                 let server = Name::new("answerer").ok()?;
                 let servers = vec![ServerAddress { name: server.clone(), address: self.address.clone() }];
-                self.reply(&Reply::Welcome { cluster: Some(ClusterId(1)), server, servers });
+                self.reply(&Reply::Welcome {
+                    versions: restante_proto::CLIENT_VERSIONS,
+                    cluster: Some(ClusterId(1)),
+                    server,
+                    servers,
+                });
             }
             Request::Ping(n) => self.reply(&Reply::Pong(n)),
             Request::ListClients { request_id, after, limit } => {

@@ -69,7 +69,18 @@ fn attached(ask: impl FnOnce(&mut Session), answer: impl FnOnce(RequestId) -> Re
     session.connected(NOW);
     transmitted(&mut session);
     let servers = vec![ServerAddress { name: name("a"), address: "a:1".to_owned() }];
-    session.received(NOW, &reply(&Reply::Welcome { cluster: Some(ClusterId(7)), server: name("a"), servers }, &[]));
+    session.received(
+        NOW,
+        &reply(
+            &Reply::Welcome {
+                versions: restante_proto::CLIENT_VERSIONS,
+                cluster: Some(ClusterId(7)),
+                server: name("a"),
+                servers,
+            },
+            &[],
+        ),
+    );
     ask(&mut session);
     let request_id = transmitted(&mut session).expect("the request was sent");
     session.received(NOW, &reply(&answer(request_id), &[]));

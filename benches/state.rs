@@ -44,6 +44,7 @@ impl Writer {
         self.index += 1;
         let frames = self.buffer.split().freeze();
         let header = BatchHeader {
+            scope: Default::default(),
             origin: Origin { replica_id: 1, boot: 1 },
             sequence: self.index,
             bytes: frames.len() as u32,

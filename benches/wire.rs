@@ -33,6 +33,7 @@ fn frames() -> Bytes {
 
 fn batches(frames: &Bytes) -> Vec<Batch> {
     let header = BatchHeader {
+        scope: Default::default(),
         origin: Origin { replica_id: 1, boot: 1 },
         sequence: 1,
         bytes: frames.len() as u32,

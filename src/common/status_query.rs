@@ -139,6 +139,8 @@ pub mod fixtures {
             drained: false,
         };
         Status {
+            feature_level: Some(Default::default()),
+            supported_feature_level: Default::default(),
             server: name(server),
             cluster: Some(ClusterId(7)),
             replica_id: Some(1),

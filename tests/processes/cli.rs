@@ -85,13 +85,13 @@ fn die_with_parent_is_hidden() {
 
 #[test]
 fn invalid_arguments_exit_with_2_and_a_reason() {
-    let long = "n".repeat(65);
+    let long = "n".repeat(256);
     let cases: &[(&[&str], &str)] = &[
         (&[], "Usage"),
         (&["no-such-command"], "unrecognized subcommand"),
         (&["register"], "<NAME>"),
         (&["register", "no blanks"], "A-Z a-z 0-9 . _ -"),
-        (&["register", &long], "1 to 64"),
+        (&["register", &long], "1 to 255"),
         (&["send", "--from", "a", "--to", "b"], "<TEXT>"),
         (&["send", "--from", "a", "--to", "b", "text", "--file", "f"], "cannot be used with"),
         (&["send", "--from", "a", "--to", "b", "text", "--lines"], "takes no TEXT"),

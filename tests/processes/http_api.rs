@@ -398,7 +398,7 @@ fn topic_reaches_direct_and_filter_subscribers() {
     ] {
         assert_eq!(expect_status(&call(&a, method, target, None), status)["code"], code, "{method} {target}");
     }
-    assert_eq!(expect_status(&call(&a, "POST", "/topics", Some(json!({ "name": "a..b" }))), 400)["code"], "invalid");
+    assert_eq!(expect_status(&call(&a, "POST", "/topics", Some(json!({ "name": "a.*" }))), 400)["code"], "invalid");
 }
 
 #[test]

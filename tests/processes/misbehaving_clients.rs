@@ -8,7 +8,7 @@ use restante_proto::client::{REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command, Headers};
 use restante_proto::limits;
 use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSION, ClusterId, Epoch, ErrorCode, Offset, PEER_MAGIC, ProducerId, SendOutcome,
+    CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, Epoch, ErrorCode, Offset, PEER_MAGIC, ProducerId, SendOutcome,
     SendRejection, Sequence, frame,
 };
 
@@ -96,7 +96,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
     let long = command::encode_content(&Headers::new(), &vec![0; limits::PAYLOAD_BYTES_MAX + 1]);
     let bad_name = Command::OpenProducer { request_id: 1, name: "no such/name" };
     let mut request = BytesMut::new();
-    let hello = Request::Hello { version: CLIENT_VERSION, cluster: None, agent: String::new() };
+    let hello = Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: String::new() };
     frame::put(&mut request, REQUEST_KIND, &hello, &[]);
     let cases: Vec<(&str, Vec<u8>)> = vec![
         ("an empty frame", length(0)),
@@ -159,13 +159,14 @@ async fn bad_handshakes_are_rejected_or_closed() {
         raw.half_close();
         connection_error(&mut raw)
     };
-    let hello = |version, cluster| Request::Hello { version, cluster, agent: "test".to_owned() };
+    let future = restante_proto::VersionRange { min: 98, max: 99 };
+    let hello = |versions, cluster| Request::Hello { versions, cluster, agent: "test".to_owned() };
     assert_eq!(
-        greeted(Some(&hello(99, None)), &[]),
-        Some(ErrorCode::Version { supported: CLIENT_VERSION, requested: 99 })
+        greeted(Some(&hello(future, None)), &[]),
+        Some(ErrorCode::Version { supported: CLIENT_VERSIONS, requested: future })
     );
     let other = ClusterId(7);
-    let rejected = greeted(Some(&hello(CLIENT_VERSION, Some(other))), &[]);
+    let rejected = greeted(Some(&hello(CLIENT_VERSIONS, Some(other))), &[]);
     assert!(matches!(rejected, Some(ErrorCode::WrongCluster { expected, .. }) if expected == other), "{rejected:?}");
     assert!(matches!(greeted(Some(&Request::Ping(1)), &[]), Some(ErrorCode::Malformed(_))));
     assert!(matches!(greeted(None, &[1, 0, 0, 0, 9]), Some(ErrorCode::Malformed(_))));
@@ -432,7 +433,7 @@ async fn slow_consumer_is_limited_to_prefetch_and_blocks_no_others() {
 fn try_welcome(address: &str) -> Result<Raw, ErrorCode> {
     let mut raw = Raw::silent(address);
     raw.write(&CLIENT_MAGIC);
-    raw.request(&Request::Hello { version: CLIENT_VERSION, cluster: None, agent: "raw".to_owned() });
+    raw.request(&Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: "raw".to_owned() });
     match raw.reply() {
         Some((Reply::Welcome { .. }, _)) => Ok(raw),
         Some((Reply::Rejected { request_id: None, error_code }, _)) => Err(error_code),

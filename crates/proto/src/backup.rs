@@ -23,8 +23,8 @@ use crate::{ClusterId, Name, Time};
 
 /// The magic number at the start of every backup.
 pub const MAGIC: [u8; 8] = *b"RSTBKUP\n";
-/// The format version written, and the newest one supported.
-pub const FORMAT: u32 = 1;
+/// The format version written, and the only one supported.
+pub const FORMAT: u32 = 2;
 /// Size of the magic number, format, header length and checksum.
 const FILE_PREFIX_BYTES: usize = 20;
 /// Size of a block's kind, length and checksum.
@@ -245,7 +245,10 @@ impl Parser {
         if crc != crc32c_append(crc32c(&self.buffer[MAGIC.len()..16]), header) {
             return Err(self.damaged("header checksum mismatch"));
         }
-        if format != FORMAT {
+        if format < FORMAT {
+            return Err(InvalidBackup::OlderFormat { found: format, known: FORMAT });
+        }
+        if format > FORMAT {
             return Err(InvalidBackup::NewerFormat { found: format, known: FORMAT });
         }
         let Ok((header, [])) = postcard::take_from_bytes::<Header>(header) else {
@@ -335,6 +338,14 @@ pub enum InvalidBackup {
         /// The file's format version.
         found: u32,
         /// The newest format version supported.
+        known: u32,
+    },
+    /// The file was written by an older version, whose records this one cannot read.
+    #[error("written by an older version (format {found}, this version supports {known}); use that version")]
+    OlderFormat {
+        /// The file's format version.
+        found: u32,
+        /// The supported format version.
         known: u32,
     },
     /// The file ends before its trailer.

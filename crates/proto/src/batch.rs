@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame;
 use super::time::Stamp;
-use super::types::Origin;
+use super::types::{Origin, Scope};
 
 /// The header of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,8 @@ pub struct EntryHeader {
 /// The header of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchHeader {
+    /// The shard that applies the batch, and the namespace of all names in its commands.
+    pub scope: Scope,
     /// The server process that formed the batch.
     pub origin: Origin,
     /// Sequence number within the origin, starting at 1.
@@ -37,7 +39,7 @@ pub struct BatchHeader {
 }
 
 /// Smallest encoded [`BatchHeader`]: one byte per varint.
-const BATCH_HEADER_BYTES_MIN: usize = 5;
+const BATCH_HEADER_BYTES_MIN: usize = 7;
 
 /// A batch: its header and its command frames.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,9 +2,13 @@
 //!
 //! A connection starts with [`super::CLIENT_MAGIC`] and a [`Request::Hello`], which the server answers with
 //! [`Reply::Welcome`] or [`Reply::Rejected`]. The order of enum variants is part of the format: only append.
+//!
+//! A client ignores a reply that it does not know, and treats an unknown error code as a rejection. Any other new reply
+//! needs a new protocol version. See [`Reply::decode`].
 
 use serde::{Deserialize, Serialize};
 
+use super::frame;
 use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 pub use super::status::{DiskCondition, DiskStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
@@ -12,6 +16,7 @@ use super::types::{
     ClusterId, Epoch, ErrorCode, Id, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome,
     Sequence, ServerAddress, Time,
 };
+use super::version::{VersionRange, has_variant};
 
 /// Frame kind of a [`Request`]. Commands use [`super::command::KIND`].
 pub const REQUEST_KIND: u8 = 2;
@@ -23,8 +28,8 @@ pub const REPLY_KIND: u8 = 3;
 pub enum Request {
     /// The handshake. Must be the first frame.
     Hello {
-        /// The client's protocol version.
-        version: u16,
+        /// The protocol versions that the client supports.
+        versions: VersionRange,
         /// The cluster that the client expects, if it knows one.
         cluster: Option<ClusterId>,
         /// Name and version of the client software, for the server's log.
@@ -167,6 +172,8 @@ pub enum Request {
 pub enum Reply {
     /// Reply to [`Request::Hello`].
     Welcome {
+        /// The protocol versions that the server supports. Both sides use the highest that they have in common.
+        versions: VersionRange,
         /// The cluster id, which the client expects on later connections. `None` before bootstrap, and from a server
         /// without leader contact, which cannot know whether a majority shares its id.
         cluster: Option<ClusterId>,
@@ -406,6 +413,47 @@ pub enum Reply {
         /// The cluster's elapsed time at some point between the request and this reply.
         time: Time,
     },
+}
+
+impl Reply {
+    /// Decodes a reply and returns it with the bytes that follow, or `None` for a reply that only newer versions know.
+    /// An error code that only newer versions know becomes [`ErrorCode::Unrecognized`].
+    ///
+    /// # Errors
+    /// The postcard error if the reply is malformed.
+    pub fn decode(payload: &[u8]) -> Result<Option<(Self, &[u8])>, postcard::Error> {
+        let error = match frame::take(payload) {
+            Ok(decoded) => return Ok(Some(decoded)),
+            Err(error) => error,
+        };
+        let (variant, _) = frame::take::<u32>(payload)?;
+        if !has_variant::<Self>(variant) {
+            return Ok(None);
+        }
+        Self::with_unknown_code(payload).map(|reply| Some((reply, &[][..]))).ok_or(error)
+    }
+
+    /// Decodes one of the replies that end in an error code, if this version does not know that code.
+    fn with_unknown_code(payload: &[u8]) -> Option<Self> {
+        // The indexes of the variants on the wire.
+        const SEND_FAILED: u32 = 7;
+        const REJECTED: u32 = 13;
+        const REDIRECT: u32 = 14;
+        const UNAVAILABLE: u32 = 5;
+        let unknown = |code| (!has_variant::<ErrorCode>(code)).then_some(ErrorCode::Unrecognized { code });
+        match frame::take::<u32>(payload).ok()? {
+            (REJECTED, fields) => {
+                let ((request_id, code), _) = frame::take(fields).ok()?;
+                Some(Self::Rejected { request_id, error_code: unknown(code)? })
+            }
+            (REDIRECT, fields) => Some(Self::Redirect { reason: unknown(frame::take(fields).ok()?.0)? }),
+            (SEND_FAILED, fields) => {
+                let ((producer, sequence, UNAVAILABLE, code), _) = frame::take(fields).ok()? else { return None };
+                Some(Self::SendFailed { producer, sequence, reason: SendFailure::Unavailable(unknown(code)?) })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A change in a client's presence.

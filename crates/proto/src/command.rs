@@ -3,7 +3,8 @@
 //! A command is a frame of kind [`KIND`] that holds the postcard encoding of a [`Command`]. For sends, the raw message
 //! contents follow. These bytes travel unchanged from the client to every server's log.
 //!
-//! The order of enum variants is part of the format: only append.
+//! The order of enum variants is part of the format: only append, and give a new command a new
+//! [`FeatureLevel`].
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::frame;
 use super::sharing::{ClientUpdate, SendOptions, Target};
 use super::types::{Epoch, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
+use super::version::FeatureLevel;
 
 /// Frame kind of a command.
 pub const KIND: u8 = 1;
@@ -297,6 +299,17 @@ pub enum Command<'a> {
         /// [`crate::limits::RUN_BYTES_MAX`].
         sizes: Vec<u32>,
     },
+    /// Records which feature level the server that proposes it supports. Has no reply.
+    DeclareFeatureLevel {
+        /// The highest level that the server's build supports.
+        supported: FeatureLevel,
+    },
+    /// Raises the cluster's feature level. Proposed by the leader; has no reply. Ignored unless every member has
+    /// declared at least that level.
+    RaiseFeatureLevel {
+        /// The new level.
+        level: FeatureLevel,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -306,6 +319,42 @@ impl<'a> Command<'a> {
         match self {
             Command::SendBatch { sizes, .. } => sizes.len() as u32,
             _ => 1,
+        }
+    }
+
+    /// The feature level that the cluster must have reached before this command may enter its log.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Command::Send { .. }
+            | Command::Ack { .. }
+            | Command::Confirm { .. }
+            | Command::Register { .. }
+            | Command::Deregister { .. }
+            | Command::OpenProducer { .. }
+            | Command::CloseProducer { .. }
+            | Command::Attach { .. }
+            | Command::Detach { .. }
+            | Command::Join { .. }
+            | Command::SetQuotas(_)
+            | Command::Tick
+            | Command::ConsumerLost { .. }
+            | Command::AddServer { .. }
+            | Command::RemoveServer { .. }
+            | Command::AssignServer { .. }
+            | Command::ReassignClients { .. }
+            | Command::AttachSessionless { .. }
+            | Command::AckSessionless { .. }
+            | Command::SetDrained { .. }
+            | Command::SendWithOptions { .. }
+            | Command::CollectReceipts { .. }
+            | Command::CreateTopic { .. }
+            | Command::DeleteTopic { .. }
+            | Command::UpdateClient { .. }
+            | Command::StreamOpened { .. }
+            | Command::ReadClock { .. }
+            | Command::SendBatch { .. }
+            | Command::DeclareFeatureLevel { .. }
+            | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
         }
     }
 
@@ -353,6 +402,8 @@ impl<'a> Command<'a> {
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::StreamOpened { .. }
+            | Command::DeclareFeatureLevel { .. }
+            | Command::RaiseFeatureLevel { .. }
             | Command::ReassignClients { .. } => None,
         }
     }

@@ -23,7 +23,7 @@ pub const INTERNAL_REQUEST_ID_MIN: RequestId = RequestId::MAX << 81;
 /// Never fails in practice, because `from` is valid and is truncated to fit.
 pub fn reply_name(from: &Name, random: u64) -> Result<Name, BadName> {
     let suffix = format!("{REPLY_INFIX}{random:016x}");
-    let prefix: String = from.chars().take(limits::NAME_BYTES_MAX - suffix.len()).collect();
+    let prefix = &from[..from.floor_char_boundary(limits::NAME_BYTES_MAX - suffix.len())];
     Name::new(&format!("{prefix}{suffix}"))
 }
 
@@ -57,7 +57,8 @@ mod tests {
     fn only_generated_names_are_reply_names() {
         let name = |from: &str| reply_name(&Name::new(from).expect("a name"), 7).expect("a name");
         assert_eq!(requester_of(&name("alice")), Some("alice"));
-        assert_eq!(requester_of(&name(&"x".repeat(64))), Some(&*"x".repeat(39)));
+        assert_eq!(requester_of(&name(&"x".repeat(255))), Some(&*"x".repeat(230)));
+        assert_eq!(requester_of(&name(&"€".repeat(85))), Some(&*"€".repeat(76)));
         for ordinary in ["alice", "alice.replies-7", "alice.replies-000000000000000g", "0000000000000000", "ééééééééx"]
         {
             assert!(!is_reply_name(ordinary), "{ordinary}");

@@ -7,7 +7,8 @@
 //! * [`batch`]: batches of commands forwarded to the leader, and the log entries made of them.
 //! * [`client`]: requests and replies between a client and a server.
 //! * [`peer`]: frames between servers.
-//! * [`sharing`]: recipients, send options, topics and delivery receipts.
+//! * [`sharing`]: recipients, send options, inbox settings and delivery receipts.
+//! * [`topic`]: topics and filters, in their native and MQTT spellings.
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
 //! * [`backup`]: the backup file format.
@@ -25,19 +26,15 @@ pub mod records;
 pub mod sharing;
 mod status;
 mod time;
+pub mod topic;
 pub mod types;
+mod version;
 
 pub use time::{BadTimestamp, Stamp, Timestamp};
 pub use types::*;
+pub use version::{CLIENT_VERSIONS, FeatureLevel, PEER_VERSIONS, VersionRange};
 
 /// The first bytes of a client connection. They distinguish the protocols that share a port.
 pub const CLIENT_MAGIC: [u8; 4] = *b"RSTC";
 /// The first bytes of a peer connection.
 pub const PEER_MAGIC: [u8; 4] = *b"RSTP";
-/// Version of the client protocol. A server rejects other versions with `ErrorCode::Version`.
-pub const CLIENT_VERSION: u16 = 2;
-/// Version of the peer protocol. Servers with different versions reject each other's connections.
-///
-/// Increase it when an older build could not decode what is sent, and **whenever applying an entry can produce a
-/// different state** than before. Otherwise replicas would diverge.
-pub const PEER_VERSION: u16 = 3;

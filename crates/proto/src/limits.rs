@@ -7,8 +7,10 @@
 
 use std::time::Duration;
 
-/// Maximum length of a client, server or topic name, in bytes.
-pub const NAME_BYTES_MAX: usize = 64;
+/// Maximum length of a client name, topic name or topic filter, in bytes.
+pub const NAME_BYTES_MAX: usize = 255;
+/// Maximum length of a server name, in bytes.
+pub const SERVER_NAME_BYTES_MAX: usize = 64;
 /// Maximum length of a `host:port` address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 /// Maximum size of a message payload, in bytes.
@@ -18,11 +20,11 @@ pub const HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a message's content (headers, payload and length prefixes), in bytes.
 pub const CONTENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + 16;
 /// Maximum encoded size of a command without its content, in bytes.
-pub const COMMAND_HEADER_BYTES_MAX: usize = 8 << 10;
+pub const COMMAND_HEADER_BYTES_MAX: usize = 20 << 10;
 /// Maximum size of a client frame without its length field, in bytes. Checked before allocating.
 pub const CLIENT_FRAME_BYTES_MAX: usize = CONTENT_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
 /// Upper bound on the encoded size of one delivery without its content, in bytes.
-pub const DELIVERY_BYTES_MAX: usize = 256;
+pub const DELIVERY_BYTES_MAX: usize = 640;
 /// Maximum number of messages in a run: the messages of one `SendBatch` command.
 pub const RUN_MESSAGES_MAX: usize = 1024;
 /// Maximum total size of a run's contents, in bytes. A run is stored, checksummed and read from disk as a whole.
@@ -224,7 +226,7 @@ const _: () = {
     assert!(SEGMENT_BYTES_DEFAULT * 2 <= CHECKPOINT_INTERVAL_BYTES_DEFAULT, "WAL truncation must free whole segments");
     assert!(RECIPIENTS_MAX <= u64::BITS as usize, "unreached recipients are reported in a 64-bit mask");
     assert!(
-        RECIPIENTS_MAX * (NAME_BYTES_MAX + 1) + 256 < COMMAND_HEADER_BYTES_MAX,
+        RECIPIENTS_MAX * (NAME_BYTES_MAX + 2) + 256 < COMMAND_HEADER_BYTES_MAX,
         "the longest recipient list must fit a command header"
     );
     assert!(FANOUT_MAX < FANOUT_ENTRY_MAX && FANOUT_MAX < 1 << 28, "a packed outcome has 28 bits for the inbox count");

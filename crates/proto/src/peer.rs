@@ -6,7 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::types::{ClusterId, ErrorCode, Name, Quotas, ReplicaId, RequestId, ServerAddress};
+use super::types::{ClusterId, ErrorCode, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
+use super::version::VersionRange;
 
 /// Frame kind of a [`Hello`].
 pub const HELLO: u8 = 16;
@@ -115,8 +116,10 @@ pub enum LeaderRequest {
 /// The handshake of a peer connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender's [`super::PEER_VERSION`].
-    pub version: u16,
+    /// The sender's [`super::PEER_VERSIONS`].
+    pub versions: VersionRange,
+    /// The shard that all frames on the connection belong to.
+    pub shard: ShardId,
     /// What the connection is for.
     pub purpose: Purpose,
     /// The sender's cluster; `None` only for [`Purpose::Bootstrap`].
@@ -133,7 +136,10 @@ pub struct Hello {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HelloReply {
     /// The connection is accepted.
-    Welcome,
+    Welcome {
+        /// The receiver's versions. Both sides use the highest that they have in common.
+        versions: VersionRange,
+    },
     /// The connection is rejected and will be closed.
     Rejected(PeerRejection),
 }
@@ -141,11 +147,13 @@ pub enum HelloReply {
 /// Why a server rejects a peer connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum PeerRejection {
-    /// The protocol versions differ.
-    #[error("the peer uses protocol version {supported}; upgrade the older server")]
+    /// The servers have no protocol version in common.
+    #[error("the peer supports protocol version {supported} and this server {requested}; upgrade the older one")]
     Version {
-        /// The receiver's version.
-        supported: u16,
+        /// The receiver's versions.
+        supported: VersionRange,
+        /// The sender's versions.
+        requested: VersionRange,
     },
     /// The receiver belongs to another cluster.
     #[error("the peer belongs to cluster {actual}; check the addresses and data directories")]
@@ -178,6 +186,12 @@ pub enum PeerRejection {
     Removed {
         /// The retired replica id.
         replica_id: ReplicaId,
+    },
+    /// The receiver has no replica of the shard.
+    #[error("the peer has no shard {shard}; its version supports only shard 0")]
+    NoSuchShard {
+        /// The shard in the sender's hello.
+        shard: ShardId,
     },
 }
 

@@ -1,4 +1,4 @@
-//! Recipients, send options, topics and filters, inbox settings and delivery receipts.
+//! Recipients, send options, subscriptions, inbox settings and delivery receipts.
 
 use serde::de::{self, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::limits;
 
 use super::time::Timestamp;
+pub use super::topic::{is_filter, is_topic, matches_filter};
 use super::types::{Name, ProducerId, Sequence, Time};
 
 /// The recipients of a [`super::command::Command::SendWithOptions`], borrowed from its frame.
@@ -298,41 +299,6 @@ pub struct DeliveryReceipt {
     pub outcome: DeliveryOutcome,
 }
 
-/// Whether `text` is a valid topic name: a [`Name`] of 1 to [`limits::TOPIC_LEVELS_MAX`] non-empty levels separated by
-/// `.`.
-pub fn is_topic(text: &str) -> bool {
-    Name::is_valid(text)
-        && text.split('.').all(|level| !level.is_empty())
-        && text.split('.').count() <= limits::TOPIC_LEVELS_MAX
-}
-
-/// Whether `text` is a valid topic filter. In a filter, a level may be `*`, which matches exactly one level, and the
-/// last level may be `>`, which matches one or more.
-pub fn is_filter(text: &str) -> bool {
-    let mut levels = text.split('.').peekable();
-    let mut valid = text.len() <= limits::NAME_BYTES_MAX;
-    while let Some(level) = levels.next() {
-        valid &= match level {
-            "*" => true,
-            ">" => levels.peek().is_none(),
-            level => Name::is_valid(level),
-        };
-    }
-    valid
-}
-
-/// Whether `topic` matches `filter`.
-pub fn matches_filter(topic: &str, filter: &str) -> bool {
-    let (mut levels, mut wanted) = (topic.split('.'), filter.split('.'));
-    loop {
-        match (levels.next(), wanted.next()) {
-            (Some(_), Some(">")) | (None, None) => return true,
-            (Some(level), Some(want)) if want == "*" || want == level => {}
-            _ => return false,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -361,50 +327,5 @@ mod tests {
         let outcome = DeliveryOutcome { dropped: u32::MAX, expired: u32::MAX, ..outcome };
         let bytes = postcard::to_allocvec(&outcome).expect("it encodes");
         assert_eq!(postcard::from_bytes::<DeliveryOutcome>(&bytes), Ok(outcome));
-    }
-
-    #[test]
-    fn topic_levels_must_not_be_empty() {
-        for valid in ["orders", "orders.new.eu", "a-b.c_d.9"] {
-            assert!(is_topic(valid), "{valid}");
-        }
-        for bad in ["", ".", "orders.", ".orders", "a..b", "a.*", "a.>", "a b", &"x".repeat(65)] {
-            assert!(!is_topic(bad), "{bad}");
-        }
-        assert!(is_topic(&["x"; 12].join(".")) && !is_topic(&["x"; 13].join(".")));
-    }
-
-    #[test]
-    fn filter_wildcards_are_validated() {
-        for valid in ["*", ">", "orders.*.eu", "orders.>", "*.*", "*.>", "orders"] {
-            assert!(is_filter(valid), "{valid}");
-        }
-        for bad in ["", "orders.>.eu", "or*", "a.>b", "a..b", "a.", ">.", &"x.".repeat(40)] {
-            assert!(!is_filter(bad), "{bad}");
-        }
-    }
-
-    #[test]
-    fn wildcards_match_one_or_all_remaining_levels() {
-        for (topic, filter) in [
-            ("orders.new.eu", "orders.*.eu"),
-            ("orders.new.eu", "orders.>"),
-            ("orders.new.eu", "*.*.*"),
-            ("orders.new.eu", ">"),
-            ("orders", "*"),
-            ("orders", "orders"),
-        ] {
-            assert!(matches_filter(topic, filter), "{topic} {filter}");
-        }
-        for (topic, filter) in [
-            ("orders", "orders.>"),
-            ("orders.new", "orders.*.eu"),
-            ("orders.new.eu.fr", "orders.*.eu"),
-            ("orders.new.eu", "orders.*"),
-            ("orders.new.eu", "*"),
-            ("order", "orders"),
-        ] {
-            assert!(!matches_filter(topic, filter), "{topic} {filter}");
-        }
     }
 }

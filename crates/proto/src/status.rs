@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::types::{ClusterId, Name, ServerAddress, Time};
+use super::version::FeatureLevel;
 
 /// Selects the expensive parts of a [`Status`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +58,10 @@ pub struct Status {
     pub ready: bool,
     /// The server's disk; `None` if it was not requested or could not be inspected.
     pub disk: Option<DiskStatus>,
+    /// The cluster's feature level; `None` before the server has loaded its state.
+    pub feature_level: Option<FeatureLevel>,
+    /// The highest feature level that this server supports.
+    pub supported_feature_level: FeatureLevel,
 }
 
 /// The responding server's disk.

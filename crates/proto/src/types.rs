@@ -10,41 +10,130 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::sharing::Unreached;
 use super::time::Timestamp;
-use crate::limits;
+use super::version::{FeatureLevel, VersionRange};
+use crate::{limits, topic};
 
-/// The name of a client, server or topic: 1 to 64 characters from `A-Za-z0-9._-`. Cheap to clone.
+/// The name of a client, topic or server: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
+///
+/// Names are compared byte by byte, without case folding or Unicode normalization. Topics and servers have further
+/// rules; see [`NameKind`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Name(Arc<str>);
 
-/// A string that is not a valid [`Name`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid name {given:?}: use 1 to 64 of the characters A-Z a-z 0-9 . _ -")]
-pub struct BadName {
-    /// The rejected string, truncated to 80 characters.
-    pub given: String,
+/// What a name stands for, which decides its rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameKind {
+    /// A client: any [`Name`].
+    Client,
+    /// A server: 1 to 64 characters from `A-Za-z0-9._-`, so that it is safe in paths, metric labels and commands.
+    Server,
+    /// A topic. See [`topic::is_topic`].
+    Topic,
+    /// A topic filter. See [`topic::is_filter`].
+    Filter,
 }
 
-impl Name {
+impl NameKind {
+    /// Validates `text` without allocating a name.
+    ///
+    /// # Errors
+    /// [`BadName`] if `text` breaks the rules of this kind.
+    pub fn check(self, text: &str) -> Result<(), BadName> {
+        let is_plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
+        let is_valid = match self {
+            Self::Client => Name::is_valid(text),
+            Self::Server => (1..=limits::SERVER_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_plain),
+            Self::Topic => topic::is_topic(text),
+            Self::Filter => topic::is_filter(text),
+        };
+        if is_valid { Ok(()) } else { Err(BadName::new(self, text)) }
+    }
+
     /// Validates `text` and converts it to a name.
     ///
     /// # Errors
-    /// [`BadName`] if `text` is empty, too long or contains an invalid character.
+    /// As for [`Self::check`].
+    pub fn parse(self, text: &str) -> Result<Name, BadName> {
+        self.check(text).map(|()| Name(text.into()))
+    }
+}
+
+/// A string that is not a valid name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BadName {
+    /// The rejected string, truncated to 80 characters.
+    pub given: String,
+    /// The size of the whole string, in bytes.
+    pub bytes: usize,
+    /// What the string was meant to name.
+    pub kind: NameKind,
+}
+
+impl BadName {
+    pub(crate) fn new(kind: NameKind, text: &str) -> Self {
+        Self { given: text.chars().take(80).collect(), bytes: text.len(), kind }
+    }
+}
+
+impl fmt::Display for BadName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const TEXT: &str = "1 to 255 bytes of UTF-8 without control characters";
+        let given = &self.given;
+        match self.kind {
+            NameKind::Client => write!(f, "invalid name {given:?}: use {TEXT}"),
+            NameKind::Server => write!(f, "invalid name {given:?}: use 1 to 64 of the characters A-Z a-z 0-9 . _ -"),
+            NameKind::Topic => write!(
+                f,
+                "invalid topic name {given:?}: use {TEXT}, in up to 12 levels separated by dots; write * as %2A and > \
+                 as %3E"
+            ),
+            NameKind::Filter => write!(
+                f,
+                "invalid topic filter {given:?}: use {TEXT}, in which * is a whole level and > the whole last level, \
+                 such as orders.*.eu or orders.>"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for BadName {}
+
+impl Name {
+    /// Validates a client's name.
+    ///
+    /// # Errors
+    /// [`BadName`] if `text` is empty, too long or contains a control character.
     pub fn new(text: &str) -> Result<Self, BadName> {
-        Self::check(text).map(|()| Self(text.into()))
+        NameKind::Client.parse(text)
     }
 
-    /// Validates `text` without allocating a name.
+    /// Validates a server's name.
+    ///
+    /// # Errors
+    /// [`BadName`] unless `text` has 1 to 64 characters from `A-Za-z0-9._-`.
+    pub fn server(text: &str) -> Result<Self, BadName> {
+        NameKind::Server.parse(text)
+    }
+
+    /// Validates a topic's name, in the [native spelling](topic).
+    ///
+    /// # Errors
+    /// [`BadName`] if `text` is not a name, contains a wildcard or has too many levels.
+    pub fn topic(text: &str) -> Result<Self, BadName> {
+        NameKind::Topic.parse(text)
+    }
+
+    /// Validates a client's name without allocating.
     ///
     /// # Errors
     /// As for [`Self::new`].
     pub fn check(text: &str) -> Result<(), BadName> {
-        if Self::is_valid(text) { Ok(()) } else { Err(BadName { given: text.chars().take(80).collect() }) }
+        NameKind::Client.check(text)
     }
 
     /// Whether `text` is a valid name.
     pub fn is_valid(text: &str) -> bool {
-        let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-        !text.is_empty() && text.len() <= limits::NAME_BYTES_MAX && text.bytes().all(allowed)
+        (1..=limits::NAME_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
     }
 
     /// The name as a string slice.
@@ -110,6 +199,8 @@ u64_newtype! {
     /// The id of a registration, producer, message, topic or replica. It combines the log index (48 bits) and the
     /// ordinal (16 bits) of the creating command, so it is never reused. Registration and producer ids also include
     /// the cluster's [`IdBase`].
+    ///
+    /// An id is unique within its shard, and does not contain the shard's id: see [`Scope`].
     Id
 }
 u64_newtype! {
@@ -201,8 +292,35 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// Identifies a shard, which is one Raft group. Currently always 0.
+/// Identifies a shard, which is one Raft group.
 pub type ShardId = u16;
+
+/// Identifies a namespace: a set of client and topic names. It is unique in the cluster and never reused.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct NamespaceId(pub u32);
+
+/// Where the names and ids in a command are resolved.
+///
+/// A session belongs to one namespace, and a namespace to one shard. So the server supplies the scope, clients never
+/// send it, and an [`Id`] needs no bits for it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    /// The shard, within which ids are unique.
+    pub shard: ShardId,
+    /// The namespace, within which names are unique.
+    pub namespace: NamespaceId,
+}
+
+impl Scope {
+    /// The only scope that this version supports.
+    pub const DEFAULT: Self = Self { shard: 0, namespace: NamespaceId(0) };
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "namespace {} in shard {}", self.namespace.0, self.shard)
+    }
+}
 
 /// A server's name and network address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -350,13 +468,13 @@ pub enum ErrorCode {
         /// The current limit.
         limit: u64,
     },
-    /// The protocol versions differ.
-    #[error("this server supports protocol version {supported}, not {requested}; upgrade the older side")]
+    /// The client and the server have no protocol version in common.
+    #[error("the server supports protocol version {supported} and the client {requested}; upgrade the older side")]
     Version {
-        /// The server's version.
-        supported: u16,
-        /// The client's version.
-        requested: u16,
+        /// The server's versions.
+        supported: VersionRange,
+        /// The client's versions.
+        requested: VersionRange,
     },
     /// The client expects a different cluster.
     #[error("this server belongs to cluster {actual}, not to {expected}; check the addresses")]
@@ -498,6 +616,20 @@ pub enum ErrorCode {
     /// The name has the form of a reply inbox's name, which clients cannot have.
     #[error("names that end in .replies- and 16 hexadecimal digits are reserved; choose another name")]
     ReservedName,
+    /// The command needs a higher feature level than the cluster has.
+    #[error("the request needs feature level {required}, but the cluster is at {current}; upgrade all servers")]
+    FeatureLevel {
+        /// The level that the command needs.
+        required: FeatureLevel,
+        /// The cluster's level.
+        current: FeatureLevel,
+    },
+    /// Stands for an error code of a newer server, which the client cannot decode. Servers never send it.
+    #[error("the server returned error code {code}, which this client does not know; upgrade the client")]
+    Unrecognized {
+        /// The code's index on the wire.
+        code: u32,
+    },
 }
 
 /// The source of batches: one boot of one server. Its batches are numbered from 1.

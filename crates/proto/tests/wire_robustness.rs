@@ -71,7 +71,7 @@ fn decode_all(bytes: &[u8]) -> usize {
         one(bytes, |b| Command::decode(b).map(drop)),
         one(bytes, decode_content),
         one(bytes, |b| frame::take::<Request>(b).map(drop)),
-        one(bytes, |b| frame::take::<Reply>(b).map(drop)),
+        one(bytes, |b| Reply::decode(b).map(drop)),
         one(bytes, |b| frame::take::<Hello>(b).map(drop)),
         one(bytes, |b| frame::take::<HelloReply>(b).map(drop)),
         one(bytes, |b| frame::take::<Bootstrap>(b).map(drop)),
@@ -115,7 +115,8 @@ fn batch() -> impl Strategy<Value = Batch> {
     (any::<(u64, u64, u64, u32)>(), vec(any::<u8>(), 0..200)).prop_map(
         |((replica_id, boot, sequence, commands), bytes)| {
             let origin = Origin { replica_id, boot };
-            let header = BatchHeader { origin, sequence, bytes: bytes.len() as u32, commands };
+            let header =
+                BatchHeader { scope: Default::default(), origin, sequence, bytes: bytes.len() as u32, commands };
             Batch { header, frames: bytes.into() }
         },
     )
@@ -226,9 +227,12 @@ proptest! {
     }
 
     #[test]
-    fn name_validation_matches_its_documentation(text in prop_oneof!["[A-Za-z0-9._-]{0,70}", ".{0,70}"]) {
+    fn name_validation_matches_its_documentation(
+        text in prop_oneof!["[A-Za-z0-9._-]{0,70}", "[ -~]{250,260}", "[é€]{80,130}", "[\\x00-\\xff]{0,4}", ".{0,70}"],
+    ) {
         let plain = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-        let good = !text.is_empty() && text.len() <= 64 && text.chars().all(plain);
+        prop_assert_eq!(Name::server(&text).is_ok(), (1..=64).contains(&text.len()) && text.chars().all(plain));
+        let good = (1..=255).contains(&text.len()) && !text.chars().any(|c| matches!(c as u32, 0..=0x1f | 0x7f..=0x9f));
         prop_assert_eq!(Name::new(&text).is_ok(), good);
         prop_assert_eq!(Name::is_valid(&text), good);
         // Decoding validates names just as `Name::new` does.
@@ -277,8 +281,8 @@ fn false_list_lengths_do_not_overallocate() {
         check("a header's name", &with(&[1]), |b| decode_content(b).map_err(text));
         check("outcomes", &with(&[6, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
         check("deliveries", &with(&[10, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
-        check("an agent", &with(&[0, 1, 0]), |b| frame::take::<Request>(b).map(drop).map_err(text));
+        check("an agent", &with(&[0, 1, 1, 0]), |b| frame::take::<Request>(b).map(drop).map_err(text));
         check("an entry's batches", &with(&[1, 1, 0]), |b| decode_entry(b).map(drop).map_err(text));
-        check("a batch's bytes", &with(&[1, 1, 1]), |b| take_batch(&mut b.clone()).map(drop).map_err(text));
+        check("a batch's bytes", &with(&[0, 0, 1, 1, 1]), |b| take_batch(&mut b.clone()).map(drop).map_err(text));
     }
 }

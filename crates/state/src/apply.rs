@@ -10,6 +10,7 @@ use restante_proto::{ErrorCode, Id, Origin, Stamp};
 
 use super::effect::{BatchOutcome, Effect};
 use super::fanout::SendWithOptions;
+use super::features::Unsupported;
 use super::log::LogId;
 use super::producers::{PendingReceipt, Producer};
 use super::registry::Client;
@@ -30,6 +31,9 @@ pub enum ApplyError {
     /// so the state machine has failed: see [`StateMachine::has_failed`].
     #[error("cannot read the checkpoint: {0}")]
     Read(#[from] io::Error),
+    /// The entry needs a newer build. It is only partly applied, as for [`Self::Read`], and the server must stop.
+    #[error(transparent)]
+    Unsupported(Unsupported),
 }
 
 /// Why a request has no successful response.
@@ -56,11 +60,11 @@ pub(super) struct CommandContext<'a> {
 impl StateMachine {
     /// Applies one log entry and passes each resulting effect to `effect`, in order.
     ///
-    /// Due timers fire before the entry's commands. A malformed command is counted and skipped, identically on every
-    /// server.
+    /// Due timers fire before the entry's commands. A known command with invalid arguments is counted and skipped,
+    /// identically on every server. An unknown command is never skipped, because a newer server would apply it.
     ///
     /// # Errors
-    /// [`ApplyError`] if the entry is corrupt or the checkpoint cannot be read.
+    /// [`ApplyError`] if the entry is corrupt or unsupported, or the checkpoint cannot be read.
     ///
     /// # Panics
     /// If `index` is not greater than the last applied index.
@@ -81,11 +85,11 @@ impl StateMachine {
         if applied.is_err() {
             (self.applied, self.failed) = (previous, true);
         }
-        Ok(applied?)
+        applied.map_err(|error| Unsupported::of(&error).map_or(ApplyError::Read(error), ApplyError::Unsupported))
     }
 
-    /// Whether an entry was only partly applied, because the checkpoint could not be read. The state machine then
-    /// applies no more entries, yields no changes and returns no messages. Load it again or replace it.
+    /// Whether an entry was only partly applied, because it is unsupported or the checkpoint could not be read. The
+    /// state machine then applies no more entries, yields no changes and returns no messages. Load it again or replace it.
     pub fn has_failed(&self) -> bool {
         self.failed
     }
@@ -102,6 +106,7 @@ impl StateMachine {
         let mut first = 0u32;
         for batch in batches {
             let Batch { header, frames } = batch;
+            Unsupported::check_scope(header.scope)?;
             let verdict = self.servers.admit_batch(header.origin, header.sequence);
             effect(Effect::Batch { origin: header.origin, sequence: header.sequence, outcome: verdict });
             if verdict == BatchOutcome::Applied {
@@ -131,6 +136,13 @@ impl StateMachine {
         let (mut ordinal, end) = (first, first.saturating_add(ids).min(ENTRY_IDS_MAX));
         while let Some(next) = next_frame(&mut frames) {
             let checked = next.and_then(|(kind, payload)| Ok((payload, check_command(kind, payload)?)));
+            let is_unknown = match &checked {
+                Ok((_, (command, _))) => command.feature_level() > self.feature_level,
+                Err(error) => *error == MalformedCommand::UNKNOWN,
+            };
+            if is_unknown {
+                return Err(Unsupported::Command { index: self.applied }.into());
+            }
             let next_ordinal =
                 ordinal.saturating_add(checked.as_ref().map_or(1, |(_, (command, _))| command.id_count()));
             let too_many = MalformedCommand("the batch holds more commands than its header declares");
@@ -189,6 +201,8 @@ impl StateMachine {
                 }
             }
             Command::SetQuotas(quotas) => self.quotas = quotas,
+            Command::DeclareFeatureLevel { supported } => self.declare_level(context.origin.replica_id, supported),
+            Command::RaiseFeatureLevel { level } => self.raise_level(level)?,
             Command::Tick => self.tick(emit),
             Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until, emit)?,
             command => self.apply_request(context, command, emit)?,

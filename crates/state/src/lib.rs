@@ -19,6 +19,7 @@ mod delayed;
 mod effect;
 mod expiry;
 mod fanout;
+mod features;
 mod inbox;
 mod load;
 mod log;
@@ -51,6 +52,7 @@ mod verify;
 pub use apply::ApplyError;
 pub use checkpoint::Change;
 pub use effect::{BatchOutcome, Effect, Response};
+pub use features::Unsupported;
 pub use load::LoadError;
 pub use query::{ConsumerKind, ConsumerView, Content, PendingRun, ProducerView, RegistrationView, Totals};
 pub use records::{BadRecord, RECORDS_VERSION, content_key, last_catalog_key};
@@ -61,13 +63,14 @@ pub use store::{MemoryStore, RecordStore, RecordVisitor};
 pub use validate::{MalformedCommand, check_command};
 
 pub use restante_proto::batch::BadEntry;
-use restante_proto::{IdBase, Quotas, RegistrationId, Time, Timestamp};
+use restante_proto::{FeatureLevel, IdBase, Quotas, RegistrationId, Time, Timestamp};
 
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
 pub struct StateMachine {
     applied: u64,
     id_base: IdBase,
+    feature_level: FeatureLevel,
     /// The three parts of the last stamp. See [`Self::stamp`].
     time: Time,
     utc: Timestamp,

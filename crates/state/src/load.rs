@@ -6,11 +6,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use restante_proto::sharing::{InboxSettings, is_filter};
-use restante_proto::{BadName, Id, IdBase, Name, ReplicaId, RequestId};
+use restante_proto::{BadName, Id, IdBase, Name, ReplicaId, RequestId, Scope, ShardId};
 use rustc_hash::FxHashMap;
 
 use super::StateMachine;
 use super::checkpoint::Changes;
+use super::features::Unsupported;
 use super::inbox::{Consumer, Inbox};
 use super::log::Log;
 use super::messages::{Messages, MessagesRecord};
@@ -27,8 +28,7 @@ use super::topics::{ClientConfig, Clients, Topic};
 /// Counters in a checkpoint must be below this, so that adding to them cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 8;
 
-/// A checkpoint that is corrupt or from another version. After quarantining it, the server can fetch a snapshot from a
-/// peer.
+/// A checkpoint that cannot be loaded. After quarantining a corrupt one, the server can fetch a snapshot from a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// A record cannot be read.
@@ -45,11 +45,17 @@ pub enum LoadError {
     /// Records contradict each other.
     #[error("inconsistent checkpoint: {0}")]
     Inconsistent(&'static str),
+    /// The checkpoint is intact, but needs another build. It must not be quarantined.
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
 }
 
 impl From<LoadError> for io::Error {
     fn from(error: LoadError) -> Self {
-        Self::new(io::ErrorKind::InvalidData, error)
+        match error {
+            LoadError::Unsupported(reason) => reason.into(),
+            error => Self::new(io::ErrorKind::InvalidData, error),
+        }
     }
 }
 
@@ -72,7 +78,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// The error of `store`, or [`io::ErrorKind::InvalidData`] with a [`LoadError`] if a record is unreadable or the
-    /// records are inconsistent.
+    /// records are inconsistent, or [`io::ErrorKind::Unsupported`] with an [`Unsupported`].
     pub fn load(store: Arc<dyn RecordStore>) -> io::Result<Self> {
         let (mut loader, mut loaded) = (Loader::default(), Ok(()));
         store.scan(&[], &records::last_catalog_key(), &mut |key, value| {
@@ -98,6 +104,9 @@ impl Loader {
         if self.meta && &self.last_key[..] >= key {
             return Err(LoadError::Inconsistent("keys are not in ascending order"));
         }
+        if let Some(shard) = key.first_chunk() {
+            Unsupported::check_scope(Scope { shard: ShardId::from_be_bytes(*shard), ..Scope::DEFAULT })?;
+        }
         let (kind, ids) = records::split_key(key).map_err(|source| LoadError::Record { kind: "unknown", source })?;
         if kind != Kind::Meta && !self.meta {
             return Err(LoadError::Inconsistent("the metadata record is missing"));
@@ -105,7 +114,12 @@ impl Loader {
         let bad = |kind: &'static str| move |source| LoadError::Record { kind, source };
         match kind {
             Kind::Meta => {
-                let record = records::decode_all::<MetaRecord>(value).map_err(bad("state"))?;
+                let record = records::decode_all::<MetaRecord>(value).map_err(|error| match error {
+                    BadRecord::Version { found, known } => Unsupported::Records { found, known }.into(),
+                    error => bad("state")(error),
+                })?;
+                Unsupported::check_level(record.feature_level)?;
+                self.state.feature_level = record.feature_level;
                 self.meta = true;
                 self.state.applied = record.applied;
                 self.state.set_stamp(record.time);
@@ -121,11 +135,12 @@ impl Loader {
             Kind::Server => {
                 let record = records::decode_all::<ServerRecord<'_>>(value).map_err(bad("server"))?;
                 let name = Name::new(&String::from_utf8_lossy(ids))?;
-                let ServerRecord { address, replica_id, drained, .. } = record;
+                let ServerRecord { address, replica_id, drained, declared_level, .. } = record;
                 let listed = address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained });
                 let (added_by, removed_by) = (record.added_by, record.removed_by);
                 let (drained_by, undrained_by) = (record.drained_by, record.undrained_by);
-                let named = ServerHistory { entry: listed, added_by, removed_by, drained_by, undrained_by };
+                let named =
+                    ServerHistory { entry: listed, added_by, removed_by, drained_by, undrained_by, declared_level };
                 self.state.servers.names.insert(name, named);
             }
             Kind::Retired => drop(self.state.servers.retired.insert(records::id_at(ids, 0))),
@@ -136,6 +151,7 @@ impl Loader {
             }
             Kind::Registration => {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
+                Unsupported::check_scope(Scope { namespace: record.namespace, ..Scope::DEFAULT })?;
                 let name = Name::new(record.name)?;
                 if self.state.registry.key_of(&name).is_some() {
                     return Err(LoadError::Inconsistent("a name is registered twice"));
@@ -154,6 +170,7 @@ impl Loader {
             }
             Kind::Topic => {
                 let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
+                Unsupported::check_scope(Scope { namespace: record.namespace, ..Scope::DEFAULT })?;
                 let id = self.checked_id(ids, IdBase(0))?;
                 let name = self.name(record.name)?;
                 if self.state.topics.id_of(&name).is_some() {

@@ -14,12 +14,14 @@ use super::producers::{PackedOutcome, PendingReceipt};
 use super::revisions::Revisions;
 use restante_proto::records::CONTENT_KIND;
 use restante_proto::sharing::Unreached;
-use restante_proto::{Epoch, IdBase, MessageId, Quotas, RegistrationId, RequestId, ShardId, Stamp, Time};
+use restante_proto::{
+    Epoch, FeatureLevel, IdBase, MessageId, NamespaceId, Quotas, RegistrationId, RequestId, Scope, ShardId, Stamp, Time,
+};
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 3;
+pub const RECORDS_VERSION: u8 = 4;
 /// The only shard.
-const SHARD: ShardId = 0;
+const SHARD: ShardId = Scope::DEFAULT.shard;
 
 /// The type of a record: the third byte of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,6 +99,7 @@ pub enum BadRecord {
 /// The state's global fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MetaRecord {
+    pub feature_level: FeatureLevel,
     pub applied: u64,
     pub time: Stamp,
     pub quotas: Quotas,
@@ -121,10 +124,12 @@ pub(super) struct ServerRecord<'a> {
     pub drained: bool,
     pub drained_by: RequestId,
     pub undrained_by: RequestId,
+    pub declared_level: FeatureLevel,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RegistrationRecord<'a> {
+    pub namespace: NamespaceId,
     pub name: &'a str,
     pub request_id: RequestId,
 }
@@ -149,6 +154,7 @@ pub(super) struct InboxRecord<'a> {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct TopicRecord<'a> {
+    pub namespace: NamespaceId,
     pub name: &'a str,
     pub request_id: RequestId,
 }

@@ -85,6 +85,8 @@ impl StateMachine {
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::StreamOpened { .. }
+            | Command::DeclareFeatureLevel { .. }
+            | Command::RaiseFeatureLevel { .. }
             | Command::ReassignClients { .. } => return Ok(None),
         };
         Ok(Some(response))

@@ -17,7 +17,7 @@ use super::registry::Client;
 use super::servers::{Progress, Servers};
 use super::topics::{Topic, TopicId};
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{RegistrationId, ReplicaId};
+use restante_proto::{RegistrationId, ReplicaId, Scope};
 
 /// The part of a record's key after its kind.
 pub(super) enum Id<'a> {
@@ -65,6 +65,7 @@ fn put_key(buffer: &mut Vec<u8>, kind: Kind, id: Id<'_>) {
 
 pub(super) fn meta(state: &StateMachine, to: &mut impl Records) {
     let record = MetaRecord {
+        feature_level: state.feature_level,
         applied: state.applied,
         time: state.stamp(),
         quotas: state.quotas,
@@ -90,6 +91,7 @@ pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
             drained: listed.is_some_and(|listed| listed.drained),
             drained_by: named.drained_by,
             undrained_by: named.undrained_by,
+            declared_level: named.declared_level,
         };
         to.put(Kind::Server, Id::Bytes(name.as_bytes()), &record);
     }
@@ -102,7 +104,8 @@ pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
 }
 
 pub(super) fn registration(client: &Client, to: &mut impl Records) {
-    let record = RegistrationRecord { name: &client.name, request_id: client.request_id };
+    let record =
+        RegistrationRecord { namespace: Scope::DEFAULT.namespace, name: &client.name, request_id: client.request_id };
     to.put(Kind::Registration, Id::Numbers(&[client.id.0]), &record);
 }
 
@@ -158,7 +161,7 @@ pub(super) fn messages(record: &MessagesRecord, to: &mut impl Records) {
 }
 
 fn topic(id: TopicId, topic: &Topic, to: &mut impl Records) {
-    let record = TopicRecord { name: &topic.name, request_id: topic.request_id };
+    let record = TopicRecord { namespace: Scope::DEFAULT.namespace, name: &topic.name, request_id: topic.request_id };
     to.put(Kind::Topic, Id::Numbers(&[id.0]), &record);
 }
 

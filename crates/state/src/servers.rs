@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::effect::BatchOutcome;
 use restante_proto::limits;
-use restante_proto::{ErrorCode, Name, Origin, ReplicaId, RequestId};
+use restante_proto::{ErrorCode, FeatureLevel, Name, Origin, ReplicaId, RequestId};
 
 /// The last applied batch of a replica's latest boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +35,15 @@ pub(super) struct ServerHistory {
     pub removed_by: RequestId,
     pub drained_by: RequestId,
     pub undrained_by: RequestId,
+    /// The highest feature level that the process on the member's current disk supports, as far as it has said.
+    pub declared_level: FeatureLevel,
+}
+
+impl ServerHistory {
+    /// Whether `replica_id` is the current disk of this member.
+    pub fn has_replica(&self, replica_id: ReplicaId) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.replica_id == Some(replica_id))
+    }
 }
 
 /// All current and former members. Records are never deleted, since there are few.
@@ -126,7 +135,7 @@ impl Servers {
         (self.dirty, self.changes) = (true, self.changes + 1);
         let history = self.names.entry(name).or_default();
         history.entry = Some(ServerEntry { address: address.to_owned(), replica_id: None, drained: false });
-        history.added_by = request_id;
+        (history.added_by, history.declared_level) = (request_id, FeatureLevel::INITIAL);
         Ok(())
     }
 
@@ -176,14 +185,13 @@ impl Servers {
 
     /// Whether `replica_id` is the current disk of the member `name`.
     pub fn is_current_replica(&self, name: &str, replica_id: ReplicaId) -> bool {
-        let entry = self.names.get(name).and_then(|history| history.entry.as_ref());
-        entry.is_some_and(|entry| entry.replica_id == Some(replica_id))
+        self.names.get(name).is_some_and(|history| history.has_replica(replica_id))
     }
 
     /// Returns the replica id of a member's disk, assigning `new` to an unknown disk and retiring its predecessor.
     pub fn join(&mut self, name: &str, address: &str, disk: RequestId, new: ReplicaId) -> Result<ReplicaId, ErrorCode> {
-        let history = self.names.get_mut(name).and_then(|history| history.entry.as_mut());
-        let server = history.ok_or(ErrorCode::NoSuchServer)?;
+        let history = self.names.get_mut(name).ok_or(ErrorCode::NoSuchServer)?;
+        let server = history.entry.as_mut().ok_or(ErrorCode::NoSuchServer)?;
         let replica_id = match self.disks.get(&disk) {
             None => new,
             Some(existing) if server.replica_id == Some(*existing) => *existing,
@@ -194,6 +202,7 @@ impl Servers {
         if server.replica_id != Some(replica_id) {
             self.retired.extend(server.replica_id.replace(replica_id));
             self.disks.insert(disk, replica_id);
+            history.declared_level = FeatureLevel::INITIAL;
         }
         Ok(replica_id)
     }

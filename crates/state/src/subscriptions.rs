@@ -12,8 +12,8 @@ use super::effect::Response;
 use super::revisions::Revisions;
 use super::topics::{ClientConfig, Clients, Topic};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
-use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
-use restante_proto::{ErrorCode, Name, RequestId};
+use restante_proto::sharing::{ClientUpdate, InboxSettings};
+use restante_proto::{BadName, ErrorCode, Name, NameKind, RequestId};
 
 impl StateMachine {
     pub(super) fn create_topic(
@@ -22,7 +22,7 @@ impl StateMachine {
         request_id: RequestId,
         name: &str,
     ) -> Result<Response, ErrorCode> {
-        let name = topic_name(name)?;
+        let name = Name::topic(name).map_err(malformed)?;
         if let Some(existing) = self.topics.id_of(&name).and_then(|id| self.topics.get(id)) {
             return if existing.request_id == request_id { Ok(Response::Done) } else { Err(ErrorCode::TopicExists) };
         }
@@ -101,9 +101,7 @@ impl StateMachine {
                 }
             }
             ClientUpdate::SubscribeFilter(filter) => {
-                if !is_filter(filter) {
-                    return Err(ErrorCode::Malformed(format!("invalid topic filter {filter:?}")));
-                }
+                NameKind::Filter.check(filter).map_err(malformed)?;
                 if config.filters.contains(filter) {
                     return Ok(());
                 }
@@ -159,11 +157,6 @@ impl StateMachine {
     }
 }
 
-fn topic_name(text: &str) -> Result<Name, ErrorCode> {
-    let valid = is_topic(text).then(|| Name::new(text).ok()).flatten();
-    valid.ok_or_else(|| {
-        ErrorCode::Malformed(format!(
-            "invalid topic name {text:?}: use 1 to 64 of A-Z a-z 0-9 _ - in up to 12 levels separated by ."
-        ))
-    })
+fn malformed(error: BadName) -> ErrorCode {
+    ErrorCode::Malformed(error.to_string())
 }

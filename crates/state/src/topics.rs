@@ -165,19 +165,21 @@ mod tests {
 
     #[test]
     fn recipients_are_exactly_the_matching_filters() {
-        let parts = ["a", "b", "*"];
+        let parts = ["a", "b", "", "*"];
         let mut filters: Vec<String> = vec![">".into()];
         let mut of_length: Vec<String> = parts.map(str::to_owned).to_vec();
         for _ in 0..3 {
             filters.extend(of_length.iter().flat_map(|p| [p.clone(), format!("{p}.>")]));
             of_length = of_length.iter().flat_map(|p| parts.map(|level| format!("{p}.{level}"))).collect();
         }
+        filters.retain(|filter| !filter.is_empty());
         let mut topics = Topics::default();
         for (n, filter) in filters.iter().enumerate() {
             assert!(is_filter(filter), "{filter}");
             topics.subscribe(filter.as_str().into(), Id(n as u64), n as u32);
         }
-        for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c"] {
+        for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c", ".", "a.", ".a", "a..b", "a%2Eb"]
+        {
             assert!(is_topic(name));
             let name = Name::new(name).expect("a name");
             let topic = Topic { name: name.clone(), request_id: 0, subscribers: Clients::from([(Id(0), 0)]) };

@@ -11,10 +11,16 @@ pub(super) const TICK_PRODUCERS_MAX: usize = 1024;
 /// Maximum number of clients that one command reassigns from a failed server.
 pub(super) const REASSIGNED_CLIENTS_MAX: usize = 1024;
 
-/// A command that failed validation. Servers do not forward it, and the state machine skips it.
+/// A command that failed validation. Servers do not forward it, and the state machine skips it unless it is
+/// [`Self::UNKNOWN`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct MalformedCommand(pub &'static str);
+
+impl MalformedCommand {
+    /// The frame is not a command that this build can decode. In the log, that halts the state machine.
+    pub const UNKNOWN: Self = Self("the command cannot be decoded");
+}
 
 /// Decodes a frame into a command and its content, and runs all checks that do not depend on the state. Both the
 /// forwarding server and the state machine call it, so they agree on what is malformed.
@@ -23,10 +29,9 @@ pub struct MalformedCommand(pub &'static str);
 /// [`MalformedCommand`] with the reason.
 pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), MalformedCommand> {
     if kind != command::KIND {
-        return Err(MalformedCommand("the frame is not a command"));
+        return Err(MalformedCommand::UNKNOWN);
     }
-    let (command, content) =
-        frame::take::<Command<'_>>(payload).map_err(|_| MalformedCommand("the command cannot be decoded"))?;
+    let (command, content) = frame::take::<Command<'_>>(payload).map_err(|_| MalformedCommand::UNKNOWN)?;
     match &command {
         Command::Send { .. } if content.len() > limits::CONTENT_BYTES_MAX => {
             return Err(MalformedCommand("the content is too large"));

@@ -34,7 +34,13 @@ impl Cluster {
         let index = self.state.applied() + 1;
         let frames: Bytes = self.frames.split().freeze();
         let (bytes, commands) = (frames.len() as u32, std::mem::take(&mut self.commands));
-        let header = BatchHeader { origin: Origin { replica_id: 1, boot: 1 }, sequence: index, bytes, commands };
+        let header = BatchHeader {
+            scope: Default::default(),
+            origin: Origin { replica_id: 1, boot: 1 },
+            sequence: index,
+            bytes,
+            commands,
+        };
         let entry = encode_entry(Time(index), &[Batch { header, frames }]);
         let mut effects = Vec::new();
         let collect = &mut |effect: Effect<'_>| match effect {

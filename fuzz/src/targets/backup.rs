@@ -134,6 +134,7 @@ fn valid_backup() -> &'static [Vec<u8>] {
         Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut commands, b"");
         Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut commands, b"");
         let header = BatchHeader {
+            scope: Default::default(),
             origin: Origin { replica_id: 1, boot: 1 },
             sequence: 1,
             bytes: commands.len() as u32,

@@ -155,7 +155,7 @@ fn entry(time: u64, sequence: u64, commands: &[(Command<'_>, &[u8])]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
     let (bytes, commands) = (frames.len() as u32, commands.len() as u32);
-    let header = BatchHeader { origin: ORIGIN, sequence, bytes, commands };
+    let header = BatchHeader { scope: Default::default(), origin: ORIGIN, sequence, bytes, commands };
     encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
 }
 

@@ -117,6 +117,7 @@ impl ArbitraryReply {
         let mut contents = Vec::new();
         let reply = match self {
             Self::Welcome { cluster, server, servers } => Reply::Welcome {
+                versions: restante_proto::CLIENT_VERSIONS,
                 cluster: cluster.map(|n| ClusterId((n % 3).into())),
                 server: name(server),
                 servers: names(servers),
@@ -233,7 +234,10 @@ impl ArbitraryErrorCode {
             Self::EpochMoved(current) => ErrorCode::EpochMismatch { current: Epoch(current.into()) },
             Self::TooManyClients => ErrorCode::TooManyClients { quota: 1 },
             Self::TooManyProducers => ErrorCode::TooManyProducers { quota: 1 },
-            Self::Version => ErrorCode::Version { supported: 9, requested: 1 },
+            Self::Version => ErrorCode::Version {
+                supported: restante_proto::PEER_VERSIONS,
+                requested: restante_proto::CLIENT_VERSIONS,
+            },
             Self::WrongCluster => ErrorCode::WrongCluster { actual: ClusterId(9), expected: ClusterId(7) },
             Self::Malformed => ErrorCode::Malformed("because".into()),
         }

@@ -210,7 +210,15 @@ impl Run {
                 self.connect();
                 self.transmit();
                 let servers = vec![address(0), address(1), address(2)];
-                self.reply(&Reply::Welcome { cluster: Some(ClusterId(7)), server: name(0), servers }, &[]);
+                self.reply(
+                    &Reply::Welcome {
+                        versions: restante_proto::CLIENT_VERSIONS,
+                        cluster: Some(ClusterId(7)),
+                        server: name(0),
+                        servers,
+                    },
+                    &[],
+                );
             }
             Step::Transmit => self.transmit(),
             Step::Start => {
@@ -378,6 +386,8 @@ impl Run {
             }
             Command::Join { .. }
             | Command::SetQuotas(_)
+            | Command::DeclareFeatureLevel { .. }
+            | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::StreamOpened { .. }

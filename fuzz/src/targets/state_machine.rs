@@ -378,7 +378,7 @@ impl Run {
         let commands = commands.unwrap_or(self.commands);
         self.commands = 0;
         let origin = Origin { replica_id: u64::from(origin / 2) + 1, boot: u64::from(origin % 2) + 1 };
-        let header = BatchHeader { origin, sequence, bytes: frames.len() as u32, commands };
+        let header = BatchHeader { scope: Default::default(), origin, sequence, bytes: frames.len() as u32, commands };
         self.batches.push(Batch { header, frames });
     }
 

@@ -72,7 +72,8 @@ fn apply(state: &mut StateMachine, command: &Command<'_>) -> Option<Result<Respo
     let mut frames = BytesMut::new();
     command.put(&mut frames, b"");
     let sequence = state.last_sequence(ORIGIN) + 1;
-    let header = BatchHeader { origin: ORIGIN, sequence, bytes: frames.len() as u32, commands: 1 };
+    let header =
+        BatchHeader { scope: Default::default(), origin: ORIGIN, sequence, bytes: frames.len() as u32, commands: 1 };
     let entry = encode_entry(state.stamp(), &[Batch { header, frames: frames.freeze() }]);
     let mut result = None;
     let mut record = |effect: Effect<'_>| match effect {

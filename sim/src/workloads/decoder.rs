@@ -125,6 +125,8 @@ impl FrameInterpreter {
             Command::StreamOpened { registration, epoch, server } => {
                 format!("Consumer of {} streams from {server}, epoch {epoch}", self.owner(registration))
             }
+            Command::DeclareFeatureLevel { supported } => format!("Declare feature level {supported}"),
+            Command::RaiseFeatureLevel { level } => format!("Raise the feature level to {level}"),
             Command::ReadClock { .. } => "Read the clock".to_owned(),
             Command::Join { server, .. } => format!("Join a new replica of {server}"),
             Command::AddServer { server, address, .. } => format!("Add server {server} at {address}"),
@@ -359,7 +361,7 @@ impl FrameInterpreter {
                 FrameSummary::new(Traffic::Hello, format!("Hello from {}, for {purpose}", hello.name))
             }
             peer::HELLO_REPLY => match frame::take::<HelloReply>(&frame.payload).map_err(bad)?.0 {
-                HelloReply::Welcome => FrameSummary::new(Traffic::Hello, "Welcome"),
+                HelloReply::Welcome { .. } => FrameSummary::new(Traffic::Hello, "Welcome"),
                 HelloReply::Rejected(error_code) => {
                     FrameSummary::new(Traffic::Hello, format!("Rejected: {error_code}"))
                 }

@@ -24,7 +24,7 @@ impl RawConnection {
         let reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
         let mut raw = Self { reader, writer: FrameWriter(connection.writer) };
         let mut hello = BytesMut::from(&proto::CLIENT_MAGIC[..]);
-        let request = Request::Hello { version: proto::CLIENT_VERSION, cluster: None, agent: "sim-raw".to_owned() };
+        let request = Request::Hello { versions: proto::CLIENT_VERSIONS, cluster: None, agent: "sim-raw".to_owned() };
         frame::put(&mut hello, REQUEST_KIND, &request, &[]);
         raw.writer.send(&mut hello).await?;
         match raw.next().await? {

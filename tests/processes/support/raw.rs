@@ -9,7 +9,7 @@ use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, Headers};
 use restante_proto::types::ErrorCode;
 use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSION, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame,
+    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame,
 };
 
 use super::TIMEOUT;
@@ -66,7 +66,7 @@ impl Raw {
     #[track_caller]
     pub fn handshake(&mut self) -> bool {
         self.write(&CLIENT_MAGIC);
-        self.request(&Request::Hello { version: CLIENT_VERSION, cluster: None, agent: "raw".to_owned() });
+        self.request(&Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: "raw".to_owned() });
         matches!(self.reply(), Some((Reply::Welcome { cluster: Some(_), .. }, _)))
     }
 

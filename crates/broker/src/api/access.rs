@@ -97,6 +97,8 @@ fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
         | Command::Tick
         | Command::ConsumerLost { .. }
         | Command::StreamOpened { .. }
+        | Command::DeclareFeatureLevel { .. }
+        | Command::RaiseFeatureLevel { .. }
         | Command::ReassignClients { .. } => (Action::Internal, Resource::Cluster),
     }
 }

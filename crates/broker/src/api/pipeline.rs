@@ -94,6 +94,7 @@ impl Broker {
         match self.0.process.node() {
             Some(node) => node.registry.lock().welcome(node.replica.me.cluster),
             None => Reply::Welcome {
+                versions: restante_proto::CLIENT_VERSIONS,
                 cluster: None,
                 server: self.settings().name.clone(),
                 servers: self.settings().servers(),

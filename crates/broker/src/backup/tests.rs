@@ -34,7 +34,7 @@ fn run(
     let mut frames = BytesMut::new();
     command.put(&mut frames, content);
     let sequence = state.last_sequence(origin) + 1;
-    let header = BatchHeader { origin, sequence, bytes: frames.len() as u32, commands: 1 };
+    let header = BatchHeader { scope: Default::default(), origin, sequence, bytes: frames.len() as u32, commands: 1 };
     let entry = encode_entry(Time(1000), &[Batch { header, frames: frames.freeze() }]);
     let (mut answers, mut sent) = (Vec::new(), Vec::new());
     state
@@ -175,7 +175,7 @@ fn newer_format_is_reported() {
     let length = u32::from_le_bytes(std::array::from_fn(|i| bytes[12 + i])) as usize;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[MAGIC.len()..16]), &bytes[20..20 + length]);
     bytes[16..20].copy_from_slice(&crc.to_le_bytes());
-    assert!(matches!(check_bytes(&bytes), Err(InvalidBackup::NewerFormat { found: 2, known: 1 })));
+    assert!(matches!(check_bytes(&bytes), Err(InvalidBackup::NewerFormat { found: 3, known: 2 })));
 }
 
 #[test]

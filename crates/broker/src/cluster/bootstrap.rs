@@ -375,7 +375,8 @@ pub(crate) async fn call_peer(
     timeout: Duration,
 ) -> io::Result<BootstrapReply> {
     let hello = Hello {
-        version: proto::PEER_VERSION,
+        versions: proto::PEER_VERSIONS,
+        shard: proto::Scope::DEFAULT.shard,
         purpose: Purpose::Bootstrap,
         cluster: None,
         name: me.clone(),

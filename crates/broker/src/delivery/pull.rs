@@ -200,7 +200,8 @@ mod tests {
             .put(&mut frames, b"");
         Command::Send { producer, sequence: Sequence(1), confirmed: Sequence(0), to: "bob" }
             .put(&mut frames, &[0; 101]);
-        let header = BatchHeader { origin, sequence: 1, bytes: frames.len() as u32, commands: 4 };
+        let header =
+            BatchHeader { scope: Default::default(), origin, sequence: 1, bytes: frames.len() as u32, commands: 4 };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut state_machine = StateMachine::new();
         state_machine.apply_entry(1, &entry, &mut |effect| registry.effect(&effect)).unwrap();

@@ -4,14 +4,15 @@ use std::io;
 use std::time::Duration;
 
 use restante_proto as proto;
+use restante_proto::frame::Frame;
 use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
-use restante_proto::{Name, limits, peer};
+use restante_proto::{Name, Scope, limits, peer};
 use restante_runtime as runtime;
 
 use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
 use crate::lifecycle::process::Process;
-use crate::raft::link::{FrameReader, FrameWriter, Link};
+use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
 use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
 use crate::replication::proposer::serve_forward;
 use crate::replication::read_index::serve_read_index;
@@ -29,16 +30,14 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, writer: FrameWriter) -> io::Result<()> {
     reader.set_max(HANDSHAKE_BYTES_MAX);
     let mut link = Link { reader, writer, connect_time: Duration::ZERO };
-    let Ok(hello) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Hello>(peer::HELLO)).await else {
-        return Ok(());
+    let Ok(first) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
+    let Some(first) = first? else { return Ok(()) };
+    let hello = match decode_hello(&first)? {
+        Ok(hello) => hello,
+        Err(rejection) => return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await,
     };
-    let hello = hello?;
-    if hello.version != proto::PEER_VERSION {
-        let rejection = PeerRejection::Version { supported: proto::PEER_VERSION };
-        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
-    }
     if hello.purpose == Purpose::Bootstrap {
-        link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome).await?;
+        link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
         let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Bootstrap>(peer::BOOTSTRAP)).await
         else {
             return Ok(());
@@ -57,7 +56,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
     }
     link.reader.set_max(limits::PEER_FRAME_BYTES_MAX);
-    link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome).await?;
+    link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
     match hello.purpose {
         Purpose::Raft => {
             let checks = AdmissionChecks {
@@ -99,6 +98,21 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         }
         Purpose::Bootstrap => Ok(()),
     }
+}
+
+/// Decodes a hello, or says why this server cannot talk to its sender.
+fn decode_hello(frame: &Frame) -> io::Result<Result<Hello, PeerRejection>> {
+    if frame.kind != peer::HELLO {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {}", frame.kind)));
+    }
+    // Check the versions first, because the rest may have a layout that this build does not know.
+    let (supported, requested) = (proto::PEER_VERSIONS, decode_payload(&frame.payload)?);
+    if supported.negotiate(requested).is_none() {
+        return Ok(Err(PeerRejection::Version { supported, requested }));
+    }
+    let hello: Hello = decode_payload(&frame.payload)?;
+    let shard = hello.shard;
+    Ok(if shard == Scope::DEFAULT.shard { Ok(hello) } else { Err(PeerRejection::NoSuchShard { shard }) })
 }
 
 /// Rate-limits logging of rejected peers.

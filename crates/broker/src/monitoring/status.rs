@@ -8,7 +8,7 @@ use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::client::{DiskCondition, DiskStatus, ServerInfo, Status, StatusDetail};
-use restante_proto::{ErrorCode, ReplicaId, Time};
+use restante_proto::{ErrorCode, FeatureLevel, ReplicaId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::DigestProgress;
@@ -80,6 +80,8 @@ pub(crate) async fn startup_status(
         problems,
         sessions: 0,
         ready: false,
+        feature_level: None,
+        supported_feature_level: FeatureLevel::SUPPORTED,
         disk,
     }
 }
@@ -242,10 +244,10 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     }
     problems.extend(servers.iter().filter_map(describe_skew));
     let time = replica.estimated_time();
-    let (totals, applied_index) = {
+    let (totals, applied_index, feature_level) = {
         let state = replica.store.state_machine.lock();
         let (applied, _) = replica.store.applied();
-        (state.visible_totals(), applied.map_or(0, |id| id.index))
+        (state.visible_totals(), applied.map_or(0, |id| id.index), state.feature_level())
     };
     Status {
         server: replica.me.name.clone(),
@@ -268,6 +270,8 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         sessions: registry.sessions() as u64,
         ready: readiness(replica, registry).is_ok(),
         disk: None,
+        feature_level: Some(feature_level),
+        supported_feature_level: FeatureLevel::SUPPORTED,
     }
 }
 

@@ -304,7 +304,8 @@ mod tests {
         let name = format!("client-{index}");
         Command::Register { request_id: index.into(), name: &name, server: "a" }.put(&mut frames, b"");
         let origin = Origin { replica_id: 1, boot: 1 };
-        let header = BatchHeader { origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
+        let header =
+            BatchHeader { scope: Default::default(), origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         store.state_machine.lock().apply_entry(index, &entry, &mut |_| {}).unwrap();
         store.applied_state.lock().id = Some(LogId { leader_id: CommittedLeaderId { term: 1 }, index });

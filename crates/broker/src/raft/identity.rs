@@ -18,7 +18,8 @@ impl LocalServer {
     /// Builds the handshake for a connection to replica `to`.
     pub fn hello(&self, to: ReplicaId, purpose: Purpose) -> Hello {
         Hello {
-            version: proto::PEER_VERSION,
+            versions: proto::PEER_VERSIONS,
+            shard: proto::Scope::DEFAULT.shard,
             purpose,
             cluster: Some(self.cluster),
             name: self.name.clone(),

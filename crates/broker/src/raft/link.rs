@@ -263,7 +263,7 @@ impl Link {
         link.writer.send(&mut buffer).await?;
         match link.reader.next().await? {
             Some(Frame { kind: peer::HELLO_REPLY, payload }) => match decode_payload(&payload)? {
-                peer::HelloReply::Welcome => Ok(link),
+                peer::HelloReply::Welcome { .. } => Ok(link),
                 peer::HelloReply::Rejected(reason) => Err(LinkError::Rejected { server: server.clone(), reason }),
             },
             Some(other) => Err(LinkError::Protocol(format!(

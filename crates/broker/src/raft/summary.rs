@@ -183,7 +183,12 @@ mod tests {
             leader_commit: None,
         };
         messages::put_append(&mut bytes, peer::APPEND, &request, false);
-        frame::put(&mut bytes, peer::HELLO_REPLY, &peer::HelloReply::Welcome, &[]);
+        frame::put(
+            &mut bytes,
+            peer::HELLO_REPLY,
+            &peer::HelloReply::Welcome { versions: restante_proto::PEER_VERSIONS },
+            &[],
+        );
         let mut next = || summarize(&frame::split(&mut bytes, 1 << 20).unwrap().unwrap());
         assert_eq!(next(), Ok(Some(MessageSummary::Vote { pre: true, term: 7, candidate: 2, last: None })));
         let heartbeat = MessageSummary::Append { term: 7, leader: 2, previous: None, committed: None, entries: vec![] };

@@ -144,6 +144,7 @@ impl Batcher {
         self.sequence += 1;
         let frames: Bytes = self.open.split().freeze();
         let header = BatchHeader {
+            scope: restante_proto::Scope::DEFAULT,
             origin: self.origin,
             sequence: self.sequence,
             bytes: frames.len() as u32,

@@ -258,7 +258,12 @@ impl RegistryState {
     /// exist only on this disk, whereas a leader proves that a majority has it.
     pub fn welcome(&self, cluster: ClusterId) -> Reply {
         let cluster = (self.unavailable != Some(ErrorCode::NoLeader)).then_some(cluster);
-        Reply::Welcome { cluster, server: self.server_name.clone(), servers: self.servers.clone() }
+        Reply::Welcome {
+            versions: restante_proto::CLIENT_VERSIONS,
+            cluster,
+            server: self.server_name.clone(),
+            servers: self.servers.clone(),
+        }
     }
 
     pub fn redirect_session(&mut self, id: SessionId, reason: &ErrorCode) {

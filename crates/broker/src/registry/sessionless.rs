@@ -334,7 +334,8 @@ mod tests {
         Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut frames, b"");
         Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut frames, b"");
         let origin = Origin { replica_id: 1, boot: 1 };
-        let header = BatchHeader { origin, sequence: 1, bytes: frames.len() as u32, commands: 2 };
+        let header =
+            BatchHeader { scope: Default::default(), origin, sequence: 1, bytes: frames.len() as u32, commands: 2 };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut state = StateMachine::new();
         state.apply_entry(1, &entry, &mut |_| {}).expect("valid entry");

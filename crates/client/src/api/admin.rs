@@ -57,7 +57,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`], for example if the name or address is already in use, or a timeout.
     pub async fn add_server(&self, name: &str, address: impl Into<String>) -> Result<(), Error> {
-        let name = Name::new(name)?;
+        let name = Name::server(name)?;
         self.execute(AdminRequest::Add(ServerAddress { name, address: address.into() })).await
     }
 
@@ -68,7 +68,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`], for example with `WouldLoseQuorum`, or a timeout.
     pub async fn remove_server(&self, name: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
+        let name = Name::server(name)?;
         self.execute(AdminRequest::Remove { server: name, force: false }).await
     }
 
@@ -80,7 +80,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`], but never with `WouldLoseQuorum`, or a timeout.
     pub async fn remove_server_by_force(&self, name: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
+        let name = Name::server(name)?;
         self.execute(AdminRequest::Remove { server: name, force: true }).await
     }
 
@@ -89,7 +89,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`] with `NoSuchServer` or `CannotLead`, or a timeout.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
+        let name = Name::server(name)?;
         self.execute(AdminRequest::Transfer(name)).await
     }
 
@@ -101,7 +101,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`], for example if no other server could serve clients, or a timeout.
     pub async fn drain_server(&self, name: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
+        let name = Name::server(name)?;
         self.execute(AdminRequest::Drain { server: name, drained: true }).await
     }
 
@@ -110,7 +110,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`] with `NoSuchServer`, or a timeout.
     pub async fn undrain_server(&self, name: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
+        let name = Name::server(name)?;
         self.execute(AdminRequest::Drain { server: name, drained: false }).await
     }
 

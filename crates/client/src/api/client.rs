@@ -45,7 +45,8 @@ use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
 /// # }
 /// ```
 ///
-/// Names are 1 to 64 of the characters `A-Z a-z 0-9 . _ -`. Methods return [`Error::InvalidName`] for anything else.
+/// A client name is 1 to 255 bytes of UTF-8 without control characters, and a topic name is
+/// [a list of levels](restante_proto::topic). Methods return [`Error::InvalidName`] for anything else.
 /// Where the documentation says that a method fails with "a timeout", the error is [`Error::TimedOut`] if a server is
 /// connected and [`Error::Unreachable`] otherwise.
 #[derive(Clone)]

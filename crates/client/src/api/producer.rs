@@ -128,7 +128,7 @@ impl Producer {
     /// # Errors
     /// The same as [`Producer::send`].
     pub async fn publish(&self, topic: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
-        self.send_to(Recipients::Topic(Name::new(topic)?), message).await
+        self.send_to(Recipients::Topic(Name::topic(topic)?), message).await
     }
 
     /// Queues a message for any [`Recipients`], such as several clients or all. Otherwise like [`Producer::send`].

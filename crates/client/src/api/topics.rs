@@ -16,7 +16,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`], for example if the topic exists, or a timeout.
     pub async fn create_topic(&self, topic: &str) -> Result<(), Error> {
-        let topic = Name::new(topic)?;
+        let topic = Name::topic(topic)?;
         self.topic_request(TopicRequest::Create(topic)).await
     }
 
@@ -26,7 +26,7 @@ impl Client {
     /// [`Error::Rejected`] if the topic does not exist, or a timeout. [`Error::Unknown`] if the connection was lost:
     /// the request is not retried, because a retry could delete a newer topic with the same name.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        let topic = Name::new(topic)?;
+        let topic = Name::topic(topic)?;
         self.topic_request(TopicRequest::Delete(topic)).await
     }
 
@@ -36,7 +36,7 @@ impl Client {
     /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
     pub async fn subscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
         let name = Name::new(name)?;
-        let topic = Name::new(topic)?;
+        let topic = Name::topic(topic)?;
         self.update_client(name, ClientChange::Subscribe(topic)).await
     }
 
@@ -46,7 +46,7 @@ impl Client {
     /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
     pub async fn unsubscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
         let name = Name::new(name)?;
-        let topic = Name::new(topic)?;
+        let topic = Name::topic(topic)?;
         self.update_client(name, ClientChange::Unsubscribe(topic)).await
     }
 
@@ -98,7 +98,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the topic does not exist, or a timeout.
     pub async fn subscribers(&self, topic: &str) -> Result<Vec<Subscriber>, Error> {
-        let topic = Name::new(topic)?;
+        let topic = Name::topic(topic)?;
         let mut all: Vec<Subscriber> = Vec::new();
         loop {
             let (topic, after) = (topic.clone(), all.last().map(|row| row.registration));

@@ -9,7 +9,7 @@ use super::servers::Servers;
 use super::{Error, Output, Session};
 use crate::settings::ClientSettings;
 use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, ErrorCode, Name, ServerAddress, frame};
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, ErrorCode, Name, ServerAddress, frame};
 
 #[derive(Debug)]
 enum Phase {
@@ -184,8 +184,11 @@ impl Session {
         self.link.bandwidth.begin(now);
         self.control.clear();
         self.control.extend_from_slice(&CLIENT_MAGIC);
-        let hello =
-            Request::Hello { version: CLIENT_VERSION, cluster: self.link.cluster, agent: self.settings.agent.clone() };
+        let hello = Request::Hello {
+            versions: CLIENT_VERSIONS,
+            cluster: self.link.cluster,
+            agent: self.settings.agent.clone(),
+        };
         frame::put(&mut self.control, REQUEST_KIND, &hello, &[]);
     }
 

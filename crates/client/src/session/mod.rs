@@ -41,9 +41,9 @@ use crate::settings::ClientSettings;
 use restante_proto::client::{
     ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, Subscriber, TopicInfo,
 };
-use restante_proto::frame::{self, Frame};
+use restante_proto::frame::Frame;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
-use restante_proto::{ErrorCode, Name, RequestId, Sequence, ServerAddress};
+use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, RequestId, Sequence, ServerAddress};
 
 /// Identifies a waiting future. The session returns it unchanged in an [`Output`].
 pub type Token = usize;
@@ -202,8 +202,10 @@ impl Session {
         if frame.kind != REPLY_KIND {
             return Err(format!("the server sent a frame of unknown kind {}", frame.kind));
         }
-        let (reply, rest) = frame::take::<Reply>(&frame.payload)
-            .map_err(|error| format!("cannot decode a frame from the server: {error}"))?;
+        let decoded =
+            Reply::decode(&frame.payload).map_err(|error| format!("cannot decode a frame from the server: {error}"))?;
+        // A reply that only newer versions know is optional.
+        let Some((reply, rest)) = decoded else { return Ok(()) };
         let contents = frame.payload.slice(frame.payload.len() - rest.len()..);
         self.on_reply(now, reply, contents)
             .map_err(|violation| format!("protocol violation by the server: {violation}"))
@@ -221,7 +223,10 @@ impl Session {
             self.link.last_activity(now);
         }
         match reply {
-            Reply::Welcome { cluster, server, servers } => self.on_welcome(now, cluster, server, &servers)?,
+            Reply::Welcome { versions, .. } if versions.negotiate(CLIENT_VERSIONS).is_none() => {
+                self.on_connection_rejected(now, ErrorCode::Version { supported: versions, requested: CLIENT_VERSIONS })
+            }
+            Reply::Welcome { cluster, server, servers, .. } => self.on_welcome(now, cluster, server, &servers)?,
             Reply::Pong(sequence) => self.link.on_pong(now, sequence),
             Reply::Redirect { reason } => self.on_redirect(now, &reason),
             Reply::Rejected { request_id: None, error_code } => self.on_connection_rejected(now, error_code),

@@ -37,7 +37,8 @@ impl Replica {
         command.put(&mut frames, content);
         let index = self.machine.applied() + 1;
         let origin = Origin { replica_id: 1, boot: 1 };
-        let header = BatchHeader { origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
+        let header =
+            BatchHeader { scope: Default::default(), origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut replies = Vec::new();
         self.machine.apply_entry(index, &entry, &mut |effect| replies.extend(reply_for(effect))).unwrap();
@@ -243,6 +244,7 @@ impl Handler {
                         Reply::Rejected { request_id: None, error_code: ErrorCode::WrongCluster { actual, expected } }
                     }
                     _ => Reply::Welcome {
+                        versions: restante_proto::CLIENT_VERSIONS,
                         cluster: Some(actual),
                         server: self.name.clone(),
                         servers: self.servers.clone(),

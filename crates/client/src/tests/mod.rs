@@ -482,9 +482,9 @@ async fn invalid_names_are_rejected_before_sending() {
     let client = start(settings(&cluster)).await;
     pair(&client).await;
     let producer = client.open_producer("alice").await.unwrap();
-    assert!(matches!(client.register("no spaces").await, Err(Error::InvalidName(_))));
+    assert!(matches!(client.register("no\ttabs").await, Err(Error::InvalidName(_))));
     assert!(matches!(producer.send("", "x").await, Err(Error::InvalidName(_))));
-    assert!(matches!(producer.publish("a/b", "x").await, Err(Error::InvalidName(_))));
+    assert!(matches!(producer.publish("a.*", "x").await, Err(Error::InvalidName(_))));
     let ack = within(producer.send("bob", "x").await.unwrap()).await.unwrap();
     assert_eq!(ack.sequence.0, 1, "invalid sends use no sequence number");
 }

@@ -1,13 +1,17 @@
 //! Goldens of client requests, replies, send outcomes and error codes.
 
 use restante_proto::client::{
-    ClientInfo, Delivery, DiskCondition, DiskStatus, PresenceChange, PresenceEvent, QuarantineInfo, REPLY_KIND,
-    REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail, Subscriber, TopicInfo,
+    ClientInfo, Delivery, DeliveryRun, DiskCondition, DiskStatus, OutcomeRun, PresenceChange, PresenceEvent,
+    QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
+    Subscriber, TopicInfo,
 };
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
-use restante_proto::{ClusterId, Epoch, ErrorCode, Offset, SendOutcome, SendRejection, Sequence, Time, Timestamp};
+use restante_proto::{
+    ClusterId, Epoch, ErrorCode, FeatureLevel, Offset, SendOutcome, SendRejection, Sequence, Time, Timestamp,
+    VersionRange, frame, limits,
+};
 
-use crate::{Golden, ID, REQUEST_ID, name, server, variants};
+use crate::{Golden, ID, REQUEST_ID, VERSIONS, name, server, variants};
 
 mod requests {
     use super::*;
@@ -21,8 +25,11 @@ mod requests {
     fn requests() {
         let mut golden = Golden::open("requests.hex");
         for (note, value) in [
-            (".first", Request::Hello { version: 1, cluster: None, agent: "restante 0.1.0".to_owned() }),
-            (".again", Request::Hello { version: 1, cluster: Some(ClusterId(REQUEST_ID)), agent: String::new() }),
+            (".first", Request::Hello { versions: VERSIONS, cluster: None, agent: "restante 0.1.0".to_owned() }),
+            (
+                ".again",
+                Request::Hello { versions: VERSIONS, cluster: Some(ClusterId(REQUEST_ID)), agent: String::new() },
+            ),
             ("", Request::Ping(u64::MAX)),
             (".first", Request::ListClients { request_id: REQUEST_ID, after: None, limit: 1000 }),
             (".more", Request::ListClients { request_id: REQUEST_ID, after: Some(name("alice")), limit: 1 }),
@@ -122,6 +129,8 @@ mod replies {
             sessions: 10,
             ready: true,
             disk: Some(disk()),
+            feature_level: Some(FeatureLevel(1)),
+            supported_feature_level: FeatureLevel(2),
         }
     }
 
@@ -168,11 +177,9 @@ mod replies {
             Reply::Status { request_id, status: Box::new(Status { disk: Some(disk), servers: vec![], ..status() }) }
         };
         let outcomes = vec![
-            SendOutcome::Accepted(Offset(1)),
-            SendOutcome::Rejected(SendRejection::NoSuchClient),
-            SendOutcome::Accepted(Offset(128)),
-            SendOutcome::Rejected(SendRejection::InboxFull),
-            SendOutcome::Reached { inboxes: 300, full: 1 },
+            OutcomeRun { first: SendOutcome::Accepted(Offset(1)), count: 300 },
+            OutcomeRun { first: SendOutcome::Rejected(SendRejection::InboxFull), count: 2 },
+            SendOutcome::Reached { inboxes: 300, full: 1 }.into(),
         ];
         let dropped = DeliveryOutcome { dropped: 300, ..DeliveryOutcome::default() };
         let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
@@ -186,16 +193,25 @@ mod replies {
         ];
         let events = Some(events.map(event).to_vec());
         let servers = vec![server("a", 8080), server("b", 8081)];
-        let deliveries = vec![delivery(1, false, 2), delivery(200, true, 3)];
+        let deliveries =
+            vec![DeliveryRun { first: delivery(1, false, 2), rest: vec![1, 2] }, delivery(200, true, 3).into()];
         let outcome = DeliveryOutcome { acked: 300, ended: 1, expired: 2, dropped: 0 };
         let receipt = Some(DeliveryReceipt { producer, sequence: Sequence(40), outcome });
         let shared = vec![
-            Delivery { topic: Some(name("orders.new.eu")), ttl_ms: Some(300), ..delivery(1, false, 2) },
-            Delivery { receipt, ..delivery(2, false, 0) },
+            Delivery { topic: Some(name("orders.new.eu")), ttl_ms: Some(300), ..delivery(1, false, 2) }.into(),
+            Delivery { receipt, ..delivery(2, false, 0) }.into(),
         ];
         vec![
-            ("", Reply::Welcome { cluster: Some(ClusterId(REQUEST_ID)), server: name("a"), servers }, b""),
-            (".before-bootstrap", Reply::Welcome { cluster: None, server: name("a"), servers: vec![] }, b""),
+            (
+                "",
+                Reply::Welcome { versions: VERSIONS, cluster: Some(ClusterId(REQUEST_ID)), server: name("a"), servers },
+                b"",
+            ),
+            (
+                ".before-bootstrap",
+                Reply::Welcome { versions: VERSIONS, cluster: None, server: name("a"), servers: vec![] },
+                b"",
+            ),
             ("", Reply::Pong(300), b""),
             ("", Reply::Registered { request_id, registration }, b""),
             ("", Reply::Deregistered { request_id }, b""),
@@ -205,7 +221,7 @@ mod replies {
             ("", Reply::SendFailed { producer, sequence: Sequence(3), reason: SendFailure::ProducerClosed }, b""),
             ("", Reply::Attached { request_id, registration, epoch, acked: Offset(77) }, b""),
             ("", Reply::Detached { request_id }, b""),
-            ("", Reply::Deliver { registration, epoch, deliveries }, b"\x00x\x00yz"),
+            ("", Reply::Deliver { registration, epoch, deliveries }, b"\x00x\x00\x00w\x00yz"),
             ("", Reply::Acked { registration, epoch, up_to: Offset(200) }, b""),
             (".by-newer", Reply::Fenced { registration, epoch, by: Some(Epoch(3)) }, b""),
             (".by-end", Reply::Fenced { registration, epoch, by: None }, b""),
@@ -264,6 +280,27 @@ mod replies {
             ),
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
         ]
+    }
+
+    #[test]
+    fn largest_delivery_fits_its_limit() {
+        let (id, longest) = (restante_proto::Id(u64::MAX), name(&"x".repeat(limits::NAME_BYTES_MAX)));
+        let outcome = DeliveryOutcome { acked: u32::MAX, ended: u32::MAX, expired: u32::MAX, dropped: u32::MAX };
+        let largest = Delivery {
+            offset: Offset(u64::MAX),
+            message: id,
+            from: longest.clone(),
+            producer: id,
+            sequence: Sequence(u64::MAX),
+            timestamp: Timestamp(u64::MAX),
+            redelivered: true,
+            content_bytes: u32::MAX,
+            topic: Some(longest),
+            receipt: Some(DeliveryReceipt { producer: id, sequence: Sequence(u64::MAX), outcome }),
+            ttl_ms: Some(u64::MAX),
+        };
+        let bytes = frame::encode(&DeliveryRun::from(largest)).len();
+        assert!(bytes <= limits::DELIVERY_BYTES_MAX, "{bytes}");
     }
 
     #[test]
@@ -349,7 +386,7 @@ mod error_codes {
         AddressMismatch, AddressTaken, TooManyServers, LastServer, WouldLoseQuorum, CannotLead, DiskRetired,
         AttachedElsewhere, TooManyBackups, BackupAborted, ServerMismatch, AttachedBySession, ServerIsUp, Drained, NoOtherServer,
         DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions, RevisionMismatch,
-        Busy, TooManyRequesters, ReservedName,
+        Busy, TooManyRequesters, ReservedName, FeatureLevel, Unrecognized,
     );
 
     #[test]
@@ -366,7 +403,7 @@ mod error_codes {
             ErrorCode::NoLeader,
             ErrorCode::DiskFull,
             ErrorCode::TooManyConnections { limit: 10_000 },
-            ErrorCode::Version { supported: 1, requested: 2 },
+            ErrorCode::Version { supported: VERSIONS, requested: VersionRange { min: 1, max: 2 } },
             ErrorCode::WrongCluster { actual: ClusterId(REQUEST_ID), expected: ClusterId(1) },
             ErrorCode::Malformed("a frame of no bytes".to_owned()),
             ErrorCode::NoSuchServer,
@@ -395,6 +432,8 @@ mod error_codes {
             ErrorCode::Busy,
             ErrorCode::TooManyRequesters { limit: 4096 },
             ErrorCode::ReservedName,
+            ErrorCode::FeatureLevel { required: FeatureLevel(2), current: FeatureLevel(1) },
+            ErrorCode::Unrecognized { code: 300 },
         ] {
             golden.value(variant(&value), &value);
         }

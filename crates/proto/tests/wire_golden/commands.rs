@@ -3,14 +3,15 @@
 use bytes::BytesMut;
 use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Offset, Quotas, Sequence, Time, Timestamp, frame};
+use restante_proto::{Epoch, FeatureLevel, Offset, Quotas, Sequence, Time, Timestamp, frame};
 
 use crate::{Golden, ID, REQUEST_ID, variants};
 
 variants!(Command:
     Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
-        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock,
+        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
+        DeclareFeatureLevel, RaiseFeatureLevel,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -125,6 +126,20 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             send_with(Target::Client("bob"), SendOptions { deadline: Some(Time(300)), ..delayed }),
             b"\x00hello",
         ),
+        (
+            "",
+            Command::SendBatch {
+                producer: ID,
+                sequence: Sequence(300),
+                confirmed: Sequence(299),
+                to: "bob",
+                sizes: vec![6, 1],
+            },
+            b"\x00hello\x00",
+        ),
+        ("", Command::DeclareFeatureLevel { supported: FeatureLevel(300) }, b""),
+        ("", Command::RaiseFeatureLevel { level: FeatureLevel(2) }, b""),
+        ("wide", Command::Register { request_id: REQUEST_ID, name: "Zoë / 東京", server: "a" }, b""),
     ]
 }
 

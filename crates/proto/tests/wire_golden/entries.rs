@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
 use restante_proto::command::Command;
-use restante_proto::{Origin, Sequence, Stamp, Time, Timestamp, frame};
+use restante_proto::{NamespaceId, Origin, Scope, Sequence, Stamp, Time, Timestamp, frame};
 
 use crate::{Golden, ID};
 
@@ -13,7 +13,13 @@ fn batch(sequence: u64, commands: &[Command<'_>]) -> Batch {
         command.put(&mut frames, if matches!(command, Command::Send { .. }) { b"\x00x" } else { b"" });
     }
     let origin = Origin { replica_id: 3, boot: 1_700_000_000_000 };
-    let header = BatchHeader { origin, sequence, bytes: frames.len() as u32, commands: commands.len() as u32 };
+    let header = BatchHeader {
+        scope: Scope { shard: 5, namespace: NamespaceId(300) },
+        origin,
+        sequence,
+        bytes: frames.len() as u32,
+        commands: commands.len() as u32,
+    };
     Batch { header, frames: frames.freeze() }
 }
 

@@ -4,7 +4,8 @@
 //! fixed values and compare them with files, then decode the files and compare the values.
 //!
 //! **If a golden differs**, the format has changed. If that was accidental, such as a variant inserted in the middle of
-//! an enum, move it to the end. Otherwise increase `CLIENT_VERSION` or `PEER_VERSION` and keep decoding the old format.
+//! an enum, move it to the end. Otherwise extend `CLIENT_VERSIONS` or `PEER_VERSIONS`, or add a feature level for a
+//! command, and keep decoding the old format.
 //!
 //! **If a golden is missing**, add an example for the new variant and run:
 //!
@@ -24,7 +25,7 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 use golden::Golden;
-use restante_proto::{Id, Name, ServerAddress, frame};
+use restante_proto::{Id, Name, ServerAddress, VersionRange, frame};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -89,6 +90,8 @@ impl Golden {
 const REQUEST_ID: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
 /// An id whose significant bytes are all different.
 const ID: Id = Id(0x0102_0304_0506);
+/// A range whose ends differ, so that their order is pinned.
+const VERSIONS: VersionRange = VersionRange { min: 3, max: 300 };
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("a name")

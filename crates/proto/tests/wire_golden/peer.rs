@@ -4,9 +4,9 @@ use restante_proto::peer::{
     self, Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection,
     Purpose,
 };
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSION, ClusterId, PEER_MAGIC, PEER_VERSION, Quotas, client, command};
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, PEER_MAGIC, PEER_VERSIONS, Quotas, client, command};
 
-use crate::{Golden, REQUEST_ID, name, server, variants};
+use crate::{Golden, REQUEST_ID, VERSIONS, name, server, variants};
 
 mod bootstrap {
     use super::*;
@@ -62,15 +62,16 @@ mod hello {
         let mut golden = Golden::open("peer-hello.hex");
         for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward, Purpose::ReadIndex] {
             let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
-            let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
+            let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
             golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         }
         let purpose = Purpose::Bootstrap;
-        let hello = Hello { version: u16::MAX, purpose, cluster: None, name: name("a"), from: None, to: None };
+        let hello =
+            Hello { versions: VERSIONS, shard: 7, purpose, cluster: None, name: name("a"), from: None, to: None };
         golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         let purpose = Purpose::LeaderRequest;
         let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
-        let hello = Hello { version: 1, purpose, cluster, name: name("a"), from, to };
+        let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
         golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         golden.complete(VARIANTS);
         golden.finish();
@@ -88,20 +89,26 @@ mod hello_reply {
         }
         pub const ALL: &[&str] = VARIANTS;
     }
-    variants!(PeerRejection: Version, WrongCluster, WrongReplicaId, Retired, NotReady, Removed);
+    variants!(PeerRejection: Version, WrongCluster, WrongReplicaId, Retired, NotReady, Removed, NoSuchShard);
 
     #[test]
     fn hello_replies() {
         let mut golden = Golden::open("peer-hello-reply.hex");
-        golden.frame(reply::name(&HelloReply::Welcome), peer::HELLO_REPLY, &HelloReply::Welcome, b"");
+        golden.frame(
+            reply::name(&HelloReply::Welcome { versions: VERSIONS }),
+            peer::HELLO_REPLY,
+            &HelloReply::Welcome { versions: VERSIONS },
+            b"",
+        );
         let mut error_codes = Vec::new();
         for error_code in [
-            PeerRejection::Version { supported: 1 },
+            PeerRejection::Version { supported: VERSIONS, requested: restante_proto::VersionRange { min: 1, max: 2 } },
             PeerRejection::WrongCluster { actual: ClusterId(REQUEST_ID) },
             PeerRejection::WrongReplicaId { actual: 300 },
             PeerRejection::Retired { replica_id: 1, by: 1 << 20 },
             PeerRejection::NotReady,
             PeerRejection::Removed { replica_id: 1 << 20 },
+            PeerRejection::NoSuchShard { shard: 300 },
         ] {
             error_codes.push(variant(&error_code));
             let label = format!("Rejected.{}", variant(&error_code));
@@ -148,8 +155,8 @@ fn magics_versions_and_kinds() {
     let mut golden = Golden::open("kinds.hex");
     golden.check("magic.client", &CLIENT_MAGIC);
     golden.check("magic.peer", &PEER_MAGIC);
-    golden.check("version.client", &CLIENT_VERSION.to_be_bytes());
-    golden.check("version.peer", &PEER_VERSION.to_be_bytes());
+    golden.check("version.client", &[CLIENT_VERSIONS.min, CLIENT_VERSIONS.max].map(u16::to_be_bytes).concat());
+    golden.check("version.peer", &[PEER_VERSIONS.min, PEER_VERSIONS.max].map(u16::to_be_bytes).concat());
     for (label, kind) in [
         ("command", command::KIND),
         ("request", client::REQUEST_KIND),

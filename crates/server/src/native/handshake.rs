@@ -15,6 +15,8 @@ use crate::native::timeouts::{IDLE_TIMEOUT, WRITE_TIMEOUT};
 use crate::native::writer::write_events;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The index of [`Request::Hello`] on the wire.
+const HELLO_VARIANT: u32 = 0;
 
 /// Serves one client until it disconnects or is redirected.
 pub(crate) async fn serve_client(broker: &Broker, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
@@ -80,13 +82,15 @@ async fn hello(reader: &mut FrameReader) -> io::Result<Option<Hello>> {
     let Ok(first) = runtime::timeout(HELLO_TIMEOUT, reader.next()).await else { return Ok(None) };
     let Some(frame) = first? else { return Ok(None) };
     reader.set_max(limits::CLIENT_FRAME_BYTES_MAX);
+    // Check the versions first, because the rest may have a layout that this build does not know.
+    let supported = proto::CLIENT_VERSIONS;
+    if let (REQUEST_KIND, Ok((HELLO_VARIANT, requested))) = (frame.kind, decode_payload(&frame.payload))
+        && supported.negotiate(requested).is_none()
+    {
+        return Ok(Some(Hello::Invalid(ErrorCode::Version { supported, requested })));
+    }
     Ok(Some(match (frame.kind, decode_payload::<Request>(&frame.payload)) {
-        (REQUEST_KIND, Ok(Request::Hello { version: proto::CLIENT_VERSION, cluster, agent })) => {
-            Hello::Client { cluster, agent }
-        }
-        (REQUEST_KIND, Ok(Request::Hello { version, .. })) => {
-            Hello::Invalid(ErrorCode::Version { supported: proto::CLIENT_VERSION, requested: version })
-        }
+        (REQUEST_KIND, Ok(Request::Hello { cluster, agent, .. })) => Hello::Client { cluster, agent },
         _ => Hello::Invalid(ErrorCode::Malformed("the first frame must be a hello".to_owned())),
     }))
 }

@@ -121,7 +121,10 @@ impl Fixture {
 }
 
 fn batch(origin: Origin, sequence: u64, frames: Bytes, commands: u32) -> Batch {
-    Batch { header: BatchHeader { origin, sequence, bytes: frames.len() as u32, commands }, frames }
+    Batch {
+        header: BatchHeader { scope: Default::default(), origin, sequence, bytes: frames.len() as u32, commands },
+        frames,
+    }
 }
 
 fn register(request_id: RequestId, name: &str) -> Command<'_> {

@@ -34,7 +34,7 @@ fn register_is_idempotent_and_names_are_unique() {
         fixture.request(register(2, "a")),
         Response::Rejected(ErrorCode::AlreadyRegistered { registration: first })
     );
-    assert!(matches!(fixture.request(register(2, "a b")), Response::Rejected(ErrorCode::Malformed(_))));
+    assert!(matches!(fixture.request(register(2, "a\tb")), Response::Rejected(ErrorCode::Malformed(_))));
     let bad_server = Command::Register { request_id: 2, name: "b", server: "" };
     assert!(matches!(fixture.request(bad_server), Response::Rejected(ErrorCode::Malformed(_))));
     assert_eq!(fixture.state.totals().clients, 1);
@@ -416,8 +416,8 @@ fn malformed_commands_are_skipped_and_counted() {
     let mut frames = BytesMut::new();
     register(1, "a").put(&mut frames, b"");
     let good = frames.clone();
-    frames.extend_from_slice(&[3, 0, 0, 0, 1, 200, 200]); // undecodable command
-    frames.extend_from_slice(&[2, 0, 0, 0, 99, 0]); // unknown frame kind
+    Command::Tick.put(&mut frames, b"trailing bytes");
+    register(1, "c").put(&mut frames, b"trailing bytes");
     register(1, "b").put(&mut frames, b"");
     frames.extend_from_slice(&[0, 0, 0, 0]); // empty frame: the rest of the batch is skipped
     frames.extend_from_slice(&good);

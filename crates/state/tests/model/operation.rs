@@ -10,7 +10,7 @@ use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time, Timestamp};
 use super::model::Model;
 
 /// Names of clients and servers. The fourth is that of a reply inbox.
-pub const NAMES: [&str; 5] = ["a", "b", "ab", "a.replies-0123456789abcdef", "not a name"];
+pub const NAMES: [&str; 5] = ["a", "b", "ab", "a.replies-0123456789abcdef", "not\ta name"];
 pub const TOPICS: [&str; 4] = ["x", "x.y", "z.y", "x."];
 const FILTERS: [&str; 5] = ["x.*", ">", "*.y", "x", "x.>.y"];
 const SETTINGS: [InboxSettings; 5] = [

@@ -6,8 +6,8 @@ use restante_proto::command::Command;
 use restante_proto::idempotency::KEY_REQUEST_IDS;
 use restante_proto::internal::{is_internal_request_id, is_reply_name};
 use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
-use restante_proto::sharing::{ClientUpdate, InboxSettings, is_filter, is_topic};
-use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, Origin, RegistrationId, RequestId};
+use restante_proto::sharing::{ClientUpdate, InboxSettings};
+use restante_proto::{Epoch, ErrorCode, Id, Name, NameKind, Offset, Origin, RegistrationId, RequestId};
 use restante_state::{Effect, Response};
 
 use super::model::{Client, Effects, Model, Producer, Topic};
@@ -197,12 +197,7 @@ impl Model {
             }
             Command::ReadClock { .. } => Ok(Response::Clock(restante_proto::Time(time))),
             Command::CreateTopic { request_id, topic } => {
-                if !is_topic(topic) {
-                    return Err(ErrorCode::Malformed(format!(
-                        "invalid topic name {topic:?}: use 1 to 64 of A-Z a-z 0-9 _ - in up to 12 \
-                             levels separated by ."
-                    )));
-                }
+                NameKind::Topic.check(topic).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
                 match self.topics.iter().find(|known| known.name == topic) {
                     Some(known) if known.request_id == request_id => {}
                     Some(_) => return Err(ErrorCode::TopicExists),
@@ -236,10 +231,10 @@ impl Model {
                 match change {
                     ClientUpdate::Subscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.insert(id)),
                     ClientUpdate::Unsubscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.remove(&id)),
-                    ClientUpdate::SubscribeFilter(filter) if !is_filter(filter) => {
-                        return Err(ErrorCode::Malformed(format!("invalid topic filter {filter:?}")));
+                    ClientUpdate::SubscribeFilter(filter) => {
+                        NameKind::Filter.check(filter).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
+                        client.filters.insert(filter.to_owned());
                     }
-                    ClientUpdate::SubscribeFilter(filter) => drop(client.filters.insert(filter.to_owned())),
                     ClientUpdate::UnsubscribeFilter(filter) => drop(client.filters.remove(filter)),
                     ClientUpdate::SetInbox(InboxSettings { retain_messages: keep_messages, .. })
                         if keep_messages > RETAINED_MESSAGES_MAX =>

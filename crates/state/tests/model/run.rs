@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{Delivery, PresenceChange, PresenceEvent};
+use restante_proto::command::Command;
 use restante_proto::internal::{is_internal_request_id, is_reply_name};
 use restante_proto::{Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
 use restante_state::{
@@ -142,7 +143,7 @@ impl Run {
                 expected.extend(effects);
             }
             let (bytes, commands) = (frames.len() as u32, u32::from(place - first));
-            encoded.push(Batch { header: BatchHeader { origin, sequence, bytes, commands }, frames: frames.freeze() });
+            encoded.push(Batch { header: BatchHeader { scope: Default::default(), origin, sequence, bytes, commands }, frames: frames.freeze() });
         }
         let entry = encode_entry(stamp, &encoded);
         let mut seen = expand_runs(self.apply(index, &entry));
@@ -189,7 +190,7 @@ impl Run {
         let command = resolve(operation, &self.model, &self.seen_ids);
         match (&command, operation) {
             (Some((command, content)), _) => command.put(frames, content),
-            (None, Operation::Garbage(garbage)) => frame::put(frames, 99, garbage, b""),
+            (None, Operation::Garbage(garbage)) => Command::Tick.put(frames, &frame::encode(garbage)),
             (None, _) => unreachable!("only garbage is no command"),
         }
         let ids = command.as_ref().map_or(1, |(command, _)| command.id_count() as u16);

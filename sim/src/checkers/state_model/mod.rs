@@ -344,7 +344,13 @@ mod tests {
         let one = |(n, (command, content)): (u64, &(Command<'_>, &[u8]))| {
             let mut frames = BytesMut::new();
             command.put(&mut frames, content);
-            let header = BatchHeader { origin: ORIGIN, sequence: n, bytes: frames.len() as u32, commands: 1 };
+            let header = BatchHeader {
+                scope: Default::default(),
+                origin: ORIGIN,
+                sequence: n,
+                bytes: frames.len() as u32,
+                commands: 1,
+            };
             let entry = encode_entry(Time(n), &[Batch { header, frames: frames.freeze() }]);
             let mut effects = Vec::new();
             state.apply_entry(n, &entry, &mut |effect| effects.push(format!("{effect:?}"))).expect("an entry");

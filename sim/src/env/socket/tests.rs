@@ -82,7 +82,15 @@ impl Pair {
     fn open_for(&mut self, purpose: Purpose) -> SocketId {
         let (opener, acceptor) = self.open(A);
         let name = Name::new("a").unwrap();
-        let hello = Hello { version: 1, purpose, cluster: None, name, from: None, to: None };
+        let hello = Hello {
+            versions: restante_proto::PEER_VERSIONS,
+            shard: 0,
+            purpose,
+            cluster: None,
+            name,
+            from: None,
+            to: None,
+        };
         let mut bytes = BytesMut::from(&PEER_MAGIC[..]);
         frame::put(&mut bytes, peer::HELLO, &hello, &[]);
         assert!(self.sockets.poll_write(opener, Waker::noop(), &bytes).is_ready());

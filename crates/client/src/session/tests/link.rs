@@ -8,8 +8,12 @@ fn first_welcome_pins_the_cluster_id() {
     harness.next_address();
     harness.session.connected(harness.now);
     assert_eq!(harness.sent(), [Sent::Hello(None)]);
-    let welcome =
-        |cluster| Reply::Welcome { cluster: Some(ClusterId(cluster)), server: name("a"), servers: vec![address("a")] };
+    let welcome = |cluster| Reply::Welcome {
+        versions: restante_proto::CLIENT_VERSIONS,
+        cluster: Some(ClusterId(cluster)),
+        server: name("a"),
+        servers: vec![address("a")],
+    };
     harness.reply(&welcome(7));
     harness.session.disconnected(harness.now, "gone");
     harness.next_address();
@@ -54,7 +58,12 @@ fn defaults_skip_silent_servers_and_connect_over_a_slow_link() {
     harness.advance(round_trip);
     harness.session.connected(harness.now);
     harness.advance(round_trip);
-    harness.reply(&Reply::Welcome { cluster: Some(ClusterId(7)), server: name("c"), servers: vec![address("c")] });
+    harness.reply(&Reply::Welcome {
+        versions: restante_proto::CLIENT_VERSIONS,
+        cluster: Some(ClusterId(7)),
+        server: name("c"),
+        servers: vec![address("c")],
+    });
     assert!(harness.session.link.is_up());
 }
 
@@ -91,7 +100,12 @@ fn stale_server_list_does_not_rule_out_preferred_server() {
         let wanted = harness.next_address();
         harness.session.connected(harness.now);
         let servers = servers.iter().map(|server| address(server)).collect();
-        harness.reply(&Reply::Welcome { cluster, server: name(server), servers });
+        harness.reply(&Reply::Welcome {
+            versions: restante_proto::CLIENT_VERSIONS,
+            cluster,
+            server: name(server),
+            servers,
+        });
         wanted
     };
     // Server a only knows the servers the cluster was bootstrapped with.

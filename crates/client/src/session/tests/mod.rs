@@ -119,7 +119,12 @@ impl Harness {
         self.session.connected(self.now);
         let server = name(wanted.split(':').next().unwrap());
         let servers = vec![address("a"), address("b"), address("c")];
-        self.reply(&Reply::Welcome { cluster: Some(ClusterId(7)), server, servers });
+        self.reply(&Reply::Welcome {
+            versions: restante_proto::CLIENT_VERSIONS,
+            cluster: Some(ClusterId(7)),
+            server,
+            servers,
+        });
         Some(wanted)
     }
 
@@ -295,6 +300,8 @@ fn read(frame: &Frame) -> Sent {
                 Command::CloseProducer { request_id, .. } => Sent::Other { request_id, what: "CloseProducer" },
                 Command::Join { .. }
                 | Command::SetQuotas(_)
+                | Command::DeclareFeatureLevel { .. }
+                | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
                 | Command::ConsumerLost { .. }
                 | Command::StreamOpened { .. }

@@ -418,7 +418,7 @@ mod tests {
             let outgoing = message(&format!(r#"{{"to": {to}, "payload": "x"}}"#)).unwrap();
             assert_eq!(outgoing.describe(), described);
         }
-        for error in [r#"[]"#, r#"["no name"]"#, r#"{"topic": "a..b"}"#, r#"{"all": "servers"}"#, r#"{}"#, "7"] {
+        for error in [r#"[]"#, r#"[""]"#, r#"{"topic": "a.*"}"#, r#"{"all": "servers"}"#, r#"{}"#, "7"] {
             assert_eq!(message(&format!(r#"{{"to": {error}, "payload": "x"}}"#)).unwrap_err().status, 400, "{error}");
         }
         let many = vec![r#""a""#; limits::RECIPIENTS_MAX + 1].join(",");

@@ -1,0 +1,269 @@
+//! Topics and topic filters, and how they are spelled natively and in MQTT.
+//!
+//! A topic is a list of levels. A level is any text without control characters, and may be empty. A filter may also
+//! have wildcard levels.
+//!
+//! | [`Spelling`] | separator | any one level | the remaining levels | their escapes |
+//! |---|---|---|---|---|
+//! | native | `.` | `*` | `>` | `%2E`, `%2A`, `%3E` |
+//! | MQTT | `/` | `+` | `#` | `%2F`, `%2B`, `%23` |
+//!
+//! Only these three escapes exist in each spelling, in upper case. Text that would read as an escape is spelled with
+//! an extra `25` after its `%`: natively, `%2E` is a dot, `%252E` is the text `%2E`, and `%25252E` is the text `%252E`.
+//! Every other `%` stands for itself. So no escape is invalid, and each topic has exactly one spelling of each kind.
+//!
+//! Commands and the state hold the native spelling, which can be compared and split at dots without unescaping.
+
+use crate::limits;
+use crate::types::{BadName, Name, NameKind};
+
+/// A way to write topics and filters as strings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Spelling {
+    /// `orders.*.eu` and `orders.>`: the native protocol, HTTP and the CLI.
+    Native,
+    /// `orders/+/eu` and `orders/#`.
+    Mqtt,
+}
+
+impl Spelling {
+    /// The separator, the wildcard for one level and the wildcard for the rest, each with the digits of its escape.
+    fn reserved(self) -> [(char, &'static str); 3] {
+        match self {
+            Self::Native => [('.', "2E"), ('*', "2A"), ('>', "3E")],
+            Self::Mqtt => [('/', "2F"), ('+', "2B"), ('#', "23")],
+        }
+    }
+
+    /// Whether `text`, which follows a `%`, is any number of `25` and then the digits of an escape.
+    fn continues_escape(self, text: &str) -> bool {
+        let rest = text.trim_start_matches("25");
+        self.reserved().iter().any(|(_, digits)| rest.starts_with(digits))
+    }
+
+    fn escape(self, level: &str, to: &mut String) {
+        for (at, character) in level.char_indices() {
+            match self.reserved().iter().find(|(reserved, _)| *reserved == character) {
+                Some((_, digits)) => to.extend(["%", digits]),
+                None if character == '%' && self.continues_escape(&level[at + 1..]) => to.push_str("%25"),
+                None => to.push(character),
+            }
+        }
+    }
+
+    fn unescape(self, text: &str) -> String {
+        let mut parts = text.split('%');
+        let mut level = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let escape = self.reserved().into_iter().find(|(_, digits)| part.starts_with(digits));
+            level.push(escape.map_or('%', |(character, _)| character));
+            level.push_str(if self.continues_escape(part) { &part[2..] } else { part });
+        }
+        level
+    }
+}
+
+/// One level of a topic or filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Level {
+    /// Exactly this text, unescaped.
+    Text(String),
+    /// Any one level.
+    AnyOne,
+    /// One or more levels. Only the last level may be this.
+    ///
+    /// MQTT's `#` also matches no level, so an MQTT subscription to `a/#` takes the filters `a.>` and `a`.
+    AnyRest,
+}
+
+/// A valid topic filter, as levels. One without wildcards names a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Levels(Vec<Level>);
+
+impl Levels {
+    /// Validates a list of levels.
+    ///
+    /// # Errors
+    /// [`BadName`] unless their native spelling is a [filter](is_filter).
+    pub fn new(levels: Vec<Level>) -> Result<Self, BadName> {
+        let levels = Self(levels);
+        NameKind::Filter.check(&levels.spell(Spelling::Native)).map(|()| levels)
+    }
+
+    /// Parses a topic or filter.
+    ///
+    /// # Errors
+    /// [`BadName`] if a wildcard is not a whole level, and as for [`Self::new`].
+    pub fn parse(text: &str, spelling: Spelling) -> Result<Self, BadName> {
+        let [(separator, _), (one, _), (rest, _)] = spelling.reserved();
+        let level = |level: &str| match level {
+            _ if level.chars().eq([one]) => Ok(Level::AnyOne),
+            _ if level.chars().eq([rest]) => Ok(Level::AnyRest),
+            _ if level.contains([one, rest]) => Err(BadName::new(NameKind::Filter, text)),
+            _ => Ok(Level::Text(spelling.unescape(level))),
+        };
+        // A valid filter has fewer levels than that, so longer input need not be parsed to be rejected.
+        Self::new(text.split(separator).take(limits::NAME_BYTES_MAX + 2).map(level).collect::<Result<_, _>>()?)
+    }
+
+    /// The levels, of which there is at least one.
+    pub fn levels(&self) -> &[Level] {
+        &self.0
+    }
+
+    /// Writes the levels as a string. [`Self::parse`] is the inverse.
+    pub fn spell(&self, spelling: Spelling) -> String {
+        let [(separator, _), (one, _), (rest, _)] = spelling.reserved();
+        let mut text = String::new();
+        for level in &self.0 {
+            match level {
+                Level::Text(level) => spelling.escape(level, &mut text),
+                Level::AnyOne => text.push(one),
+                Level::AnyRest => text.push(rest),
+            }
+            text.push(separator);
+        }
+        text.pop();
+        text
+    }
+
+    /// The name of the topic with these levels.
+    ///
+    /// # Errors
+    /// [`BadName`] if there is a wildcard, or more than [`limits::TOPIC_LEVELS_MAX`] levels.
+    pub fn to_topic(&self) -> Result<Name, BadName> {
+        Name::topic(&self.spell(Spelling::Native))
+    }
+}
+
+/// Whether `text` is the native spelling of a topic: a [`Name`] without wildcards that has at most
+/// [`limits::TOPIC_LEVELS_MAX`] levels.
+pub fn is_topic(text: &str) -> bool {
+    Name::is_valid(text) && !text.contains(['*', '>']) && text.split('.').count() <= limits::TOPIC_LEVELS_MAX
+}
+
+/// Whether `text` is the native spelling of a topic filter: a [`Name`] in which `*` is only a whole level, and `>` only
+/// the whole last level.
+pub fn is_filter(text: &str) -> bool {
+    let mut levels = text.rsplit('.');
+    let is_level = |level: &str| level == "*" || !level.contains(['*', '>']);
+    Name::is_valid(text) && levels.next().is_some_and(|last| last == ">" || is_level(last)) && levels.all(is_level)
+}
+
+/// Whether `topic` matches `filter`, both in the native spelling. Takes time linear in their lengths.
+pub fn matches_filter(topic: &str, filter: &str) -> bool {
+    let (mut levels, mut wanted) = (topic.split('.'), filter.split('.'));
+    loop {
+        match (levels.next(), wanted.next()) {
+            (Some(_), Some(">")) | (None, None) => return true,
+            (Some(level), Some(want)) if want == "*" || want == level => {}
+            _ => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::Spelling::{Mqtt, Native};
+    use super::*;
+
+    #[test]
+    fn topic_levels_may_be_empty_but_not_wildcards() {
+        for valid in ["orders", "orders.new.eu", ".", "orders.", "a..b", "a b/ü+#", "50%", &"x".repeat(255)] {
+            assert!(is_topic(valid), "{valid}");
+        }
+        for bad in ["", "a.*", "a.>", "a*", "a\n", &"x".repeat(256)] {
+            assert!(!is_topic(bad), "{bad}");
+        }
+        assert!(is_topic(&["x"; 12].join(".")) && !is_topic(&["x"; 13].join(".")));
+    }
+
+    #[test]
+    fn filter_wildcards_are_whole_levels() {
+        for valid in ["*", ">", "orders.*.eu", "orders.>", "*.*", "*.>", "orders", "a..b", ".>"] {
+            assert!(is_filter(valid), "{valid}");
+        }
+        for bad in ["", "orders.>.eu", "or*", "a.>b", ">.", "**", &"x.".repeat(128)] {
+            assert!(!is_filter(bad), "{bad}");
+            assert!(Levels::parse(bad, Native).is_err(), "{bad}");
+        }
+        assert!(Levels::parse(&"/".repeat(255), Mqtt).is_ok() && Levels::parse(&"/".repeat(9999), Mqtt).is_err());
+    }
+
+    #[test]
+    fn wildcards_match_one_or_all_remaining_levels() {
+        for filter in ["orders.*.eu", "orders.>", "*.*.*", ">", "orders.new.eu"] {
+            assert!(matches_filter("orders.new.eu", filter), "{filter}");
+        }
+        for filter in ["orders.*", "*", "orders.new.eu.>", "orders.*.eu.fr", "order.>", "orders..eu"] {
+            assert!(!matches_filter("orders.new.eu", filter), "{filter}");
+        }
+        assert!(matches_filter("a..b", "a.*.b") && matches_filter("a.", "a.>") && !matches_filter("a%2Eb", "a.*"));
+    }
+
+    #[test]
+    fn documented_spellings_correspond() {
+        for (native, mqtt) in [
+            ("orders.*.eu.>", "orders/+/eu/#"),
+            (".a.", "/a/"),
+            ("example%2Ecom.%2A%3E", "example.com/*>"),
+            ("a/b.c+#", "a%2Fb/c%2B%23"),
+            ("50%.%25.%2e", "50%/%25/%2e"),
+            ("%252E.%2F", "%2E/%252F"),
+        ] {
+            assert_eq!(Levels::parse(native, Native).unwrap().spell(Mqtt), mqtt);
+            assert_eq!(Levels::parse(mqtt, Mqtt).unwrap().spell(Native), native);
+        }
+    }
+
+    /// Short text that is dense in reserved characters and near-escapes.
+    const TEXT: &str = "([./*+>#%aé]|%2[35ABEFe]|%3E|2[35EF]){0,4}";
+
+    fn levels() -> impl Strategy<Value = Vec<Level>> {
+        let level = prop_oneof![4 => TEXT.prop_map(Level::Text), 1 => Just(Level::AnyOne)];
+        (vec(level, 1..4), any::<bool>()).prop_map(|(mut levels, has_rest)| {
+            levels.extend(has_rest.then_some(Level::AnyRest));
+            levels
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn levels_survive_both_spellings(list in levels()) {
+            prop_assume!(list != [Level::Text(String::new())]);
+            let levels = Levels::new(list).unwrap();
+            for spelling in [Native, Mqtt] {
+                prop_assert_eq!(&Levels::parse(&levels.spell(spelling), spelling).unwrap(), &levels);
+            }
+            let has_wildcard = levels.levels().iter().any(|level| !matches!(level, Level::Text(_)));
+            prop_assert_eq!(levels.to_topic().is_err(), has_wildcard);
+        }
+
+        #[test]
+        fn every_accepted_spelling_is_canonical(parts in vec(TEXT, 0..3)) {
+            let text = parts.concat();
+            prop_assert_eq!(Levels::parse(&text, Native).is_ok(), is_filter(&text));
+            prop_assert!(Levels::parse(&text, Mqtt).is_ok() || text.is_empty() || text.contains(['+', '#']));
+            for spelling in [Native, Mqtt] {
+                if let Ok(levels) = Levels::parse(&text, spelling) {
+                    prop_assert_eq!(&levels.spell(spelling), &text);
+                }
+            }
+        }
+
+        #[test]
+        fn matching_spellings_is_matching_levels(filter in levels(), others in vec(TEXT, 4), keep in any::<[bool; 4]>()) {
+            let level = |(at, other): (usize, String)| match filter.get(at) {
+                Some(Level::Text(text)) if keep[at] => Level::Text(text.clone()),
+                _ => Level::Text(other),
+            };
+            let topic: Vec<_> = others.into_iter().enumerate().map(level).take(filter.len()).collect();
+            let expected = filter.iter().zip(&topic).all(|(want, has)| want == has || !matches!(want, Level::Text(_)));
+            let (topic, filter) = (Levels(topic).spell(Native), Levels(filter).spell(Native));
+            prop_assert_eq!(matches_filter(&topic, &filter), expected);
+        }
+    }
+}
