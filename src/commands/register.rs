@@ -21,11 +21,11 @@ Examples:
   restante register bob --server b               prefer server b
   restante register bob --if-not-exists          succeed if bob is already registered")]
 pub struct Register {
-    /// Client names: 1 to 64 characters from A-Z a-z 0-9 . _ -
+    /// Client names: 1 to 255 bytes of UTF-8 without control characters
     #[arg(value_name = "NAME", required = true)]
     names: Vec<Name>,
     /// Name of the server to assign the clients to; another is used if it is unreachable
-    #[arg(long, value_name = "SERVER")]
+    #[arg(long, value_name = "SERVER", value_parser = Name::server)]
     server: Option<Name>,
     /// Skip clients that are already registered, instead of failing
     #[arg(long)]

@@ -35,7 +35,7 @@ pub struct Restore {
     #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
     data: PathBuf,
     /// Create one data directory per server name, as DIR/NAME
-    #[arg(long = "for", value_name = "NAMES", value_delimiter = ',')]
+    #[arg(long = "for", value_name = "NAMES", value_delimiter = ',', value_parser = Name::server)]
     names: Vec<Name>,
     #[command(flatten)]
     output: Output,

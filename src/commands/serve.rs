@@ -32,7 +32,7 @@ Example, the first of three servers:
 To run all three on one machine, use: restante cluster")]
 pub struct Serve {
     /// Name of this server; must appear in --cluster
-    #[arg(long, env = "RESTANTE_NAME")]
+    #[arg(long, env = "RESTANTE_NAME", value_parser = Name::server)]
     name: Name,
     /// Address to listen on, as HOST:PORT [default: this server's address in --cluster]
     #[arg(long, value_name = "ADDRESS", env = "RESTANTE_LISTEN", value_parser = values::address)]
@@ -225,6 +225,7 @@ fn to_failure(error: &ServerError) -> Failure {
             | OpenError::Damaged { .. }
             | OpenError::IncompleteRestore { .. },
         )
+        | ServerError::Unsupported(_)
         | ServerError::OtherServer { .. } => Exit::BadData,
         ServerError::Retired(_) => Exit::Removed,
         ServerError::Disk(_) => Exit::DiskFailed,

@@ -48,7 +48,7 @@ impl FromStr for ClusterList {
 pub fn server(text: &str) -> Result<ServerAddress, String> {
     let (name, at) =
         text.trim().split_once('=').ok_or_else(|| format!("{text:?} is not NAME=HOST:PORT, e.g. a=127.0.0.1:8080"))?;
-    Ok(ServerAddress { name: Name::new(name).map_err(|e| e.to_string())?, address: address(at)? })
+    Ok(ServerAddress { name: Name::server(name).map_err(|e| e.to_string())?, address: address(at)? })
 }
 
 /// A list of distinct local ports: `8080,8081,…`.

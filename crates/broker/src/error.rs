@@ -3,6 +3,7 @@
 use std::io;
 
 use restante_proto::peer::PeerRejection;
+use restante_state::Unsupported;
 use restante_storage::{OpenError, StorageError, WalError, is_full};
 
 use crate::config::settings::SettingsError;
@@ -36,6 +37,9 @@ pub enum ServerError {
          with an empty data directory"
     )]
     Retired(PeerRejection),
+    /// The cluster's feature level, or something else in the log or checkpoint, needs another build.
+    #[error("{0}. Its data is intact")]
+    Unsupported(Unsupported),
     /// A write or fsync of the WAL or checkpoint failed. Such failures are never retried.
     #[error("disk failure: {0}; acked messages are safe on the other servers")]
     Disk(String),
@@ -73,6 +77,7 @@ impl ExitReason {
                 Self::Failed(disk_failed(io::Error::new(io::ErrorKind::StorageFull, reason)))
             }
             Some(FailureCause::Failure(reason)) => Self::Failed(ServerError::Disk(reason)),
+            Some(FailureCause::Unsupported(reason)) => Self::Failed(ServerError::Unsupported(reason)),
             None => Self::Failed(ServerError::Stopped(fatal.to_string())),
         }
     }
@@ -89,6 +94,9 @@ impl From<ExitReason> for StartError {
 
 impl From<io::Error> for StartError {
     fn from(error: io::Error) -> Self {
+        if let Some(reason) = Unsupported::of(&error) {
+            return Self::Other(ServerError::Unsupported(reason));
+        }
         if is_operator_fixable(&error) {
             return Self::Other(disk_failed(error));
         }
@@ -136,6 +144,18 @@ pub(crate) fn disk_failed(error: io::Error) -> ServerError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unsupported_data_stops_the_server_without_a_quarantine() {
+        let reason = Unsupported::FeatureLevel(restante_proto::FeatureLevel(9));
+        let failure = StorageFailure::default();
+        failure.record(&reason.into());
+        assert!(failure.is_fatal());
+        for error in [StartError::from(io::Error::from(reason)), ExitReason::from_storage(&failure, &"").into()] {
+            assert!(matches!(error, StartError::Other(ServerError::Unsupported(_))), "{error}");
+            assert!(error.to_string().contains("feature level 9"), "{error}");
+        }
+    }
 
     #[test]
     fn full_disk_is_distinguished_from_failed_disk() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use restante_proto::batch::{self, BadEntry, Batch};
 use restante_proto::command::Command;
 use restante_proto::sharing::DeliveryReceipt;
-use restante_proto::{ErrorCode, Id, Origin, Stamp};
+use restante_proto::{ErrorCode, FeatureLevel, Id, Origin, Stamp};
 
 use super::effect::{BatchOutcome, Effect};
 use super::fanout::SendWithOptions;
@@ -275,6 +275,20 @@ impl StateMachine {
         producer.last_used = self.time;
         checkpoint::touch_producer(&mut self.changes, key, producer);
     }
+}
+
+/// The feature level that a cluster needs for `batch`, or `None` if this build does not know all of its commands.
+pub fn required_level(batch: &Batch) -> Option<FeatureLevel> {
+    Unsupported::check_scope(batch.header.scope).ok()?;
+    let (mut frames, mut level) = (&batch.frames[..], FeatureLevel::INITIAL);
+    while let Some(next) = next_frame(&mut frames) {
+        match next.and_then(|(kind, payload)| check_command(kind, payload)) {
+            Ok((command, _)) => level = level.max(command.feature_level()),
+            Err(error) if error == MalformedCommand::UNKNOWN => return None,
+            Err(_) => {}
+        }
+    }
+    Some(level)
 }
 
 /// Removes the next frame from `rest` and returns its kind and payload. Unlike `frame::split_bytes`, it avoids a

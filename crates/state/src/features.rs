@@ -121,11 +121,13 @@ mod tests {
         let (origin, index) = (Origin { replica_id, boot: 1 }, state.applied() + 1);
         let sequence = state.last_sequence(origin) + 1;
         let header = BatchHeader { scope, origin, sequence, bytes: frames.len() as u32, commands: 1 };
-        let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
+        let batch = Batch { header, frames: frames.freeze() };
+        let (required, entry) = (crate::required_level(&batch), encode_entry(Time(0), &[batch]));
         let ApplyError::Unsupported(reason) = state.apply_entry(index, &entry, &mut |_| {}).err()? else {
             panic!("another error");
         };
         assert!(state.has_failed() && state.applied() < index);
+        assert_eq!(required.is_some(), matches!(reason, Unsupported::FeatureLevel(_)), "the leader's check");
         Some(reason)
     }
 
@@ -153,7 +155,7 @@ mod tests {
         let new_disk = state.server("b").and_then(|server| server.replica_id).unwrap();
         assert_eq!(apply(&mut state, new_disk, &DECLARE), None);
         let mut loader = Loader::default();
-        let mut changes = state.take_changes();
+        let mut changes = state.take_changes().unwrap();
         changes.sort_by(|a, b| a.key().cmp(b.key()));
         for change in changes {
             let Change::Put { key, head, .. } = change else { continue };

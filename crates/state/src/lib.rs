@@ -49,7 +49,7 @@ mod topics;
 mod validate;
 mod verify;
 
-pub use apply::ApplyError;
+pub use apply::{ApplyError, required_level};
 pub use checkpoint::Change;
 pub use effect::{BatchOutcome, Effect, Response};
 pub use features::Unsupported;

@@ -73,7 +73,7 @@ Example:
     /// reachable servers would not form a quorum.
     Remove {
         /// Server name
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", value_parser = Name::server)]
         server: Name,
         /// Remove the server even if that loses the quorum. Run without --force to get the required phrase
         #[arg(long, value_name = "PHRASE")]
@@ -84,7 +84,7 @@ Example:
     /// Transfer leadership to a server
     Transfer {
         /// Server name
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", value_parser = Name::server)]
         server: Name,
         #[command(flatten)]
         output: Output,
@@ -95,7 +95,7 @@ Example:
     /// other server can take over.
     Drain {
         /// Server name
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", value_parser = Name::server)]
         server: Name,
         /// Return without waiting for its clients to move
         #[arg(long)]
@@ -106,7 +106,7 @@ Example:
     /// Let a drained server accept clients and become leader again
     Undrain {
         /// Server name
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", value_parser = Name::server)]
         server: Name,
         #[command(flatten)]
         output: Output,
@@ -426,6 +426,7 @@ mod tests {
         let with = |row: Row| {
             let row = Row { name: Some("d".to_owned()), ..row };
             let view = View {
+                feature_level: None,
                 cluster: None,
                 leader: Some("a".to_owned()),
                 term: 1,
@@ -449,7 +450,16 @@ mod tests {
         let row =
             |name: &str, reachable| Row { name: Some(name.to_owned()), reachable, voter: Some(true), ..Row::default() };
         let warning = |servers: Vec<Row>| {
-            let view = View { cluster: None, leader: None, term: 1, clients: 0, backlog: 0, servers, problems: vec![] };
+            let view = View {
+                feature_level: None,
+                cluster: None,
+                leader: None,
+                term: 1,
+                clients: 0,
+                backlog: 0,
+                servers,
+                problems: vec![],
+            };
             quorum_warning(&view, &Name::new("b").unwrap())
         };
         assert_eq!(warning(vec![row("a", true), row("b", true), row("c", true)]), None);

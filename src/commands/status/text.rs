@@ -26,6 +26,9 @@ fn headline(view: &View) -> String {
         (None, None) => "not bootstrapped yet: every server in --cluster must be running".to_owned(),
     };
     text.push_str(&format!("; {}, {}", counted(view.clients, "client"), counted(view.backlog, "pending message")));
+    if let Some(level) = view.feature_level {
+        text.push_str(&format!("; feature level {level}"));
+    }
     if let Some(cluster) = &view.cluster {
         text.push_str(&format!("; cluster {cluster}"));
     }
@@ -144,12 +147,13 @@ mod tests {
             term: 1,
             clients: 0,
             backlog: 0,
+            feature_level: Some(1),
             servers: vec![server],
             problems: vec![],
         };
         let shown = text(&view);
         let line = "b on 2023-11-14T22:13:20Z, in /data/b/quarantine/1-1700000000000: a segment is damaged";
-        assert!(shown.contains(line), "{shown}");
+        assert!(shown.contains(line) && shown.contains("; feature level 1"), "{shown}");
         assert!(shown.contains("1.5 KiB") && shown.contains("3.0 GiB") && !shown.contains("Problems"), "{shown}");
     }
 

@@ -13,6 +13,8 @@ pub struct View {
     pub term: u64,
     pub clients: u64,
     pub backlog: u64,
+    /// The highest feature level that a server reports for the cluster.
+    pub feature_level: Option<u16>,
     pub servers: Vec<Server>,
     pub problems: Vec<String>,
 }
@@ -43,6 +45,8 @@ pub struct Server {
     /// Number of connected clients.
     pub sessions: Option<u64>,
     pub disk: Option<Disk>,
+    /// The highest feature level that the server's version supports.
+    pub supported_feature_level: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -135,6 +139,7 @@ pub fn view(results: &[StatusResult]) -> View {
         term: newest.map_or(0, |a| a.term),
         clients: newest.map_or(0, |a| a.clients),
         backlog: newest.map_or(0, |a| a.backlog),
+        feature_level: statuses.iter().filter_map(|a| a.feature_level).max().map(|level| level.0),
         servers,
         problems,
     }
@@ -170,6 +175,7 @@ impl Server {
             drained: row.is_some_and(|row| row.drained),
             ready: Some(answer.ready),
             sessions: Some(answer.sessions),
+            supported_feature_level: Some(answer.supported_feature_level.0),
             disk: answer.disk.as_ref().map(Disk::new),
         }
     }

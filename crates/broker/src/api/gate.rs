@@ -86,6 +86,18 @@ fn is_retry_safe(command: &Command<'_>) -> bool {
 }
 
 impl Session {
+    /// Runs [`check`], and rejects a command above the cluster's feature level, which would halt the state machine.
+    fn check_command(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+        check(Operation::Command(command, content))?;
+        self.node.replica.check_feature_level(command.feature_level())
+    }
+
+    /// Like [`Self::check_command`], for a command submitted to a pipeline.
+    fn check_encoded<'a>(&self, encoded: &'a [u8]) -> Result<Command<'a>, ErrorCode> {
+        let command = check_encoded(encoded, &self.node.replica.me.name)?;
+        self.node.replica.check_feature_level(command.feature_level()).map(|()| command)
+    }
+
     /// Admits a read of `resource`, and waits until this server has applied every operation acked before the request,
     /// and the earlier commands of the same pipeline. A read adds no pending bytes, so backpressure does not delay it.
     pub(crate) async fn read_barrier(&self, resource: Resource<'_>) -> Result<(), RequestError> {
@@ -111,7 +123,7 @@ impl Session {
 
     /// Proposes a command and waits for its answer. Retries are deduplicated by request id.
     pub(crate) async fn propose(&self, request_id: RequestId, command: &Command<'_>) -> Result<Response, RequestError> {
-        check(Operation::Command(command, &[])).map_err(RequestError::Rejected)?;
+        self.check_command(command, &[]).map_err(RequestError::Rejected)?;
         if !self.node.registry.lock().fits_reserve(command) {
             self.wait_for_capacity().await?;
         }
@@ -139,7 +151,7 @@ impl Session {
 
     /// Proposes a small command that frees resources. It skips backpressure, and its outcome is not reported.
     pub(crate) fn propose_and_forget(&self, command: &Command<'_>) {
-        if check(Operation::Command(command, &[])).is_ok() {
+        if self.check_command(command, &[]).is_ok() {
             self.node.registry.propose_and_forget(command);
         }
     }
@@ -150,7 +162,7 @@ impl Session {
         for message in messages {
             // The producer and sequence number are assigned after admission, and the check does not use them.
             let command = message.command(Id(0), Sequence(0), Sequence(0));
-            check(Operation::Command(&command, &message.content)).map_err(RequestError::Rejected)?;
+            self.check_command(&command, &message.content).map_err(RequestError::Rejected)?;
         }
         if self.node.replica.wal.disk_full() {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
@@ -167,7 +179,7 @@ impl Session {
         // Decode outside the registry's lock. The commands before an invalid one are still submitted.
         let mut commands = Vec::with_capacity(run.len());
         let checked = run.iter().try_for_each(|encoded| {
-            commands.push((check_encoded(encoded, &self.node.replica.me.name)?, &encoded[..]));
+            commands.push((self.check_encoded(encoded)?, &encoded[..]));
             Ok(())
         });
         commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
@@ -198,7 +210,7 @@ impl Session {
     /// Offers a command of the pipeline `id` the chance to overtake earlier ones that wait under backpressure.
     pub(crate) fn admit_early(&self, id: SessionId, encoded: &[u8]) -> Overtake {
         let registry = &self.node.registry;
-        match check_encoded(encoded, &self.node.replica.me.name) {
+        match self.check_encoded(encoded) {
             Ok(command) if is_consumer_command(&command) => {
                 let submitted = registry.is_keeping_up(id) && registry.submit_to_reserve(id, &(command, encoded));
                 if submitted { Overtake::Submitted } else { Overtake::Blocks }
@@ -290,7 +302,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::{Epoch, command, frame, limits};
+    use restante_proto::{Epoch, FeatureLevel, command, frame, limits};
 
     use super::*;
 
@@ -335,6 +347,11 @@ mod tests {
     }
 
     #[test]
+    fn unknown_command_does_not_reach_the_log() {
+        assert!(matches!(check_encoded(&frame::encode(&1000u32), "a"), Err(ErrorCode::Malformed(_))));
+    }
+
+    #[test]
     fn pipelines_cannot_submit_server_commands() {
         let error_for = |command: Command<'_>| check_encoded(&frame::encode(&command), "a").err();
         let attach = |server| Command::Attach {
@@ -349,6 +366,8 @@ mod tests {
         assert!(error_for(attach("b")).is_some());
         for command in [
             Command::Tick,
+            Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
+            Command::RaiseFeatureLevel { level: FeatureLevel(2) },
             Command::OpenProducer { request_id: RequestId::MAX, name: "bob" },
             Command::RemoveServer { request_id: 1, server: "b" },
             Command::AssignServer { request_id: 1, name: "bob", server: "b", instead_of: None },

@@ -1,8 +1,8 @@
 //! Stateless checks on what clients submit. A command in the log cannot be taken back, so they run first.
 
 use restante_proto::command::Command;
-use restante_proto::sharing::{ClientUpdate, is_filter};
-use restante_proto::{ErrorCode, Name, command, frame, limits};
+use restante_proto::sharing::ClientUpdate;
+use restante_proto::{ErrorCode, NameKind, command, frame, limits};
 use restante_state::check_command;
 
 use crate::api::access::Resource;
@@ -31,21 +31,25 @@ pub(crate) fn validate_arguments(command: &Command<'_>, content: &[u8]) -> Resul
         Command::Send { .. } | Command::SendWithOptions { .. } => validate_content(content),
         Command::SendBatch { sizes, .. } => validate_run(sizes, content),
         Command::Register { server, .. } | Command::Attach { server, .. } | Command::AssignServer { server, .. } => {
-            validate_name(server)
+            validate(NameKind::Server, server)
         }
         Command::UpdateClient { change, .. } => match change {
             ClientUpdate::Subscribe(topic) | ClientUpdate::Unsubscribe(topic) => validate_name(topic),
-            ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter) if !is_filter(filter) => {
-                Err(ErrorCode::Malformed(format!("invalid topic filter {filter:?}")))
+            ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter) => {
+                validate(NameKind::Filter, filter)
             }
-            ClientUpdate::SubscribeFilter(_) | ClientUpdate::UnsubscribeFilter(_) | ClientUpdate::SetInbox(_) => Ok(()),
+            ClientUpdate::SetInbox(_) => Ok(()),
         },
         _ => Ok(()),
     }
 }
 
 fn validate_name(name: &str) -> Result<(), ErrorCode> {
-    Name::check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))
+    validate(NameKind::Client, name)
+}
+
+fn validate(kind: NameKind, name: &str) -> Result<(), ErrorCode> {
+    kind.check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))
 }
 
 fn validate_run(sizes: &[u32], mut contents: &[u8]) -> Result<(), ErrorCode> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
 use restante_proto::peer::LeaderRequest;
-use restante_proto::{ErrorCode, Name, ReplicaId, RequestId, ServerAddress, limits};
+use restante_proto::{ErrorCode, Name, NameKind, ReplicaId, RequestId, ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_state::Response;
 
@@ -61,6 +61,7 @@ pub(crate) async fn execute_admin(
 ) -> Result<(), ErrorCode> {
     match request {
         AdminRequest::AddServer { server } => {
+            NameKind::Server.check(&server.name).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
             if !is_address(&server.address) {
                 return Err(ErrorCode::Malformed("invalid server address: expected HOST:PORT".to_owned()));
             }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use restante_proto::{Name, Quotas, ServerAddress, limits};
+use restante_proto::{BadName, Name, NameKind, Quotas, ServerAddress, limits};
 use restante_storage::CheckpointSettings;
 
 use crate::config::batch_limits::BatchLimits;
@@ -81,6 +81,9 @@ pub enum SettingsError {
         /// The listed names, comma-separated.
         listed: String,
     },
+    /// A server has an invalid name.
+    #[error(transparent)]
+    Name(#[from] BadName),
     /// Two servers share a name or an address.
     #[error("--cluster lists {what} twice")]
     Duplicate {
@@ -160,6 +163,7 @@ impl Settings {
             return Err(SettingsError::NotListed { name: self.name.clone(), listed });
         }
         for (index, server) in self.cluster.iter().enumerate() {
+            NameKind::Server.check(&server.name)?;
             for other in &self.cluster[..index] {
                 if other.name == server.name {
                     return Err(SettingsError::Duplicate { what: server.name.to_string() });

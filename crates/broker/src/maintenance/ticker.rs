@@ -10,6 +10,7 @@ use restante_runtime as runtime;
 use restante_runtime::Event;
 
 use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
+use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{LogTruncation, PurgeWatch, excess_payload_bytes};
 use crate::maintenance::contact::ContactMonitor;
 use crate::maintenance::events::EventRecorder;
@@ -36,6 +37,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut stale_consumers = StaleConsumerReaper::new();
     let mut members = MembershipWatcher::default();
     let mut announcer = AddressAnnouncer::new();
+    let mut feature_level = FeatureLevelDriver::default();
     let mut truncation = LogTruncation::new(&replica);
     let mut purge_watch = PurgeWatch::default();
     let mut timers = TimerDriver::default();
@@ -51,6 +53,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         stale_consumers.tick(&replica, &registry);
         members.tick(&replica, &registry);
         announcer.tick(&replica, &registry);
+        feature_level.tick(&replica, &registry);
         let cached = replica.store.state_machine.lock().unflushed_bytes();
         registry.throttle.update(&replica.settings, cached);
         if stalled_disk.step_down_if_stalled(&replica, leads).await {

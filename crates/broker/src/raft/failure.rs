@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use restante_state::Unsupported;
 use restante_storage::{StorageError, is_full};
 
 /// The first storage error of the WAL or checkpoint. Clones share the same record.
@@ -27,6 +28,8 @@ pub enum FailureCause {
     Damage(String),
     /// The disk was full during a write that cannot be postponed.
     Full(String),
+    /// The log or checkpoint is intact, but needs another build.
+    Unsupported(Unsupported),
     /// Any other I/O error.
     Failure(String),
 }
@@ -63,7 +66,9 @@ impl StorageFailure {
         }
         // A file shorter than what was written also counts as damage.
         let damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
-        let cause = if damage {
+        let cause = if let Some(reason) = Unsupported::of(error) {
+            FailureCause::Unsupported(reason)
+        } else if damage {
             FailureCause::Damage(text)
         } else if is_full(error) {
             FailureCause::Full(text)

@@ -216,6 +216,9 @@ impl StateStore {
     /// Handles an entry that was not applied. Only damage to the checkpoint leaves Raft running, because other servers
     /// may need this one's vote and log.
     fn halt(&self, index: u64, error: ApplyError) -> io::Result<()> {
+        if let ApplyError::Unsupported(reason) = error {
+            return self.failure.track(Err(reason.into()));
+        }
         let ApplyError::Read(error) = error else {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {index}: {error}")));
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::client::ServerInfo;
-use restante_proto::{Name, ReplicaId, ServerAddress};
+use restante_proto::{ErrorCode, FeatureLevel, Name, ReplicaId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 use restante_state::ServerEntry;
@@ -79,6 +79,16 @@ impl Replica {
         }
         rows.sort_by(|a, b| a.server.cmp(&b.server));
         rows
+    }
+
+    /// Checks that the cluster has reached the feature level `required`. The level never decreases, so the result still
+    /// holds when a command is applied.
+    pub fn check_feature_level(&self, required: FeatureLevel) -> Result<(), ErrorCode> {
+        if required == FeatureLevel::INITIAL {
+            return Ok(());
+        }
+        let current = self.store.state_machine.lock().feature_level();
+        if required <= current { Ok(()) } else { Err(ErrorCode::FeatureLevel { required, current }) }
     }
 
     /// Whether the replica responded recently and has not refused a connection since.

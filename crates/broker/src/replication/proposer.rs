@@ -244,6 +244,11 @@ async fn discard_queued(
     registry.rewind();
 }
 
+/// Whether every server can apply a forwarded batch. Otherwise it would halt the whole cluster, also after a restart.
+fn is_supported(replica: &Replica, batch: &Batch) -> bool {
+    restante_state::required_level(batch).is_some_and(|level| replica.check_feature_level(level).is_ok())
+}
+
 /// An idle peer connection is closed after this long, since it may be half-open. The peer reconnects on demand.
 pub(super) const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -268,7 +273,9 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
                 }
                 let mut bytes: Bytes = frame.payload;
                 let batch = batch::take_batch(&mut bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-                if !replica.can_append(batch.frames.len() as u64) {
+                if !is_supported(replica, &batch) {
+                    Some("the batch holds a command, shard or namespace that the leader does not support")
+                } else if !replica.can_append(batch.frames.len() as u64) {
                     Some("the leader's disk is full or stalled")
                 } else if replica.raft.is_leader() {
                     proposer.propose(batch).await;

@@ -213,7 +213,8 @@ fn name(field: &'static str, value: &Scalar) -> Result<Name, FieldError> {
     match value {
         Scalar::Missing => Err(FieldError::Missing(field)),
         Scalar::Text(text) | Scalar::Number(text) => {
-            Name::new(text).map_err(|reason| FieldError::Name { field, why: reason })
+            // The frozen routes keep the narrow rule for client names, which is that of server names.
+            Name::server(text).map_err(|reason| FieldError::Name { field, why: reason })
         }
         Scalar::Other => Err(FieldError::Field { field, what: "a string or a number of at most 19 digits" }),
     }

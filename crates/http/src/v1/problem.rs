@@ -133,6 +133,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::ServerMismatch { .. }
             | ErrorCode::TopicExists
             | ErrorCode::ReservedName
+            | ErrorCode::FeatureLevel { .. }
             | ErrorCode::TopicFull { .. }
             | ErrorCode::AddressMismatch { .. }
             | ErrorCode::AddressTaken { .. }

@@ -143,7 +143,10 @@ impl Run {
                 expected.extend(effects);
             }
             let (bytes, commands) = (frames.len() as u32, u32::from(place - first));
-            encoded.push(Batch { header: BatchHeader { scope: Default::default(), origin, sequence, bytes, commands }, frames: frames.freeze() });
+            encoded.push(Batch {
+                header: BatchHeader { scope: Default::default(), origin, sequence, bytes, commands },
+                frames: frames.freeze(),
+            });
         }
         let entry = encode_entry(stamp, &encoded);
         let mut seen = expand_runs(self.apply(index, &entry));

@@ -14,6 +14,10 @@ pub struct Status {
     /// Its software version.
     #[schema(value_type = String)]
     pub version: &'static str,
+    /// The cluster's feature level, or null before the server has loaded its state.
+    pub feature_level: Option<u16>,
+    /// The highest feature level that this server supports.
+    pub supported_feature_level: u16,
     /// The cluster id, or null before bootstrap.
     pub cluster: Option<String>,
     /// `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`.
@@ -143,6 +147,8 @@ impl Status {
         Self {
             server: status.server.to_string(),
             version: env!("CARGO_PKG_VERSION"),
+            feature_level: status.feature_level.map(|level| level.0),
+            supported_feature_level: status.supported_feature_level.0,
             cluster: status.cluster.map(|cluster| cluster.to_string()),
             role: status.role,
             leader: status.leader.map(|leader| leader.to_string()),
