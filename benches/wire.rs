@@ -107,7 +107,7 @@ fn put_deliveries(bencher: Bencher<'_, '_>) {
                 receipt: None,
                 ttl_ms: None,
             };
-            let deliveries = (1..=512).map(delivery).collect();
+            let deliveries = (1..=512).map(delivery).map(Into::into).collect();
             let reply = Reply::Deliver { registration: Id(1 << 16), epoch: Epoch(1), deliveries };
             frame::put(&mut buffer, REPLY_KIND, &reply, &body);
             buffer

@@ -29,5 +29,6 @@ mod misbehaving_clients;
 mod observability;
 mod offline_backup;
 mod retention;
+mod runs;
 mod support;
 mod topics;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use restante_client::{Client, Delivery, Error, SendError};
-use restante_proto::client::{REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::client::{DeliveryRun, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command, Headers};
 use restante_proto::limits;
 use restante_proto::{
@@ -22,6 +22,10 @@ use crate::support::{Cluster, wait_for};
 
 fn offsets(deliveries: &[Delivery]) -> Vec<u64> {
     deliveries.iter().map(|delivery| delivery.offset.0).collect()
+}
+
+fn count_messages(runs: &[DeliveryRun]) -> usize {
+    runs.iter().map(DeliveryRun::count).sum()
 }
 
 fn redelivered_flags(deliveries: &[Delivery]) -> Vec<bool> {
@@ -47,7 +51,7 @@ async fn send_to_unknown_recipient_is_rejected_permanently_and_producer_continue
     let producer = raw.open_producer("alice");
     let outcome = |raw: &mut Raw| {
         raw.until("an outcome", |reply, _| match reply {
-            Reply::PublishAcks { first: Sequence(1), outcomes, .. } => Some(outcomes[0]),
+            Reply::PublishAcks { first: Sequence(1), outcomes, .. } => Some(outcomes[0].first),
             _ => None,
         })
     };
@@ -59,7 +63,7 @@ async fn send_to_unknown_recipient_is_rejected_permanently_and_producer_continue
     raw.send(producer, 2, "carol", b"hello");
     raw.until("a ack", |reply, _| match reply {
         Reply::PublishAcks { first: Sequence(2), outcomes, .. } => {
-            assert_eq!(outcomes[..], [SendOutcome::Accepted(Offset(1))]);
+            assert_eq!(outcomes[..], [SendOutcome::Accepted(Offset(1)).into()]);
             Some(())
         }
         _ => None,
@@ -237,7 +241,7 @@ async fn sequence_gaps_duplicates_and_conflicts_are_detected() {
             _ => None,
         })
     };
-    let accepted = |sequence, offset| Ok((sequence, vec![SendOutcome::Accepted(Offset(offset))]));
+    let accepted = |sequence, offset| Ok((sequence, vec![SendOutcome::Accepted(Offset(offset)).into()]));
     raw.send(producer, 2, "bob", b"two");
     assert_eq!(answer(&mut raw), Err((2, SendFailure::Gap { expected: Sequence(1) })));
     raw.send(producer, 1, "bob", b"one");
@@ -282,7 +286,7 @@ async fn lost_consumer_goes_offline_and_its_successor_resumes() {
     let mut seen = 0;
     while seen < 2 {
         seen += raw.until("deliveries", |reply, _| match reply {
-            Reply::Deliver { deliveries, .. } => Some(deliveries.len()),
+            Reply::Deliver { deliveries, .. } => Some(count_messages(deliveries)),
             _ => None,
         });
     }
@@ -390,7 +394,7 @@ async fn slow_consumer_is_limited_to_prefetch_and_blocks_no_others() {
         raw.request(&Request::Ping(until));
         raw.until("a pong", |reply, _| match reply {
             Reply::Deliver { deliveries, .. } => {
-                got += deliveries.len();
+                got += count_messages(deliveries);
                 None
             }
             Reply::Pong(sequence) if *sequence == until => Some(got),
@@ -423,7 +427,7 @@ async fn slow_consumer_is_limited_to_prefetch_and_blocks_no_others() {
     let mut got = 0;
     while got < MESSAGES {
         got += stuck.until("deliveries", |reply, _| match reply {
-            Reply::Deliver { deliveries, .. } => Some(deliveries.len() as u64),
+            Reply::Deliver { deliveries, .. } => Some(count_messages(deliveries) as u64),
             _ => None,
         });
     }

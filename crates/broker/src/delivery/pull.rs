@@ -162,11 +162,12 @@ pub(crate) fn queue_frame(
     let Some(&LocalConsumer { session, epoch, .. }) = registry.consumers.get(&registration) else { return };
     stats.record(count_messages(&runs), runs.last().map(|run| run.visible_since));
     trace::delivered(registration, &runs);
-    let loaded = runs.into_iter().map_while(|run| match run.content {
-        Content::Memory(contents) => Some((run.deliveries, contents)),
-        Content::Stored { .. } => None,
-    });
-    let (deliveries, contents) = loaded.unzip();
+    let (mut deliveries, mut contents) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
+    for run in runs {
+        let Content::Memory(bytes) = run.content else { break };
+        deliveries.push(run.deliveries);
+        contents.push(bytes);
+    }
     if let Some(outbox) = registry.session(session) {
         outbox.push(Reply::Deliver { registration, epoch, deliveries }, contents);
         outbox.permits.extend(reserved);

@@ -66,6 +66,11 @@ impl FrameReader {
         if self.buffer.is_empty() && std::mem::take(&mut self.is_large) {
             self.buffer = BytesMut::with_capacity(BUFFER_BYTES);
         }
+        if self.buffer.is_empty() {
+            // Return to the start of the buffer unless a frame still uses it. Otherwise the free tail would shrink with
+            // every read, and input that one system call could fetch would take two.
+            let _ = self.buffer.try_reclaim(self.buffer.capacity() + 1);
+        }
         if self.buffer.capacity() - self.buffer.len() < 4 << 10 {
             self.buffer.reserve(64 << 10);
         }

@@ -45,9 +45,7 @@ impl RegistryState {
                 }
             }
             Effect::Appended { registration, .. } => {
-                if self.consumers.contains_key(registration) {
-                    self.mark_ready(*registration);
-                }
+                self.mark_ready(*registration);
                 self.sessionless.wake(*registration);
             }
             Effect::Acked { registration, epoch, up_to } => {

@@ -79,13 +79,13 @@ pub(crate) struct RegistryState {
     pending_bytes_max: usize,
     server_name: Name,
     next_session: SessionId,
-    sessions: BTreeMap<SessionId, Outbox>,
+    sessions: FxHashMap<SessionId, Outbox>,
     producers: FxHashMap<ProducerId, Route>,
     /// Closed producers whose routes are kept because sends may still be in flight.
     closed: BTreeSet<ProducerId>,
     waiters: FxHashMap<RequestId, Waiter>,
     /// Consumers attached through this server's sessions.
-    pub consumers: BTreeMap<RegistrationId, LocalConsumer>,
+    pub consumers: FxHashMap<RegistrationId, LocalConsumer>,
     /// Number of open WebSockets and event streams of each sessionless consumer.
     streams: BTreeMap<(RegistrationId, Epoch), usize>,
     /// Waiters that belong to sessionless requests.
@@ -136,11 +136,11 @@ impl SessionRegistry {
             pending_bytes_max,
             server_name,
             next_session: 1,
-            sessions: BTreeMap::new(),
+            sessions: FxHashMap::default(),
             producers: FxHashMap::default(),
             closed: BTreeSet::new(),
             waiters: FxHashMap::default(),
-            consumers: BTreeMap::new(),
+            consumers: FxHashMap::default(),
             streams: BTreeMap::new(),
             sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),
             journal: PresenceJournal::default(),
