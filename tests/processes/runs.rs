@@ -167,7 +167,8 @@ fn runs_are_delivered_from_the_checkpoint_over_every_protocol() {
     assert_eq!(peeked, texts(599..=603));
 
     // A gap splits the first run, and the small prefetch takes every run in pieces.
-    let ack = json!({ "registration": page["registration"], "epoch": 0, "up_to": 2, "ranges": [{ "from": 5, "to": 9 }] });
+    let ack =
+        json!({ "registration": page["registration"], "epoch": 0, "up_to": 2, "ranges": [{ "from": 5, "to": 9 }] });
     expect_status(&call(&address, "POST", "/clients/bob/inbox/acks", Some(ack)), 200);
     let expected = [texts(3..=4), texts(10..=LAST)].concat();
     let (registration, epoch, _) = raw.attach("bob", "a", Epoch(0), 37);

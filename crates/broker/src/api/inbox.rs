@@ -176,12 +176,9 @@ impl Session {
     /// Shortens a page to this connection's share of the response pool, keeping at least one message, and reserves
     /// memory for it before its payloads are loaded.
     async fn reserve_response(&self, pending: &mut Vec<PendingRun>) -> Result<Permit, RequestError> {
-        // A pipeline reserves memory for its replies before it runs the query.
-        if self.is_pipelined {
-            return Ok(None);
-        }
         let pool = &self.broker.0.response_pool;
-        let max = limits::HTTP_SMALL_BYTES + pool.share();
+        // A pipeline's page must fit one frame, metadata included.
+        let max = if self.is_pipelined { limits::CONTENT_BYTES_MAX } else { limits::HTTP_SMALL_BYTES + pool.share() };
         let (mut count, mut bytes) = (0, 0);
         for size in pending.iter().flat_map(|run| run.deliveries.sizes()) {
             let total = bytes + size as usize + limits::DELIVERY_BYTES_MAX;
@@ -191,7 +188,8 @@ impl Session {
             (count, bytes) = (count + 1, total);
         }
         truncate_messages(pending, count);
-        if bytes <= limits::HTTP_SMALL_BYTES {
+        // A pipeline reserves memory for its replies before it runs the query.
+        if self.is_pipelined || bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);
         }
         let acquired = pool.acquire(self.broker.holder(), bytes - limits::HTTP_SMALL_BYTES);
