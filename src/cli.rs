@@ -114,6 +114,9 @@ fn start(arguments: &Arguments) -> Result<(), Failure> {
         Command::Bench(_) => std::thread::available_parallelism().map_or(1, usize::from),
         _ => 1,
     };
+    if is_server {
+        crate::common::memory::limit_arenas(threads + 1);
+    }
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),

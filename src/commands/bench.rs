@@ -48,7 +48,7 @@ Examples:
   restante bench --local 3                           all workloads on a temporary cluster
   restante bench --local 3 w1 w2 --runs 5            medians of five runs
   restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --payload 4KiB
-  restante bench --local 3 w4 --backlog 5000000 --serve-arg=--payload-cache=64MiB
+  restante bench --local 3 w4 --backlog 5000000 --serve-arg=--memory-limit=96MiB
   restante bench --local 3 names --names 1000000     register a million clients
   restante bench --local 3 --json | jq .             one JSON object per workload
 

@@ -15,6 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::Interrupt;
+use crate::common::memory;
 use crate::common::values::{self, ClusterList, Size};
 
 /// Run one server of a cluster.
@@ -69,22 +70,12 @@ pub struct Serve {
     #[arg(long, value_name = "N", env = "RESTANTE_CONNECTIONS", default_value_t = limits::CONNECTIONS_DEFAULT,
           help_heading = "Server limits")]
     connections: usize,
-    /// Maximum size of client commands waiting to be applied, after which backpressure starts
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_MAX_PENDING_BYTES", default_value_t = Size(limits::PENDING_BYTES_DEFAULT as u64),
-          help_heading = "Server limits")]
-    max_pending_bytes: Size,
-    /// Memory for cached payloads; the rest are read from disk
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_PAYLOAD_CACHE", default_value_t = Size(limits::PAYLOAD_CACHE_BYTES_DEFAULT),
-          help_heading = "Server limits")]
-    payload_cache: Size,
-    /// Memory for cached recent log entries
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_LOG_CACHE", default_value_t = Size(limits::LOG_CACHE_BYTES_DEFAULT),
-          help_heading = "Server limits")]
-    log_cache: Size,
-    /// Memory for cached checkpoint pages
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_CACHE",
-          default_value_t = Size(limits::CHECKPOINT_CACHE_BYTES_DEFAULT as u64), help_heading = "Server limits")]
-    checkpoint_cache: Size,
+    /// Memory budget that sizes every cache and buffer [default: half of the cgroup's or the machine's memory]
+    ///
+    /// Waiting messages are kept on disk and do not count. Registered clients, producers, topics and open connections
+    /// are kept in memory, in addition to this budget.
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_MEMORY_LIMIT", help_heading = "Server limits")]
+    memory_limit: Option<Size>,
     /// Write a checkpoint and truncate the WAL after this much new log
     #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_INTERVAL_BYTES", default_value_t = Size(limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT),
           help_heading = "Server limits")]
@@ -164,6 +155,7 @@ impl Serve {
             tracing::info!(signal, "shutting down; repeat the signal to exit immediately");
             interrupt.exit_on_next_signal();
         };
+        restante_runtime::spawn(memory::release_periodically());
         restante_server::run(settings, host, Box::pin(shutdown)).await.map_err(|error| to_failure(&error))
     }
 
@@ -185,10 +177,7 @@ impl Serve {
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
-        settings.max_pending_bytes = usize::try_from(self.max_pending_bytes.0).unwrap_or(usize::MAX);
-        settings.unflushed_bytes = self.payload_cache.0;
-        settings.log_cache_bytes = self.log_cache.0;
-        settings.checkpoint.cache_bytes = usize::try_from(self.checkpoint_cache.0).unwrap_or(usize::MAX);
+        settings.set_memory_limit(self.memory_limit.map_or_else(memory::default_limit, |limit| limit.0));
         settings.checkpoint_interval_bytes = self.checkpoint_interval_bytes.0;
         settings.segment_bytes = self.segment.0;
         settings.disk_reserve_bytes = self.disk_reserve.0;
@@ -283,6 +272,8 @@ mod tests {
         let Command::Serve(serve) = arguments.command else { unreachable!("parsed a serve command") };
         let settings = serve.settings().unwrap();
         let (name, listen, cluster) = (settings.name.clone(), settings.listen.clone(), settings.cluster.clone());
-        assert_eq!(settings, Settings::new(name, listen, cluster));
+        let mut expected = Settings::new(name, listen, cluster);
+        expected.set_memory_limit(memory::default_limit());
+        assert_eq!(settings, expected);
     }
 }

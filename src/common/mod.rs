@@ -6,6 +6,7 @@ pub mod files;
 pub mod http;
 pub mod interrupt;
 pub mod logging;
+pub mod memory;
 pub mod output;
 pub mod status_query;
 pub mod table;

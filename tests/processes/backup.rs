@@ -94,8 +94,7 @@ fn outcome(
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_under_traffic_restores_all_earlier_messages() {
     const REQUEST_ID: RequestId = 4711;
-    // A tiny payload cache forces the backup to read most payloads from disk.
-    let mut old = Cluster::prepare(3).with_arguments(&["--payload-cache", "64KiB"]);
+    let mut old = Cluster::prepare(3).with_arguments(&["--memory-limit", "64MiB"]);
     old.start_all();
     old.wait_for_leader();
     let operator = client(&old.addresses(), None).await;
@@ -159,7 +158,7 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     assert_eq!(saved["cluster"], old_cluster.to_string());
     old.kill_all();
 
-    let mut new = Cluster::prepare(3).with_arguments(&["--payload-cache", "64KiB"]);
+    let mut new = Cluster::prepare(3).with_arguments(&["--memory-limit", "64MiB"]);
     let bytes = std::fs::read(&file).expect("the backup");
     restore(&new, &file);
     assert!(std::fs::read(&file).expect("the backup") == bytes, "restore modified the backup file");

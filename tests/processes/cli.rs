@@ -120,7 +120,7 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
             &["serve", "--name", "a", "--data", "d", "--cluster", "a=localhost:1", "--heartbeat", "900ms"],
             "must be at most half the minimum election timeout",
         ),
-        (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--payload-cache", "much"], "not a size"),
+        (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--memory-limit", "much"], "not a size"),
     ];
     for (arguments, text) in cases {
         run_args(arguments).fails(2, text);

@@ -21,7 +21,7 @@ use crate::support::traffic::{Plan, Traffic, client, name, within};
 use crate::support::{Cluster, problems, row, run_briefly};
 
 /// Small sizes, so that the WAL soon has several segments and a checkpoint.
-const SIZES: [&str; 6] = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--payload-cache", "64KiB"];
+const SIZES: [&str; 6] = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--memory-limit", "64MiB"];
 
 /// The part of a data directory to damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -180,7 +180,7 @@ fn flip_bit(path: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scrub_detects_corruption_at_runtime() {
-    let period = ["--scrub-period", "4s", "--payload-cache", "1KiB"];
+    let period = ["--scrub-period", "4s"];
     let mut cluster = Cluster::prepare(3).with_arguments(&period);
     cluster.start_all();
     let traffic = Traffic::start(cluster.addresses(), Plan { per_second: 30, ..Plan::default() }).await;

@@ -488,30 +488,20 @@ async fn full_inbox_rejects_sends_until_messages_are_acked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn inbox_larger_than_payload_cache_is_read_back_intact() {
+async fn inbox_larger_than_memory_limit_is_read_back_intact() {
     const MESSAGES: u64 = 4800;
     const BYTES: usize = 50_000;
-    let sizes = [
-        "--payload-cache",
-        "1MiB",
-        "--log-cache",
-        "1MiB",
-        "--segment",
-        "16MiB",
-        "--checkpoint-interval-bytes",
-        "32MiB",
-    ];
-    let mut cluster = Cluster::prepare(1).with_arguments(&sizes);
-    // Make the allocator return freed memory immediately, so that RSS is meaningful.
-    cluster.set_environment("MALLOC_MMAP_THRESHOLD_", "65536");
+    const LIMIT: u64 = 96 << 20;
+    let mut cluster = Cluster::prepare(1).with_arguments(&["--memory-limit", "96MiB"]);
     cluster.start_all();
     cluster.wait_for_leader();
     let client = registered(&cluster, &["alice", "bob"]).await;
     fill(&client, "alice", "bob", MESSAGES, BYTES).await;
-    let total = MESSAGES * BYTES as u64;
-    // Payloads can be evicted once they are checkpointed. Most of the remaining memory is the checkpoint's cache.
-    let in_use = |cluster: &Cluster| memory(cluster.pid(0));
-    wait_for("the payloads to leave memory", || (in_use(&cluster) < total * 2 / 3).then_some(()));
+    let assert_within_limit = |cluster: &Cluster| {
+        let in_use = memory(cluster.pid(0));
+        assert!(in_use < LIMIT, "{in_use} bytes are in use");
+    };
+    assert_within_limit(&cluster);
     let read = async |from: u64, to: u64| {
         let mut consumer = client.consume(&name("bob"), 64).await.unwrap();
         for sequence in from..=to {
@@ -528,8 +518,8 @@ async fn inbox_larger_than_payload_cache_is_read_back_intact() {
     cluster.kill(0);
     cluster.start_server(0);
     cluster.wait_for_leader();
-    // Memory holds only the checkpoint's cache and the log after the last checkpoint.
-    assert!(in_use(&cluster) < total * 2 / 3, "{} bytes are in use", in_use(&cluster));
+    assert_within_limit(&cluster);
     read(MESSAGES / 2 + 1, MESSAGES).await;
+    assert_within_limit(&cluster);
     assert_eq!(backlog(&client, "bob").await, 0);
 }

@@ -85,7 +85,7 @@ async fn send(client: &Client, numbers: Range<u64>, accepted: &mut BTreeMap<u64,
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_from_one_survivor_restores_all_acked_messages() {
-    let mut old = Cluster::prepare(3).with_arguments(&["--payload-cache", "64KiB"]);
+    let mut old = Cluster::prepare(3).with_arguments(&["--memory-limit", "64MiB"]);
     old.start_all();
     old.wait_for_leader();
     let operator = registered(&old, &["alice", "bob"]).await;

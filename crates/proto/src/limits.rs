@@ -3,7 +3,7 @@
 //! There are three kinds. Protocol limits are constants, because both ends of a connection must agree on them before
 //! the handshake. Quotas are part of the replicated state, because every server must apply a command in the same way.
 //! Settings, such as connection and memory limits, are local to one server. This module holds the defaults of the last
-//! two.
+//! two, and the maximum size of each memory budget. A low memory limit makes the budgets smaller.
 
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ pub const HTTP_PRODUCER_IN_FLIGHT_MAX: u64 = 256;
 pub const CONNECTIONS_DEFAULT: usize = 10_000;
 /// Connections accepted above the limit so that `/metrics` stays reachable.
 pub const METRICS_CONNECTIONS_RESERVED: usize = 64;
-/// Default limit on the bytes of client commands that a server has accepted but not yet applied.
+/// Upper bound on the bytes of client commands that a server has accepted but not yet applied.
 pub const PENDING_BYTES_DEFAULT: usize = 64 << 20;
 /// Memory budget for large incoming frames across all sessions, in bytes. A frame counts from its first byte until its
 /// command is admitted. Sessions pause reading while the budget is exhausted.
@@ -172,18 +172,24 @@ pub const PENDING_RESERVE_BYTES: usize = 256 << 10;
 pub const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
 /// Approximate memory budget for reading ahead, in bytes, shared equally among a server's connections.
 pub const READ_AHEAD_TOTAL_BYTES_MAX: usize = 128 << 20;
-/// Default size of the payload cache, in bytes. Evicted payloads are read back from the checkpoint.
-pub const PAYLOAD_CACHE_BYTES_DEFAULT: u64 = 1 << 30;
+/// The lowest memory limit, in bytes. Each pool must fit its largest item.
+pub const MEMORY_LIMIT_MIN: u64 = 64 << 20;
+/// The memory limit at which every cache and buffer has its maximum size, in bytes.
+pub const MEMORY_LIMIT_FULL: u64 = 8 << 30;
+/// Maximum memory for the changes since the last checkpoint, in bytes. They must fit in the disk reserve.
+pub const UNFLUSHED_BYTES_MAX: usize = 64 << 20;
 /// Default amount of new log, in bytes, after which a checkpoint is written and the WAL truncated.
 pub const CHECKPOINT_INTERVAL_BYTES_DEFAULT: u64 = 128 << 20;
-/// Default number of checkpointed log entries that survive WAL truncation.
-pub const LOG_ENTRIES_RETAINED_DEFAULT: u64 = 512;
 /// Default size of a WAL segment, in bytes.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 16 << 20;
-/// Default size of the cache of recent log entries used for replication, in bytes.
-pub const LOG_CACHE_BYTES_DEFAULT: u64 = 64 << 20;
-/// Default size of the checkpoint file's page cache, in bytes.
+/// Maximum size of the cache of recent log entries used for replication, in bytes.
+pub const LOG_CACHE_BYTES_MAX: usize = 64 << 20;
+/// Size of the checkpoint file's page cache outside a server, as in a restore, in bytes.
 pub const CHECKPOINT_CACHE_BYTES_DEFAULT: usize = 64 << 20;
+/// Maximum size of the checkpoint file's page cache on a server, in bytes.
+pub const CHECKPOINT_CACHE_BYTES_MAX: usize = 256 << 20;
+/// Maximum size of the cache of runs that were read for delivery, in bytes.
+pub const RUN_CACHE_BYTES_MAX: usize = 16 << 20;
 /// Default amount of free disk space, in bytes, below which a server rejects new sends.
 pub const DISK_RESERVE_BYTES_DEFAULT: u64 = 256 << 20;
 /// Default time that a pending write may make no progress before the disk counts as stalled.

@@ -185,7 +185,7 @@ probes! {
     PooledProducerReopened,
     /// A client was sent a keepalive while its reads were paused.
     ClientBackpressured,
-    /// Sends were throttled.
+    /// Apply paused, and so slowed down sends, because checkpoints could not keep up.
     SendsThrottled,
     /// A slow client was evicted because others waited for its memory.
     SlowTransferEvicted,

@@ -1,9 +1,8 @@
 //! The one gate between clients and the broker.
 //!
 //! An operation from any protocol is first checked by [`check`], which authorizes and validates it, and then admitted:
-//! sends are rejected on a full disk and throttled under memory pressure, and commands wait while too many bytes are
-//! pending. Commands that release resources have a reserve of their own. Commands that were admitted are not checked
-//! again when they are applied.
+//! sends are rejected on a full disk, and commands wait while too many bytes are pending. Commands that release
+//! resources have a reserve of their own. Commands that were admitted are not checked again when they are applied.
 
 use bytes::Bytes;
 use restante_proto::client::{Reply, SendFailure};
@@ -169,8 +168,6 @@ impl Session {
             self.metrics().hit(Limit::Disk);
             return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }
-        let bytes = messages.iter().map(|message| message.content.len()).sum();
-        self.with_deadline(self.throttle(bytes)).await.map_err(|_| RequestError::Busy)?;
         self.wait_for_capacity().await
     }
 
@@ -183,11 +180,6 @@ impl Session {
             Ok(())
         });
         commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
-        // Throttle before waiting for capacity, so that the capacity is still there afterwards. A run that starts with
-        // another command is not throttled, because acks free memory.
-        if commands.first().is_some_and(|(command, _)| first_send(command).is_some()) {
-            self.throttle(run.iter().map(Bytes::len).sum()).await;
-        }
         if !self.node.registry.is_within_window(id) {
             self.metrics().hit(Limit::Pending);
             self.node.registry.wait_for_window(id).await;
@@ -278,15 +270,6 @@ impl Session {
             self.node.registry.forward.notify_one();
         }
         Ok(taken)
-    }
-
-    /// Delays `bytes` of sends while checkpoints cannot keep up.
-    async fn throttle(&self, bytes: usize) {
-        let throttle = &self.node.registry.throttle;
-        if throttle.is_active() {
-            self.metrics().hit(Limit::PayloadCache);
-            throttle.wait(bytes).await;
-        }
     }
 
     /// Waits until the pending commands are below their byte limit.

@@ -154,7 +154,6 @@ impl Pipeline {
         pending + bytes > node.replica.settings.max_pending_bytes
             || !node.registry.is_within_window(self.id)
             || !node.registry.has_capacity()
-            || node.registry.throttle.is_active()
     }
 
     /// Submits a consumer's attach, ack or detach at once, ahead of earlier commands that wait under backpressure.
@@ -165,7 +164,8 @@ impl Pipeline {
 
     /// How many bytes of input the connection may hold while it looks for commands that can overtake.
     pub fn read_ahead_bytes(&self) -> usize {
-        let share = limits::READ_AHEAD_TOTAL_BYTES_MAX / self.session.node.registry.sessions().max(1);
+        let node = &self.session.node;
+        let share = node.replica.settings.batch_limits.read_ahead_bytes / node.registry.sessions().max(1);
         share.min(limits::READ_AHEAD_BYTES_MAX)
     }
 

@@ -111,12 +111,9 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Ex
         if replica.wal.disk_full() {
             return Err(ErrorCode::DiskFull);
         }
-        // The trigger is ignored while a checkpoint is being written, and that one may end before `min_index`, so
-        // trigger on every poll.
-        return match replica.raft.trigger().snapshot().await {
-            Ok(()) => Ok(None),
-            Err(_) => Err(ErrorCode::Stopping),
-        };
+        // A checkpoint that is being written may end before `min_index`, so try to start one on every poll.
+        replica.store.start_checkpoint();
+        return Ok(None);
     };
     let (encoder, ready) = Encoder::begin(&header);
     Ok(Some(Export { reader, checkpoint, size, encoder: Some(encoder), after: None, complete: false, ready, sent: 0 }))

@@ -12,21 +12,20 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream;
-use openraft::RaftLogReader;
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::storage::RaftLogStorage;
 use tokio::sync::oneshot;
 
 use super::format::Encoder;
-use crate::raft::{
-    ApplyListener, CheckpointMeta, Entry, LogId, LogStore, StateMachineHandle, StateStore, TypeConfig, load,
-};
+use crate::raft::{ApplyListener, CheckpointMeta, LogId, LogStore, StateStore, TypeConfig, load};
 use restante_proto::limits;
 use restante_proto::{ClusterId, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
 use restante_state::{Effect, StateMachine};
 use restante_storage::{Checkpoint, StorageError, Wal, WalSettings, salvage};
+
+/// Memory for replayed changes that are not in the checkpoint yet.
+const UNFLUSHED_BYTES: u64 = 32 << 20;
 
 /// Discards effects: recovery has no clients to notify.
 struct NoopListener;
@@ -55,7 +54,8 @@ impl OfflineRecovery {
         state_machine: StateMachine,
         log: Wal,
     ) -> io::Result<Self> {
-        let store = Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), u64::MAX)?);
+        let store =
+            Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), UNFLUSHED_BYTES)?);
         replay_wal(&store, log).await?;
         Ok(Self { store })
     }
@@ -154,33 +154,20 @@ impl OfflineRecovery {
 /// Applies every WAL entry after the checkpoint, and checkpoints the result.
 async fn replay_wal(store: &Arc<StateStore>, log: Wal) -> io::Result<()> {
     let mut log = LogStore::new(log, store.failure.clone())?;
-    let mut handle = StateMachineHandle(store.clone());
     let last = RaftLogStorage::<TypeConfig>::get_log_state(&mut log).await?.last_log_id;
-    let (applied, _) = store.applied();
-    // A state installed from a snapshot can be ahead of the WAL.
-    let Some(last) = last.filter(|last| applied.is_none_or(|applied| *last > applied)) else { return Ok(()) };
-    let mut next = applied.map_or(0, |id| id.index + 1);
-    while next <= last.index {
-        // Read in limited batches: the WAL may not fit in memory.
-        let entries = RaftLogReader::<TypeConfig>::limited_get_log_entries(&mut log, next, last.index + 1);
-        let entries: Vec<Entry> = entries.await?;
-        if entries.first().is_none_or(|entry| entry.log_id.index != next) {
-            return Err(invalid(format!("entry {next} is missing from the WAL")));
-        }
-        next += entries.len() as u64;
-        let entries = stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
-        RaftStateMachine::<TypeConfig>::apply(&mut handle, entries).await?;
-        if let Some(damage) = store.damage() {
-            return Err(invalid(damage));
-        }
-        // `checkpoint` succeeds without writing on a full disk, so check that it advanced.
-        store.clone().checkpoint().await?;
-        if store.stored() + 1 < next {
-            let text = format!("not enough disk space to replay the WAL up to entry {}", last.index);
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
+    log.replay(store, last).await?;
+    store.checkpoint().await?;
+    if let Some(damage) = store.damage() {
+        return Err(invalid(damage));
     }
-    Ok(())
+    // `checkpoint` succeeds without writing on a full disk, so check that it advanced.
+    match store.applied().0.filter(|applied| applied.index > store.stored()) {
+        Some(applied) => {
+            let text = format!("not enough disk space to replay the WAL up to entry {}", applied.index);
+            Err(io::Error::new(io::ErrorKind::StorageFull, text))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Writes `part` at `offset` and returns the offset after it.

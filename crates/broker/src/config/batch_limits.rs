@@ -12,6 +12,10 @@ const SHARE_BYTES_MIN: usize = 16 << 10;
 pub struct BatchLimits {
     /// Deliveries to a session pause when its outbox holds this many bytes.
     pub outbox_bytes: usize,
+    /// Bytes in the outboxes of all sessions, shared equally among them.
+    pub outboxes_bytes: usize,
+    /// Bytes read ahead on all connections, shared equally among them.
+    pub read_ahead_bytes: usize,
     /// Maximum messages per delivery frame.
     pub frame_messages: usize,
     /// Maximum content bytes per delivery frame, unless it holds a single message.
@@ -62,6 +66,8 @@ impl Default for BatchLimits {
     fn default() -> Self {
         Self {
             outbox_bytes: 1 << 20,
+            outboxes_bytes: limits::OUTBOXES_BYTES_MAX,
+            read_ahead_bytes: limits::READ_AHEAD_TOTAL_BYTES_MAX,
             frame_messages: 512,
             frame_bytes: 256 << 10,
             response_bytes: limits::HTTP_INBOX_BYTES_MAX,
@@ -88,20 +94,20 @@ impl BatchLimits {
             // There are fewer senders than messages.
             pooled_producers: defaults.pooled_producers.min((count / 16).max(1)),
             presence_batching_sessions: defaults.presence_batching_sessions.min(count),
-            pools: defaults.pools,
+            ..defaults
         }
     }
 
     /// The limits for each of `sessions` sessions, which bound total memory even if no client reads.
     pub(crate) fn per_session(self, sessions: usize) -> Self {
-        let share = outbox_share(sessions);
+        let share = self.outbox_share(sessions);
         Self { outbox_bytes: self.outbox_bytes.min(share), frame_bytes: self.frame_bytes.min(share), ..self }
     }
-}
 
-/// One session's share of the total outbox budget, in bytes.
-pub(crate) fn outbox_share(sessions: usize) -> usize {
-    (limits::OUTBOXES_BYTES_MAX / sessions.max(1)).max(SHARE_BYTES_MIN)
+    /// One session's share of the total outbox budget, in bytes.
+    pub(crate) fn outbox_share(&self, sessions: usize) -> usize {
+        (self.outboxes_bytes / sessions.max(1)).max(SHARE_BYTES_MIN)
+    }
 }
 
 #[cfg(test)]

@@ -36,15 +36,24 @@ pub struct Settings {
     pub quotas: Quotas,
     /// Maximum client connections.
     pub connections: usize,
+    /// The memory budget that [`Settings::set_memory_limit`] last divided, in bytes.
+    pub memory_limit: u64,
     /// Backpressure starts when unapplied commands exceed this many bytes.
     pub max_pending_bytes: usize,
     /// Maximum commands per batch, capped at [`limits::BATCH_COMMANDS_MAX`].
     pub batch_commands: usize,
-    /// Memory for the changes since the last checkpoint, including the contents of new messages, in bytes.
+    /// A follower stops reading appends while this many bytes of entries are waiting for its WAL.
+    pub append_bytes: usize,
+    /// Memory for the changes since the last checkpoint, including the contents of new messages, in bytes. A checkpoint
+    /// starts at half of this, and apply slows down beyond it.
     pub unflushed_bytes: u64,
-    /// A checkpoint is written and the WAL truncated after this many bytes of new log.
+    /// A checkpoint is written after this many bytes of new log.
     pub checkpoint_interval_bytes: u64,
-    /// Entries kept when the WAL is truncated. A follower within this many catches up without a snapshot.
+    /// A checkpoint is written once nothing has been applied for this long. Compaction looks for work at this interval.
+    pub idle_delay: Duration,
+    /// Bytes of log that a truncation leaves in the WAL, so that a briefly absent follower needs no snapshot.
+    pub log_bytes_kept: u64,
+    /// A truncation leaves at most this many checkpointed entries. The simulator lowers it to provoke snapshots.
     pub log_entries_kept: u64,
     /// Size of a snapshot chunk sent to a peer, in bytes.
     pub snapshot_chunk_bytes: usize,
@@ -104,8 +113,11 @@ pub enum SettingsError {
         max: Duration,
     },
     /// The limit on pending bytes is zero.
-    #[error("--max-pending-bytes must be at least 1")]
+    #[error("the limit on pending bytes must be at least 1")]
     ZeroPendingBytes,
+    /// The memory limit is too low for the largest messages.
+    #[error("--memory-limit is {0} bytes, but must be at least {min} MiB", min = limits::MEMORY_LIMIT_MIN >> 20)]
+    MemoryLimit(u64),
     /// The WAL sizes are inconsistent.
     #[error(
         "the WAL segment size ({segment} bytes) must be at least four entries ({entry} bytes each) \
@@ -124,7 +136,7 @@ pub enum SettingsError {
 impl Settings {
     /// Creates settings with default values.
     pub fn new(name: Name, listen: impl Into<String>, cluster: Vec<ServerAddress>) -> Self {
-        Self {
+        let mut settings = Self {
             name,
             listen: listen.into(),
             cluster,
@@ -134,23 +146,50 @@ impl Settings {
             election_timeout: (Duration::from_secs(1), Duration::from_millis(1500)),
             quotas: Quotas::default(),
             connections: limits::CONNECTIONS_DEFAULT,
-            max_pending_bytes: limits::PENDING_BYTES_DEFAULT,
+            memory_limit: 0,
+            max_pending_bytes: 0,
             batch_commands: limits::BATCH_COMMANDS_MAX,
-            unflushed_bytes: limits::PAYLOAD_CACHE_BYTES_DEFAULT,
+            append_bytes: 0,
+            unflushed_bytes: 0,
             checkpoint_interval_bytes: limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT,
-            log_entries_kept: limits::LOG_ENTRIES_RETAINED_DEFAULT,
+            idle_delay: Duration::from_secs(2),
+            log_bytes_kept: limits::SEGMENT_BYTES_DEFAULT / 2,
+            log_entries_kept: u64::MAX,
             snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,
             batch_limits: BatchLimits::default(),
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
-            run_cache_bytes: 16 << 20,
-            log_cache_bytes: limits::LOG_CACHE_BYTES_DEFAULT,
+            run_cache_bytes: 0,
+            log_cache_bytes: 0,
             checkpoint: CheckpointSettings::default(),
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
             disk_stall_timeout: limits::DISK_STALL_TIMEOUT_DEFAULT,
             scrub_period: limits::SCRUB_PERIOD_DEFAULT,
             backups: limits::BACKUPS_DEFAULT,
             backup_idle_timeout: limits::BACKUP_IDLE_TIMEOUT,
-        }
+        };
+        settings.set_memory_limit(limits::MEMORY_LIMIT_FULL);
+        settings
+    }
+
+    /// Sizes every cache and buffer for a process that may use `bytes` of memory. The shares add up to less than the
+    /// whole, which leaves room for the program, the entries in flight and a small catalog. Each share has a maximum,
+    /// beyond which more memory would not help.
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        let share = |divisor: u64, max: usize| (bytes / divisor).min(max as u64) as usize;
+        self.memory_limit = bytes;
+        self.unflushed_bytes = share(4, limits::UNFLUSHED_BYTES_MAX) as u64;
+        self.log_cache_bytes = share(16, limits::LOG_CACHE_BYTES_MAX) as u64;
+        self.run_cache_bytes = share(16, limits::RUN_CACHE_BYTES_MAX) as u64;
+        self.checkpoint.cache_bytes = share(16, limits::CHECKPOINT_CACHE_BYTES_MAX);
+        self.max_pending_bytes = share(16, limits::PENDING_BYTES_DEFAULT);
+        self.append_bytes = share(16, limits::APPENDS_BYTES_MAX);
+        let limits = &mut self.batch_limits;
+        limits.outboxes_bytes = share(32, limits::OUTBOXES_BYTES_MAX);
+        limits.read_ahead_bytes = share(32, limits::READ_AHEAD_TOTAL_BYTES_MAX);
+        limits.pools.outbox_bytes = share(32, limits::OUTBOXES_BYTES_MAX);
+        limits.pools.frame_bytes = share(32, limits::FRAMES_BYTES_MAX);
+        limits.pools.request_bytes = share(32, limits::HTTP_BODIES_BYTES_MAX);
+        limits.pools.response_bytes = share(32, limits::HTTP_RESPONSES_BYTES_MAX);
     }
 
     /// Validates the cluster list, timeouts and limits.
@@ -178,6 +217,9 @@ impl Settings {
         let [heartbeat, min_ms, max_ms] = [self.heartbeat, min, max].map(|time| time.as_millis());
         if heartbeat == 0 || heartbeat * 2 > min_ms || min_ms >= max_ms {
             return Err(SettingsError::Timing { heartbeat: self.heartbeat, min, max });
+        }
+        if self.memory_limit < limits::MEMORY_LIMIT_MIN {
+            return Err(SettingsError::MemoryLimit(self.memory_limit));
         }
         // Any positive limit works, because one command is always admitted regardless of its size.
         if self.max_pending_bytes == 0 {
@@ -257,6 +299,22 @@ mod tests {
         assert_eq!(settings.check(), Err(SettingsError::ZeroPendingBytes));
         settings.max_pending_bytes = 1;
         assert_eq!(settings.check(), Ok(()));
+    }
+
+    #[test]
+    fn caches_and_buffers_fit_the_memory_limit() {
+        let mut settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
+        assert_eq!(settings.batch_limits, BatchLimits::default(), "the default limit gives every pool its maximum");
+        for limit in [limits::MEMORY_LIMIT_MIN, 96 << 20, 1 << 30, u64::MAX] {
+            settings.set_memory_limit(limit);
+            let BatchLimits { outboxes_bytes, read_ahead_bytes, pools, .. } = settings.batch_limits;
+            let pools = [pools.outbox_bytes, pools.frame_bytes, pools.request_bytes, pools.response_bytes];
+            assert!(pools.iter().all(|bytes| *bytes >= limits::HTTP_BODY_BYTES_MAX), "{limit}: {pools:?}");
+            let others = settings.checkpoint.cache_bytes + settings.max_pending_bytes + settings.append_bytes;
+            let buffers = pools.iter().sum::<usize>() + outboxes_bytes + read_ahead_bytes + others;
+            let total = buffers as u64 + settings.unflushed_bytes + settings.log_cache_bytes + settings.run_cache_bytes;
+            assert!(total <= limit / 4 * 3, "{total} of {limit}");
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@ use crate::delivery::fetch::run_fetches;
 use crate::delivery::pull::Fetch;
 use crate::election::run_elections;
 use crate::error::{ExitReason, ServerError, StartError};
+use crate::maintenance::checkpoints::run_compaction;
 use crate::maintenance::reply_inboxes::reap_reply_inboxes;
 use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
 use crate::maintenance::ticker::run_maintenance;
@@ -96,8 +97,8 @@ impl Node {
 
         metrics.forget_batches();
         let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
-        let payload_cache = settings.unflushed_bytes;
-        let state = StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), payload_cache)?;
+        let state =
+            StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?;
         runtime::observe(|| Event::StateLoaded { index: state.applied().0.map_or(0, |id| id.index) });
         let state = Arc::new(state);
         let me =
@@ -111,13 +112,19 @@ impl Node {
             storage_failure.clone(),
             settings.snapshot_chunk_bytes,
         );
-        let config = raft::config(settings.election_timeout, settings.log_entries_kept)
+        let config = raft::config(settings.election_timeout)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
-        let store = LogStore::new(log.clone(), storage_failure.clone())?;
+        let mut store = LogStore::new(log.clone(), storage_failure.clone())?;
         let state_machine = StateMachineHandle(state.clone());
-        let raft = Raft::new(identity.replica_id, config, network, store, state_machine).await;
+        let raft = match store.replay_committed(&state).await {
+            Ok(()) => {
+                Raft::new(identity.replica_id, config, network, store, state_machine).await.map_err(|e| e.to_string())
+            }
+            Err(error) => Err(error.to_string()),
+        };
         if raft.is_err() {
-            // Close the WAL before the directory is reused.
+            // Close the checkpoint and WAL before the directory is reused.
+            state.checkpoint.release();
             log.release().await;
         }
         let raft = raft.map_err(|fatal| StartError::from(ExitReason::from_storage(&storage_failure, &fatal)))?;
@@ -178,6 +185,7 @@ impl Node {
             exit.spawn_critical(reassign_clients(replica(), registry())),
             exit.spawn_critical(reap_reply_inboxes(replica(), registry())),
             exit.spawn_critical(run_maintenance(replica(), registry(), self.backups.clone())),
+            exit.spawn_critical(run_compaction(replica())),
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];
         let fetch_queue = self.fetch_queue.lock().take();

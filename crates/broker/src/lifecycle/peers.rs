@@ -60,6 +60,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
     match hello.purpose {
         Purpose::Raft => {
             let checks = AdmissionChecks {
+                append_bytes: node.replica.settings.append_bytes,
                 has_space: {
                     let replica = node.replica.clone();
                     move |bytes: usize, committed: bool| replica.accept_entries(bytes as u64, committed)

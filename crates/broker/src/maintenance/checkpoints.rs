@@ -1,6 +1,5 @@
-//! Decides when to write checkpoints and truncate the WAL.
+//! Decides when to write checkpoints, truncate the WAL and compact the checkpoint.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,244 +9,174 @@ use restante_proto::ReplicaId;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 
-use crate::raft::PURGE_BATCH_ENTRIES;
 use crate::random::random_fraction;
 use crate::replica::Replica;
-use crate::task::AbortOnDrop;
 
 /// Time between periodic checkpoints, plus up to 50% jitter.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// A periodic checkpoint needs at least the checkpoint interval in bytes, divided by this, of new log.
-const CHECKPOINT_MIN_DIVISOR: u64 = 64;
+/// How often a full disk triggers a checkpoint.
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum number of entries that is worth a truncation that deletes no segment.
+const PURGE_BATCH_ENTRIES: u64 = 64;
 /// A follower silent for this long no longer counts as catching up. One that installs a snapshot reports progress.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The WAL may grow to this multiple of its usual size for a follower that is catching up.
+/// The WAL may grow to this many checkpoint intervals for a follower that is catching up.
 const LOG_GROWTH_FACTOR: u64 = 8;
 /// How long a slow follower may block WAL truncation.
 const PURGE_BLOCKED_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to check whether the checkpoint file needs compaction.
-const COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a full disk triggers a checkpoint.
-const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// An index file is compacted only if it is at least the checkpoint interval in bytes, divided by this.
+const INDEX_MIN_DIVISOR: u64 = 16;
 
-/// Triggers a Raft snapshot, which writes a checkpoint and truncates the WAL, once enough log has accumulated.
+/// Starts the checkpoints that keep the WAL short and return the space of removed messages. Apply starts those that
+/// free memory.
+pub(crate) struct CheckpointSchedule {
+    /// The checkpoint's log index, and the bytes written to the WAL when it was first seen.
+    stored: (u64, u64),
+    /// The applied index, and when it was first seen.
+    applied: (u64, Instant),
+    /// When the last checkpoint was seen.
+    last: Instant,
+    /// The time until the next periodic checkpoint. Jitter keeps a majority from writing one at once.
+    interval: Duration,
+}
+
+impl CheckpointSchedule {
+    pub fn new() -> Self {
+        let now = runtime::now();
+        Self { stored: (0, 0), applied: (0, now), last: now, interval: CHECKPOINT_INTERVAL }
+    }
+
+    /// Starts a checkpoint if one is due.
+    pub fn tick(&mut self, replica: &Replica) {
+        let (store, now, written) = (&replica.store, runtime::now(), replica.wal.bytes_written());
+        let (stored, applied) = (store.stored(), store.applied().0.map_or(0, |id| id.index));
+        if stored != self.stored.0 {
+            (self.stored, self.last) = ((stored, written), now);
+            self.interval = CHECKPOINT_INTERVAL.mul_f64(1.0 + random_fraction() / 2.0);
+        }
+        if applied != self.applied.0 {
+            self.applied = (applied, now);
+        }
+        if applied <= stored {
+            self.last = now;
+            return;
+        }
+        // Only a checkpoint frees space, in the WAL and in the message segments.
+        let interval = if replica.wal.disk_full() { FULL_DISK_INTERVAL } else { self.interval };
+        let is_periodic = now >= self.last + interval || now >= self.applied.1 + replica.settings.idle_delay;
+        let is_large =
+            written - self.stored.1 >= replica.settings.checkpoint_interval_bytes || store.needs_checkpoint();
+        if (is_periodic || is_large) && store.damage().is_none() && store.start_checkpoint() && !is_large {
+            runtime::probe(Probe::CheckpointForFastRestart);
+        }
+    }
+}
+
+/// Removes checkpointed entries from the WAL. Raft purges only up to the last snapshot that it knows of, so each
+/// truncation first reports the checkpoint to it.
+#[derive(Debug, Default)]
 pub(crate) struct LogTruncation {
-    /// The part of the WAL's size at startup that counts towards the first truncation.
-    initial_bytes: u64,
-    /// Bytes written at the last truncation.
-    truncated_at: u64,
-    /// For a pending request: the checkpoint count and bytes written when it was made.
-    requested: Option<(u64, u64)>,
-    /// When truncation was last requested.
-    last_request: Instant,
-    checkpoints: Checkpoints,
+    /// The index up to which the WAL is to be truncated.
+    planned: u64,
+    /// The index up to which Raft was told to purge.
+    requested: u64,
+    watch: PurgeWatch,
 }
 
 impl LogTruncation {
-    /// The existing WAL counts towards the first truncation, or a server that restarts often would never truncate. It
-    /// counts only in part, so that lagging followers can still catch up right after a restart.
-    pub fn new(replica: &Replica) -> Self {
-        let initial = replica.wal.bytes_in_use().min(replica.settings.checkpoint_interval_bytes / 2);
-        let checkpoints = Checkpoints::new(initial + replica.wal.bytes_written());
-        Self { initial_bytes: initial, truncated_at: 0, requested: None, last_request: runtime::now(), checkpoints }
-    }
-
-    /// Starts a truncating or periodic checkpoint if one is due.
-    pub async fn tick(&mut self, replica: &Arc<Replica>) {
-        let written = self.initial_bytes + replica.wal.bytes_written();
-        if let Some((cuts, at)) = self.requested
-            && replica.store.delta_count() != cuts
-        {
-            self.truncated_at = at;
-            self.requested = None;
-        }
-        let since = written.saturating_sub(self.truncated_at);
-        // Truncation is what frees space on a full disk.
-        let disk_full =
-            replica.wal.disk_full() && since > 0 && runtime::now() - self.last_request > FULL_DISK_RETRY_INTERVAL;
-        // If a checkpoint is due anyway, truncate at a lower threshold, so that little log remains after a burst.
-        let max = replica.settings.checkpoint_interval_bytes / if self.checkpoints.is_due() { 4 } else { 1 };
-        // A damaged checkpoint is never written, so the WAL must be kept.
-        let busy = self.checkpoints.is_writing() || replica.store.damage().is_some();
-        let memory_pressure = since >= memory_pressure_threshold(replica);
-        let left_over = self.checkpoints.is_due() && has_large_leftover(replica);
-        let truncate = !busy && (disk_full || since >= max || memory_pressure || left_over);
-        if truncate && !disk_full && is_log_needed_by_follower(replica).await {
-            runtime::probe(Probe::LogRetainedForLaggingReplica);
-            self.checkpoints.take_if_due(replica, written, memory_pressure);
-        } else if truncate {
-            self.last_request = runtime::now();
-            // The trigger is ignored while a checkpoint is being written, so keep the first request until a new one
-            // starts.
-            self.requested.get_or_insert((replica.store.delta_count(), written));
-            // An error means that Raft has stopped, which the node detects.
-            let _ = replica.raft.trigger().snapshot().await;
-            self.checkpoints.taken(written);
-        } else if self.requested.is_none() {
-            self.checkpoints.take_if_due(replica, written, false);
-        }
-        self.checkpoints.compact(replica);
-    }
-}
-
-/// Periodic checkpoints, which bound the log replayed at startup. They do not truncate the WAL, so that followers can
-/// still catch up from it.
-struct Checkpoints {
-    /// Bytes written at the last checkpoint of either kind.
-    last: u64,
-    /// When the next one is due. Jitter keeps a majority from checkpointing at once.
-    due: Instant,
-    /// The checkpoint or compaction in progress.
-    writing: Option<AbortOnDrop<io::Result<()>>>,
-    next_compaction: Instant,
-}
-
-impl Checkpoints {
-    fn new(log_bytes: u64) -> Self {
-        Self {
-            last: log_bytes,
-            due: Self::next(),
-            writing: None,
-            next_compaction: runtime::now() + COMPACTION_INTERVAL,
-        }
-    }
-
-    fn next() -> Instant {
-        runtime::now() + CHECKPOINT_INTERVAL + CHECKPOINT_INTERVAL.mul_f64(random_fraction() / 2.0)
-    }
-
-    fn is_writing(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| !writing.0.is_finished())
-    }
-
-    fn is_due(&self) -> bool {
-        runtime::now() >= self.due
-    }
-
-    fn taken(&mut self, log_bytes: u64) {
-        (self.last, self.due) = (log_bytes, Self::next());
-    }
-
-    /// Compacts the checkpoint file if it is mostly unused.
-    fn compact(&mut self, replica: &Arc<Replica>) {
-        if runtime::now() >= self.next_compaction && !self.is_writing() {
-            self.next_compaction = runtime::now() + COMPACTION_INTERVAL;
-            let (least, reserve) = (replica.settings.checkpoint_interval_bytes, replica.settings.disk_reserve_bytes);
-            let store = replica.store.clone();
-            let compact = async move { store.compact(least, reserve).await.map(drop) };
-            self.writing = Some(AbortOnDrop(runtime::spawn(compact)));
-        }
-    }
-
-    /// Starts a checkpoint if there is enough new log and it is due or `urgent`.
-    fn take_if_due(&mut self, replica: &Arc<Replica>, log_bytes: u64, urgent: bool) {
-        let enough =
-            log_bytes.saturating_sub(self.last) >= replica.settings.checkpoint_interval_bytes / CHECKPOINT_MIN_DIVISOR;
-        // Do not supersede a write in progress: on a slow disk none would ever finish.
-        let is_writing = self.is_writing() || replica.store.is_writing();
-        if enough && (urgent || self.is_due()) && !is_writing {
-            self.taken(log_bytes);
-            runtime::probe(Probe::CheckpointForFastRestart);
-            // The store reports errors to the node.
-            self.writing = Some(AbortOnDrop(runtime::spawn(replica.store.clone().checkpoint())));
-        }
-    }
-}
-
-/// Whether the WAL is large only because of entries kept at the last truncation. After heavy load these can be
-/// gigabytes, which every restart would read.
-fn has_large_leftover(replica: &Replica) -> bool {
-    let (applied, stored) = {
-        let metrics = replica.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        (metrics.last_applied.map_or(0, |id| id.index), metrics.snapshot.map_or(0, |id| id.index))
-    };
-    // Only whole segments are deleted.
-    let threshold = replica.settings.segment_bytes.saturating_add(replica.settings.checkpoint_interval_bytes / 4);
-    applied.saturating_sub(stored) > replica.settings.log_entries_kept.max(PURGE_BATCH_ENTRIES)
-        && replica.wal.bytes_in_use() > threshold
-}
-
-/// Whether a live follower still needs the entries that would be truncated. Under steady load it would otherwise need
-/// one snapshot after another. The WAL may grow to [`LOG_GROWTH_FACTOR`] times its usual size, or to the size of the
-/// state.
-async fn is_log_needed_by_follower(replica: &Replica) -> bool {
-    let needed = {
-        let metrics = replica.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_applied.map_or(0, |id| id.index);
-        let is_behind = |id: &ReplicaId, matched: Option<u64>| {
-            let lags = matched.unwrap_or(0).saturating_add(replica.settings.log_entries_kept) < last;
-            let heard_of = replica.reachability.last_contact(*id);
-            lags && heard_of.is_some_and(|at| runtime::now().saturating_duration_since(at) < CATCH_UP_TIMEOUT)
+    /// Takes the next step. An error of a trigger means that Raft has stopped, which the node detects.
+    pub async fn tick(&mut self, replica: &Replica) {
+        let (snapshot, purged) = {
+            let metrics = replica.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.snapshot.map_or(0, |id| id.index), metrics.purged.map_or(0, |id| id.index))
         };
-        let matched = metrics.replication.iter().flatten();
-        matched.filter(|(id, _)| **id != replica.me.replica_id).any(|(id, at)| is_behind(id, at.map(|at| at.index)))
+        // Followers that are behind an overdue purge get a snapshot instead of entries.
+        let overdue = if self.watch.is_overdue(self.requested, purged, runtime::now()) { self.requested } else { 0 };
+        replica.reachability.overdue_purge_index.store(overdue, Ordering::Relaxed);
+        // The entries are all that other servers can still get from a server with a damaged checkpoint.
+        if replica.store.damage().is_some() {
+            return;
+        }
+        if self.planned == self.requested {
+            let Some(index) = purge_point(replica, purged.max(self.requested)) else { return };
+            if !replica.wal.disk_full() && is_log_needed_by_follower(replica, index) {
+                runtime::probe(Probe::LogRetainedForLaggingReplica);
+                return;
+            }
+            self.planned = index;
+        }
+        if snapshot < self.planned {
+            let _ = replica.raft.trigger().snapshot().await;
+        } else {
+            self.requested = self.planned;
+            let _ = replica.raft.trigger().purge_log(self.planned).await;
+        }
+    }
+}
+
+/// Returns the index up to which the WAL should be truncated, if that is worthwhile after a truncation up to `purged`.
+fn purge_point(replica: &Replica, purged: u64) -> Option<u64> {
+    let (settings, stored) = (&replica.settings, replica.store.stored());
+    let kept_bytes = if replica.wal.disk_full() { 0 } else { settings.log_bytes_kept };
+    let by_size = replica.wal.last_removable(stored, kept_bytes).filter(|index| *index > purged);
+    let by_count = stored.checked_sub(settings.log_entries_kept).filter(|index| *index >= purged + PURGE_BATCH_ENTRIES);
+    by_size.max(by_count)
+}
+
+/// Whether a live follower still needs the entry at `index`. Under steady load it would otherwise need one snapshot
+/// after another. The WAL may grow to [`LOG_GROWTH_FACTOR`] checkpoint intervals, or to the size of the state.
+fn is_log_needed_by_follower(replica: &Replica, index: u64) -> bool {
+    let state_bytes = replica.store.state_machine.lock().stored_bytes();
+    let max_bytes = state_bytes.max(replica.settings.checkpoint_interval_bytes.saturating_mul(LOG_GROWTH_FACTOR));
+    // A new leader may never have heard from its predecessor, which is likely to return.
+    let led_since = *replica.led_since.lock();
+    let is_live = |id: ReplicaId| {
+        let heard_of = replica.reachability.last_contact(id).max(led_since);
+        heard_of.is_some_and(|at| runtime::now().saturating_duration_since(at) < CATCH_UP_TIMEOUT)
     };
-    if !needed {
-        return false;
-    }
-    // Reading the file size can block for minutes while a failed write is being verified. Nothing could be truncated
-    // meanwhile anyway.
-    if replica.store.is_writing() {
-        return true;
-    }
-    let checkpoint = replica.store.checkpoint.clone();
-    let state = runtime::blocking(move || checkpoint.bytes_on_disk()).await.unwrap_or(0);
-    replica.wal.bytes_on_disk() < state.max(replica.settings.checkpoint_interval_bytes * LOG_GROWTH_FACTOR)
+    let metrics = replica.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let mut followers = metrics.replication.iter().flatten().filter(|(id, _)| **id != replica.me.replica_id);
+    followers.any(|(id, matched)| matched.map_or(0, |at| at.index) < index && is_live(*id))
+        && replica.wal.bytes_on_disk() < max_bytes
 }
 
 /// Detects overdue WAL truncation. openraft keeps entries for every follower it replicates to, so one slow follower
 /// could block it forever.
 #[derive(Debug, Default)]
-pub(crate) struct PurgeWatch {
-    /// The checkpoint index at startup. Raft purges only after a later checkpoint.
-    initial_checkpoint: Option<u64>,
+struct PurgeWatch {
     /// The last purged index, and since when further purging has been due.
     since: Option<(u64, Instant)>,
 }
 
 impl PurgeWatch {
-    /// Publishes the index up to which purging is overdue. Followers behind it get a snapshot instead of entries.
-    pub fn tick(&mut self, replica: &Replica) {
-        let (stored, purged) = {
-            let metrics = replica.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.snapshot.map_or(0, |id| id.index), metrics.purged.map_or(0, |id| id.index))
-        };
-        let initial = *self.initial_checkpoint.get_or_insert(stored);
-        let due = if stored > initial { stored.saturating_sub(replica.settings.log_entries_kept) } else { 0 };
-        let uncleaned = if self.is_overdue(due, purged, runtime::now()) { due } else { 0 };
-        replica.reachability.overdue_purge_index.store(uncleaned, Ordering::Relaxed);
-    }
-
     /// Whether purging up to `due` has been stuck at `purged` for too long.
     fn is_overdue(&mut self, due: u64, purged: u64, now: Instant) -> bool {
         let known = self.since.filter(|(last, _)| *last == purged);
-        self.since = (due > purged + PURGE_BATCH_ENTRIES).then(|| known.unwrap_or((purged, now)));
+        self.since = (due > purged).then(|| known.unwrap_or((purged, now)));
         self.since.is_some_and(|(_, since)| now.saturating_duration_since(since) > PURGE_BLOCKED_TIMEOUT)
     }
 }
 
-/// Bytes of new log after which to checkpoint because of memory pressure. Payloads can be evicted only once
-/// checkpointed.
-fn memory_pressure_threshold(replica: &Replica) -> u64 {
-    let limit = replica.settings.unflushed_bytes;
-    let cached = replica.store.state_machine.lock().unflushed_bytes();
-    match cached.saturating_sub(limit) {
-        0 => u64::MAX,
-        // Checkpoint after any new log: entries logged before the last checkpoint but applied after it are not in it.
-        more if more > limit / 4 => 1,
-        _ => (limit / 4).max(1),
+/// Returns the space of removed messages to the file system, in bounded steps, until the task is aborted.
+pub(crate) async fn run_compaction(replica: Arc<Replica>) {
+    let settings = &replica.settings;
+    let min_bytes = settings.checkpoint_interval_bytes / INDEX_MIN_DIVISOR;
+    let mut pause = settings.idle_delay;
+    loop {
+        runtime::sleep(pause).await;
+        let started = runtime::now();
+        // An error is recorded, which stops the node.
+        let is_more_due = replica.store.compact(min_bytes, settings.disk_reserve_bytes).await.unwrap_or(false);
+        // Pausing for as long as the step took leaves at least half of the disk's time to other writes.
+        pause = if is_more_due { runtime::now().saturating_duration_since(started) } else { settings.idle_delay };
     }
 }
 
-/// Payload bytes in memory beyond what [`memory_pressure_threshold`] tolerates. The next checkpoint evicts them.
-pub(crate) fn excess_payload_bytes(replica: &Replica) -> u64 {
-    let limit = replica.settings.unflushed_bytes;
-    // A smaller excess does not justify a checkpoint.
-    let slack = (limit / 4).max(replica.settings.checkpoint_interval_bytes / CHECKPOINT_MIN_DIVISOR);
-    replica.store.state_machine.lock().unflushed_bytes().saturating_sub(limit.saturating_add(slack))
+/// Unflushed bytes beyond their limit. The next checkpoint frees them.
+pub(crate) fn excess_unflushed_bytes(replica: &Replica) -> u64 {
+    replica.store.state_machine.lock().unflushed_bytes().saturating_sub(replica.settings.unflushed_bytes)
 }
 
 #[cfg(test)]
@@ -259,7 +188,7 @@ mod tests {
         let begin = runtime::now();
         let mut watch = PurgeWatch::default();
         let mut is_overdue = |seconds, due, purged| watch.is_overdue(due, purged, begin + Duration::from_secs(seconds));
-        assert!(!is_overdue(0, 100, 40), "too few entries to purge");
+        assert!(!is_overdue(0, 40, 40), "nothing to purge");
         assert!(!is_overdue(1, 200, 40));
         assert!(!is_overdue(11, 300, 40));
         assert!(is_overdue(12, 400, 40));

@@ -11,7 +11,7 @@ use restante_runtime::Event;
 
 use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
 use crate::cluster::features::FeatureLevelDriver;
-use crate::maintenance::checkpoints::{LogTruncation, PurgeWatch, excess_payload_bytes};
+use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
 use crate::maintenance::contact::ContactMonitor;
 use crate::maintenance::events::EventRecorder;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
@@ -38,8 +38,8 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut members = MembershipWatcher::default();
     let mut announcer = AddressAnnouncer::new();
     let mut feature_level = FeatureLevelDriver::default();
-    let mut truncation = LogTruncation::new(&replica);
-    let mut purge_watch = PurgeWatch::default();
+    let mut checkpoints = CheckpointSchedule::new();
+    let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
     let mut full = FullDisk::default();
     loop {
@@ -54,14 +54,12 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         members.tick(&replica, &registry);
         announcer.tick(&replica, &registry);
         feature_level.tick(&replica, &registry);
-        let cached = replica.store.state_machine.lock().unflushed_bytes();
-        registry.throttle.update(&replica.settings, cached);
         if stalled_disk.step_down_if_stalled(&replica, leads).await {
             // The remaining checks would block on the stalled disk.
             continue;
         }
+        checkpoints.tick(&replica);
         truncation.tick(&replica).await;
-        purge_watch.tick(&replica);
         release_entries(&replica);
         if leads {
             timers.tick(&replica, &registry);
@@ -136,7 +134,7 @@ fn report_sizes(replica: &Replica, registry: &SessionRegistry, backups: &FairPoo
         let mut resources = registry.resources(&replica.store.state_machine.lock());
         resources.backups = backups.used();
         resources.others.push(("obsolete_segments", replica.wal.obsolete_segments() as u64));
-        resources.others.push(("excess_payload_bytes", excess_payload_bytes(replica)));
+        resources.others.push(("excess_unflushed_bytes", excess_unflushed_bytes(replica)));
         Event::Resources(resources)
     });
     runtime::observe(|| Event::PooledProducers(registry.pooled_producer_ids()));

@@ -47,8 +47,8 @@ pub enum Limit {
     Subscriptions,
     /// Delayed messages per sender. A hit rejects a send.
     Delayed,
-    /// Payload bytes in memory. A hit delays a send until checkpoints catch up.
-    PayloadCache,
+    /// Memory for the changes since the last checkpoint. A hit delays the next entry.
+    Unflushed,
     /// A connection's share of a pool that other clients need. A hit closes the connection.
     FairShare,
 }
@@ -77,7 +77,7 @@ impl Limit {
         Self::Topics,
         Self::Subscriptions,
         Self::Delayed,
-        Self::PayloadCache,
+        Self::Unflushed,
         Self::FairShare,
     ];
 
@@ -105,7 +105,7 @@ impl Limit {
             Self::Topics => "topics",
             Self::Subscriptions => "subscriptions",
             Self::Delayed => "delayed",
-            Self::PayloadCache => "payload_cache",
+            Self::Unflushed => "unflushed_bytes",
             Self::FairShare => "fair_share",
         }
     }

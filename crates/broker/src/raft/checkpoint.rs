@@ -1,56 +1,137 @@
-//! Writes checkpoints. A delta is taken under the state machine lock and written in the background.
+//! Writes checkpoints, and keeps the changes that wait for one within their share of memory.
 //!
-//! Raft requests some checkpoints as snapshots and purges the log up to them; [`StateStore::checkpoint`] writes others
-//! in between. One may start while the other is being written, so deltas are numbered. Each includes the changes of
-//! earlier deltas that are not yet durable, and only the latest marks changes as durable.
+//! The changes are taken under the state machine lock and written in the background, one checkpoint at a time. A
+//! checkpoint starts when they reach half of their limit, so that apply can continue while it is written. Beyond the
+//! limit, apply slows down until the checkpoint is done. On the leader that slows down all producers, and a follower
+//! leaves the entries in its WAL meanwhile.
+//!
+//! Apply never stops for a checkpoint: a damaged one is never written, a full disk can delay one until acks have freed
+//! space, and a leader that applies nothing is replaced.
 
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::RaftSnapshotBuilder;
-
-use super::state_machine::{AppliedState, CheckpointMeta, SnapshotData, StateStore};
-use super::types::{Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use super::state_machine::{CheckpointMeta, StateStore};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
-use restante_state::Change;
 use restante_storage::{Checkpoint, StorageError, is_full};
 
 /// After a failed attempt, back off for this multiple of the attempt's duration.
 const BACKOFF_FACTOR: u32 = 20;
+/// Lower bound on that backoff, because even a short attempt is logged.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The minimum backoff after a failed compaction, and the maximum after a checkpoint ran out of space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Free space that a checkpoint needs in addition to what its flush demands.
 const SPARE_BYTES: u64 = 1 << 20;
+/// Apply compares the unflushed changes with their limit each time that they have grown by this many bytes.
+const PACING_BYTES: u64 = 32 << 10;
+/// How fast the unflushed changes may grow beyond their limit.
+const PACED_BYTES_PER_SECOND: u64 = 8 << 20;
+/// Upper bound on the pause after one entry.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl StateStore {
-    /// Takes the changes since the last durable checkpoint. Supersedes any earlier unwritten delta.
-    pub(super) fn take_delta(self: &Arc<Self>) -> CheckpointBuilder {
-        let mut state_machine = self.state_machine.lock();
-        let applied = self.applied_state.lock().clone();
-        let number = self.delta_count.fetch_add(1, Ordering::Relaxed) + 1;
-        CheckpointBuilder { store: self.clone(), changes: state_machine.take_changes().ok(), applied, number }
+    /// Returns whether the unflushed changes are large enough for a checkpoint.
+    pub fn needs_checkpoint(&self) -> bool {
+        self.state_machine.lock().unflushed_bytes() > self.unflushed_limit / 2
     }
 
-    /// Takes a delta if the disk has space for it. Collecting changes blocks apply, so after a shortage free space is
-    /// checked before collecting again.
-    pub(super) async fn take_delta_if_space(self: &Arc<Self>) -> Option<CheckpointBuilder> {
+    /// Accounts for an entry that added `bytes` of unflushed changes. Starts a checkpoint if they need one, and pauses
+    /// if they exceed their limit.
+    pub(super) async fn pace(self: &Arc<Self>, bytes: u64) {
+        let grown = {
+            let mut unpaced = self.unpaced_bytes.lock();
+            *unpaced += bytes;
+            if *unpaced < PACING_BYTES {
+                return;
+            }
+            std::mem::take(&mut *unpaced)
+        };
+        if self.needs_checkpoint() {
+            self.start_checkpoint();
+        }
+        if self.state_machine.lock().unflushed_bytes() <= self.unflushed_limit {
+            return;
+        }
+        runtime::probe(Probe::SendsThrottled);
+        self.listener.paused();
+        let pause = Duration::from_millis(grown.saturating_mul(1000) / PACED_BYTES_PER_SECOND).min(PAUSE_MAX);
+        if self.damage().is_some() {
+            runtime::sleep(pause).await;
+        } else {
+            drop(runtime::timeout(pause, self.writing.lock()).await);
+        }
+    }
+
+    /// Starts [`Self::checkpoint`] in the background. Returns `false` if the checkpoint is being written or replaced.
+    pub fn start_checkpoint(self: &Arc<Self>) -> bool {
+        let Ok(writing) = self.writing.clone().try_lock_owned() else { return false };
+        let store = self.clone();
+        runtime::spawn(async move {
+            // The error is recorded, which stops the node.
+            let _ = store.write_checkpoint().await;
+            drop(writing);
+        });
+        true
+    }
+
+    /// Writes the changes since the last checkpoint. Does nothing if the disk is full, the checkpoint is damaged or the
+    /// state machine has failed.
+    ///
+    /// # Errors
+    /// Returns I/O errors, which are fatal to the server.
+    pub async fn checkpoint(&self) -> io::Result<()> {
+        let _writing = self.writing.lock().await;
+        self.write_checkpoint().await
+    }
+
+    /// The caller must hold `writing`. Changes that are not reported as durable are part of the next checkpoint again.
+    async fn write_checkpoint(&self) -> io::Result<()> {
+        if self.damage().is_some() {
+            return Ok(());
+        }
+        // Collecting changes blocks apply, so after a shortage free space is checked before collecting them again.
         if self.still_lacks_space().await {
             runtime::probe(Probe::CheckpointDeferred);
-            self.skipped_deltas.fetch_add(1, Ordering::Relaxed);
-            return None;
+            return Ok(());
         }
         let started = runtime::now();
-        let delta = self.take_delta();
-        let Some(bytes) = delta.space_needed().await else { return Some(delta) };
-        delta.postpone();
-        let state_bytes = self.state_machine.lock().stored_bytes();
-        let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
-        *self.shortage.lock() = Some(SpaceShortage { bytes, state_bytes, until });
-        None
+        let (changes, meta, state_bytes) = {
+            let mut state_machine = self.state_machine.lock();
+            // A partly applied entry must never be stored.
+            let Ok(changes) = state_machine.take_changes() else { return Ok(()) };
+            let (applied, membership) = self.applied();
+            (changes, CheckpointMeta { applied, membership }, state_machine.stored_bytes())
+        };
+        let (checkpoint, disk, encoded) = (self.checkpoint.clone(), self.disk.clone(), meta.encode());
+        let flushed = runtime::blocking(move || {
+            let needed = Checkpoint::space_needed(&changes).saturating_add(SPARE_BYTES);
+            if disk.free_bytes().is_ok_and(|free| free < needed) {
+                return Ok(Some((needed, state_bytes)));
+            }
+            match checkpoint.flush(&changes, &encoded).map_err(io::Error::from) {
+                // A flush can need far more than estimated: a small change rewrites a whole page, and only redb knows
+                // how many pages are free. Each failure also verifies the whole index again, so wait for more space.
+                Err(error) if is_full(&error) => {
+                    Ok(Some((disk.free_bytes().unwrap_or(0).saturating_add(2 * SPARE_BYTES), 0)))
+                }
+                flushed => flushed.map(|()| None),
+            }
+        });
+        if let Some((bytes, state_bytes)) = self.failure.track(flushed.await)? {
+            runtime::probe(Probe::CheckpointDeferred);
+            tracing::warn!(needed = bytes, "not enough disk space for a checkpoint; postponing it");
+            let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
+            *self.shortage.lock() = Some(SpaceShortage { bytes, state_bytes, until });
+            return Ok(());
+        }
+        runtime::probe(Probe::CheckpointWritten);
+        (*self.stored.lock(), *self.shortage.lock()) = (meta, None);
+        self.state_machine.lock().changes_durable();
+        Ok(())
     }
 
     /// Returns whether the last space shortage persists.
@@ -63,23 +144,7 @@ impl StateStore {
         let freed = state_bytes.saturating_sub(self.state_machine.lock().stored_bytes());
         let disk = self.disk.clone();
         let free = runtime::blocking(move || disk.free_bytes()).await;
-        free.is_ok_and(|free| free < bytes.saturating_sub(freed.saturating_mul(2)))
-    }
-
-    /// Writes a checkpoint without purging the Raft log. This shortens replay at startup while lagging followers can
-    /// still catch up from the log. Does nothing if the disk is full or the checkpoint is damaged.
-    ///
-    /// # Errors
-    /// Returns I/O errors, which are fatal to the server.
-    pub async fn checkpoint(self: Arc<Self>) -> io::Result<()> {
-        if self.damage().is_some() {
-            return Ok(());
-        }
-        let Some(mut delta) = self.take_delta_if_space().await else { return Ok(()) };
-        match delta.write().await {
-            Err(error) if is_full(&error) => Ok(()),
-            written => self.failure.track(written),
-        }
+        free.is_ok_and(|free| free < bytes.saturating_sub(freed))
     }
 
     /// Returns whether the checkpoint is being written or replaced.
@@ -107,7 +172,7 @@ impl StateStore {
             // Checkpoints wait while the index is compacted, so give up when one is urgent.
             let gave_up = Cell::new(false);
             let should_continue = || {
-                gave_up.set(store.state_machine.lock().unflushed_bytes() > store.unflushed_limit.max(min_bytes));
+                gave_up.set(store.state_machine.lock().unflushed_bytes() > (store.unflushed_limit / 2).max(min_bytes));
                 !gave_up.get()
             };
             Ok::<_, StorageError>(
@@ -155,120 +220,7 @@ pub(super) struct SpaceShortage {
 
 /// Returns when to retry a failed attempt that began at `started`.
 fn backoff_deadline(started: Instant) -> Instant {
-    runtime::now() + runtime::now().saturating_duration_since(started) * BACKOFF_FACTOR
-}
-
-/// Writes one delta to the checkpoint.
-pub struct CheckpointBuilder {
-    store: Arc<StateStore>,
-    /// `None` if the state machine has failed: a partly applied entry must never be stored.
-    changes: Option<Vec<Change>>,
-    applied: AppliedState,
-    /// The delta's number. A later delta includes all changes of this one.
-    number: u64,
-}
-
-impl CheckpointBuilder {
-    /// Returns the free bytes that the delta needs, if the disk has fewer.
-    async fn space_needed(&self) -> Option<u64> {
-        let disk = self.store.disk.clone();
-        let needed = Checkpoint::space_needed(self.changes.as_deref().unwrap_or_default()).saturating_add(SPARE_BYTES);
-        let free = runtime::blocking(move || disk.free_bytes()).await;
-        let no_space = free.is_ok_and(|free| free < needed);
-        if no_space {
-            tracing::warn!(needed, "not enough disk space for a checkpoint; postponing it");
-        }
-        no_space.then_some(needed)
-    }
-
-    /// Returns the changes to the state machine, to be included in the next delta.
-    fn postpone(&self) {
-        runtime::probe(Probe::CheckpointDeferred);
-        let mut state_machine = self.store.state_machine.lock();
-        if self.is_latest() {
-            state_machine.changes_lost();
-        }
-    }
-
-    /// The caller must hold the state machine lock.
-    fn is_latest(&self) -> bool {
-        self.store.delta_count.load(Ordering::Relaxed) == self.number
-    }
-
-    /// Writes the delta, unless a later delta or an installed snapshot has superseded it.
-    async fn write(&mut self) -> io::Result<()> {
-        let _writing = self.store.writing.lock().await;
-        let is_stale = {
-            let _state_machine = self.store.state_machine.lock();
-            self.store.applied_state.lock().generation != self.applied.generation || !self.is_latest()
-        };
-        let Some(changes) = self.changes.take().filter(|_| !is_stale) else { return Ok(()) };
-        let meta = CheckpointMeta { applied: self.applied.id, membership: self.applied.membership.clone() };
-        let encoded = meta.encode();
-        let (checkpoint, disk, started) = (self.store.checkpoint.clone(), self.store.disk.clone(), runtime::now());
-        let flushed = runtime::blocking(move || checkpoint.flush(&changes, &encoded)).await;
-        if flushed.is_ok() {
-            *self.store.stored.lock() = meta;
-            *self.store.shortage.lock() = None;
-        } else if matches!(&flushed, Err(StorageError::Io(error)) if is_full(error)) {
-            // A flush can need far more than estimated: a small change rewrites a whole page, and only redb knows how
-            // many pages are free. Each failure also re-verifies the whole file, so back off unless free space grows.
-            let free = runtime::blocking(move || disk.free_bytes()).await.unwrap_or(0);
-            let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
-            *self.store.shortage.lock() =
-                Some(SpaceShortage { bytes: free.saturating_add(2 * SPARE_BYTES), state_bytes: 0, until });
-        }
-        let mut state_machine = self.store.state_machine.lock();
-        if !self.is_latest() {
-            // The later delta includes these changes and will mark them durable.
-            return Ok(flushed?);
-        }
-        match flushed {
-            Ok(()) => {
-                runtime::probe(Probe::CheckpointWritten);
-                state_machine.changes_durable();
-                Ok(())
-            }
-            Err(error) => {
-                state_machine.changes_lost();
-                Err(error.into())
-            }
-        }
-    }
-}
-
-/// Returns a placeholder for a snapshot that could not be built, because openraft treats an error as fatal. It has no
-/// last log id, so nothing is purged.
-fn empty_snapshot() -> Snapshot {
-    let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
-    Snapshot { meta, snapshot: SnapshotData::Missing }
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
-    type SnapshotData = SnapshotData;
-
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        loop {
-            let written = self.write().await;
-            let checkpoint = &self.store.checkpoint;
-            match (written, StateStore::snapshot_of(checkpoint)) {
-                // The disk is full. The previous checkpoint, if any, is still valid.
-                (Err(error), Ok(before)) if is_full(&error) => {
-                    return Ok(before.unwrap_or_else(empty_snapshot));
-                }
-                // The disk is full and the checkpoint is damaged. Keep serving from memory.
-                (Err(error), _) if is_full(&error) && self.store.damage().is_some() => return Ok(empty_snapshot()),
-                (Err(error), _) | (Ok(()), Err(error)) => {
-                    let failed = self.store.failure.track(Err(error));
-                    return if self.store.damage().is_some() { Ok(empty_snapshot()) } else { failed };
-                }
-                (Ok(()), Ok(Some(current))) => return Ok(current),
-                (Ok(()), Ok(None)) if self.store.state_machine.lock().has_failed() => return Ok(empty_snapshot()),
-                // A later delta superseded this one and no checkpoint exists yet, so try again.
-                (Ok(()), Ok(None)) => *self = self.store.take_delta(),
-            }
-        }
-    }
+    runtime::now() + (runtime::now().saturating_duration_since(started) * BACKOFF_FACTOR).max(BACKOFF_MIN)
 }
 
 #[cfg(test)]
@@ -312,77 +264,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_delta_is_taken_while_space_is_short() {
+    async fn checkpoint_is_postponed_until_the_disk_has_space() {
         TestRuntime::install(1);
         let faulty = FaultDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(faulty.clone());
         let store = open(&disk);
         register(&store, 1);
         faulty.faults(|faults| faults.capacity = Some(1 << 20));
-        assert!(store.take_delta_if_space().await.is_none());
-        let shortage = store.shortage.lock().unwrap();
-        *store.shortage.lock() = Some(SpaceShortage { until: runtime::now() + RETRY_INTERVAL, ..shortage });
-        assert!(store.take_delta_if_space().await.is_none());
-        assert_eq!(
-            (store.delta_count.load(Ordering::Relaxed), store.delta_count()),
-            (1, 2),
-            "the second attempt checks free space before taking a delta"
-        );
+        store.checkpoint().await.unwrap();
+        assert_eq!((store.stored(), store.shortage.lock().is_some()), (0, true));
+        register(&store, 2);
         faulty.faults(|faults| faults.capacity = None);
-        store.clone().checkpoint().await.unwrap();
-        assert_eq!((store.stored(), store.shortage.lock().is_none()), (1, true));
+        store.checkpoint().await.unwrap();
+        assert_eq!((store.stored(), store.shortage.lock().is_none()), (2, true));
+        let digest = store.state_machine.lock().digest();
+        drop(store);
+        assert_eq!(open(&disk).state_machine.lock().digest(), digest);
     }
 
-    /// The checkpoint must end up complete in whichever order the deltas are written.
     #[tokio::test]
-    async fn later_delta_wins_in_either_write_order() {
-        TestRuntime::install(1);
-        for order in [[0, 1], [1, 0]] {
-            let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
-            let store = open(&disk);
-            register(&store, 1);
-            let first = store.take_delta();
-            register(&store, 2);
-            let mut deltas = [Some(first), Some(store.take_delta())];
-            for which in order {
-                deltas[which].take().unwrap().write().await.unwrap();
-                let (applied, _) = store.applied();
-                let stored = store.checkpoint.meta().unwrap().map(|meta| CheckpointMeta::decode(&meta).unwrap());
-                let expected = if which == 1 || order == [1, 0] { applied } else { None };
-                assert_eq!(stored.and_then(|meta| meta.applied), expected, "{order:?} {which}");
-            }
-            register(&store, 3);
-            store.clone().checkpoint().await.unwrap();
-            let digest = store.state_machine.lock().digest();
-            drop((deltas, store));
-            assert_eq!(open(&disk).state_machine.lock().digest(), digest, "{order:?}");
-        }
-    }
-
-    /// A delta superseded during its write must not mark the later delta's changes as durable.
-    #[tokio::test]
-    async fn superseded_delta_marks_nothing_durable() {
+    async fn entry_applied_during_a_checkpoint_is_part_of_the_next() {
         TestRuntime::install(1);
         let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
         let store = open(&disk);
         register(&store, 1);
-        let mut first = store.take_delta();
-        let overtaken = async {
-            let written = first.write();
-            let later = async {
-                // `write` yields during its blocking flush, so this runs in the middle of it.
-                register(&store, 2);
-                store.take_delta()
-            };
-            let (written, later) = tokio::join!(written, later);
-            written.unwrap();
-            later
-        };
-        let later = overtaken.await;
-        later.postpone();
-        store.clone().checkpoint().await.unwrap();
+        // `checkpoint` yields during its blocking flush, so the second future runs in the middle of it.
+        let (written, ()) = futures::join!(store.checkpoint(), async { register(&store, 2) });
+        written.unwrap();
+        assert_eq!(store.stored(), 1);
+        store.checkpoint().await.unwrap();
         let digest = store.state_machine.lock().digest();
-        drop((first, later, store));
+        drop(store);
         assert_eq!(open(&disk).state_machine.lock().digest(), digest);
     }
 }

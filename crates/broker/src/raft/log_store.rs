@@ -5,12 +5,14 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::failure::StorageFailure;
 use super::messages;
+use super::state_machine::{StateMachineHandle, StateStore};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use restante_proto::frame::encode;
 use restante_proto::limits;
@@ -18,6 +20,9 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_runtime::event::{self, EntryRun, Event};
 use restante_storage::{MetaKey, Wal};
+
+/// Entries are read for replication and for apply in pieces of this many bytes, or of one larger entry.
+const READ_BYTES: u64 = limits::BATCH_BYTES_MAX as u64;
 
 /// Implements openraft's log storage over the WAL. Clones share the same WAL.
 pub struct LogStore {
@@ -41,6 +46,29 @@ impl LogStore {
     pub fn new(log: Wal, failure: StorageFailure) -> io::Result<Self> {
         let vote = get(&log, MetaKey::Vote)?;
         Ok(Self { log, vote: Arc::new(Mutex::new(vote)), failure })
+    }
+
+    /// Applies the entries that are known to be committed to `store`. openraft would do so at startup, but it reads 64
+    /// entries at a time, whatever their size.
+    ///
+    /// # Errors
+    /// Fails if the entries cannot be read or applied.
+    pub async fn replay_committed(&mut self, store: &Arc<StateStore>) -> io::Result<()> {
+        self.get_log_state().await?;
+        let committed = self.read_committed().await?;
+        self.replay(store, committed).await
+    }
+
+    /// Applies the entries up to `last` that `store` lacks.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] if one is missing. Also fails if they cannot be read or applied.
+    pub async fn replay(&mut self, store: &Arc<StateStore>, last: Option<LogId>) -> io::Result<()> {
+        let (applied, _) = store.applied();
+        // A state installed from a snapshot can be ahead of the WAL.
+        let Some(last) = last.filter(|last| Some(*last) > applied) else { return Ok(()) };
+        let entries = self.entries_stream(applied.map_or(0, |id| id.index + 1)..=last.index).await;
+        StateMachineHandle(store.clone()).apply(Box::pin(entries.map_ok(|entry| (entry, None)))).await
     }
 
     /// Returns the id of the last entry, if any.
@@ -107,10 +135,29 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        // These entries go into one append request, which must fit in a frame.
-        let max_bytes = (limits::PEER_FRAME_BYTES_MAX - limits::ENTRY_BYTES_MAX) as u64;
-        let entries = self.failure.track(self.log.read(start..end, max_bytes).await)?;
+        let entries = self.failure.track(self.log.read(start..end, READ_BYTES).await)?;
         entries.into_iter().map(|e| messages::from_log(e).map_err(invalid)).collect()
+    }
+
+    /// Reads the entries piece by piece: after a restart or a slow checkpoint they may not fit in memory together.
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (from, to) = bounds(&range);
+        let pieces = stream::try_unfold((self.clone(), from), move |(mut log, next)| async move {
+            if next >= to {
+                return Ok(None);
+            }
+            let entries = log.limited_get_log_entries(next, to).await?;
+            if entries.first().is_none_or(|entry| entry.log_id.index != next) {
+                let text = format!("entry {next} is missing from the WAL");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+            let next = next + entries.len() as u64;
+            Ok(Some((stream::iter(entries).map(Ok::<_, io::Error>), (log, next))))
+        });
+        pieces.try_flatten()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -123,7 +170,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let purged: Option<LogId> = get(&self.log, MetaKey::Purged)?;
-        // Writing the purge marker and purging are separate syncs. Finish a purge that a crash interrupted.
+        // The purge marker may be written before the purge. Finish a purge that a crash interrupted.
         if let Some(purged) = &purged
             && self.log.purged_below() <= purged.index
         {
@@ -157,8 +204,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         // A leader can commit through its followers before its own write finishes, so the stored commit index may be
         // past the last stored entry. Every stored entry is then committed, because conflicting ones were truncated
-        // earlier. Return the last entry rather than `None`, or openraft would later load everything after the
-        // checkpoint into memory at once.
+        // earlier. Return the last entry rather than `None`, so that they are applied before the server
+        // takes part in elections.
         let committed: Option<LogId> = get(&self.log, MetaKey::Committed)?;
         Ok(committed.min(self.last_id().await?))
     }
@@ -192,8 +239,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
-        // Persist the marker before deleting segments, so that a restart knows they were purged.
-        self.failure.track(self.log.put(MetaKey::Purged, encode(&up_to)).await)?;
+        // The marker is written no later than the batch that purges, so that a restart knows why segments are missing.
+        self.failure.track(self.log.put_lazy(MetaKey::Purged, encode(&up_to)))?;
         runtime::probe(Probe::LogPurged);
         runtime::observe(|| Event::LogPurged { up_to: up_to.index });
         self.failure.track(self.log.purge(up_to.index).await)

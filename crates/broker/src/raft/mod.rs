@@ -33,15 +33,11 @@ pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachin
 pub use summary::{EntryContent, EntrySummary, MessageSummary, summarize};
 pub use types::*;
 
-/// The minimum number of entries purged from the log at once.
-pub const PURGE_BATCH_ENTRIES: u64 = 64;
-
-/// Builds openraft's configuration. A purge keeps `retained_entries` checkpointed entries, so that a briefly absent
-/// follower can catch up from the log instead of a snapshot.
+/// Builds openraft's configuration.
 ///
 /// # Errors
 /// Returns a description of the problem if the timeouts are inconsistent.
-pub fn config(election_timeout: (Duration, Duration), retained_entries: u64) -> Result<Arc<openraft::Config>, String> {
+pub fn config(election_timeout: (Duration, Duration)) -> Result<Arc<openraft::Config>, String> {
     let config = openraft::Config {
         cluster_name: "restante".to_owned(),
         // The `election` module triggers heartbeats and elections, so openraft uses this interval only as the timeout
@@ -50,12 +46,11 @@ pub fn config(election_timeout: (Duration, Duration), retained_entries: u64) -> 
         heartbeat_interval: election_timeout.0.as_millis() as u64 / 2,
         election_timeout_min: election_timeout.0.as_millis() as u64,
         election_timeout_max: election_timeout.1.as_millis() as u64,
-        // The maintenance loop triggers snapshots by log bytes, not by entry count.
+        // The maintenance loop triggers snapshots and purges, because it counts bytes and openraft counts entries.
         snapshot_policy: openraft::SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         // Never prefer a snapshot while the log still has the entries that a follower needs.
         replication_lag_threshold: u64::MAX / 4,
-        max_in_snapshot_log_to_keep: retained_entries,
-        purge_batch_size: PURGE_BATCH_ENTRIES,
         // An entry is already a batch of up to 4 MiB, and three fit in a frame.
         max_payload_entries: 3,
         max_append_entries: Some(64),

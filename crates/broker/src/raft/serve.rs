@@ -37,6 +37,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks that run before a request reaches openraft.
 pub struct AdmissionChecks<R, F, M> {
+    /// Reading pauses while this many bytes of entries are waiting for the WAL.
+    pub append_bytes: usize,
     /// Returns whether the disk has space for this many bytes of entries, given whether some are already committed.
     /// Appends that do not fit are rejected here, because openraft treats a failed append as fatal.
     pub has_space: R,
@@ -122,7 +124,7 @@ pub async fn serve_raft(
                 permit.send(request);
             }
             () = runtime::sleep(IDLE_TIMEOUT) => return Ok(()),
-            frame = reader.next(), if next.is_none() && unadmitted.is_none() && in_flight_bytes < limits::APPENDS_BYTES_MAX => {
+            frame = reader.next(), if next.is_none() && unadmitted.is_none() && in_flight_bytes < checks.append_bytes => {
                 let Some(frame) = frame? else { return Ok(()) };
                 if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) && !(checks.is_member)() {
                     return Ok(());
@@ -319,17 +321,21 @@ async fn receive_snapshot(
     mut superseded: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<SealedSnapshot> {
     let mut writer = store.receive().await?;
+    let mut chunk = None;
     loop {
-        let frame = unless_superseded(next_frame_with_progress(reader, CHUNK_TIMEOUT), superseded.as_mut()).await?;
-        let Some(frame) = frame else {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        // The previous chunk is written while the next one arrives. The write is never abandoned, because the caller
+        // removes its files.
+        let write = async move {
+            let Some(chunk) = chunk else { return Ok(writer) };
+            runtime::blocking(move || writer.chunk(&chunk).map(|()| writer)).await
         };
+        let read = unless_superseded(next_frame_with_progress(reader, CHUNK_TIMEOUT), superseded.as_mut());
+        let (written, frame) = futures::join!(write, read);
+        writer = written.map_err(io::Error::from)?;
+        let frame = frame?.ok_or(io::ErrorKind::UnexpectedEof)?;
         contact.record();
         match frame.kind {
-            peer::SNAPSHOT_CHUNK => {
-                let written = runtime::blocking(move || writer.chunk(&frame.payload).map(|()| writer)).await;
-                writer = written.map_err(io::Error::from)?;
-            }
+            peer::SNAPSHOT_CHUNK => chunk = Some(frame.payload),
             peer::SNAPSHOT_END => break,
             kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
         }

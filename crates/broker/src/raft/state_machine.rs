@@ -1,22 +1,22 @@
 //! Connects openraft to the state machine and its checkpoint.
 //!
 //! Entries are applied in memory, reading older records from the checkpoint on demand. From time to time the changes
-//! are taken as one consistent delta and written to the checkpoint in the background. The checkpoint is also the Raft
+//! are written to the checkpoint in the background. The checkpoint is also the Raft
 //! snapshot: a lagging follower receives a read transaction of it.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint::{CheckpointBuilder, SpaceShortage};
+use super::checkpoint::SpaceShortage;
 use super::failure::StorageFailure;
 use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -45,6 +45,8 @@ pub trait ApplyListener: Send + Sync + 'static {
     fn applied(&self, state: &StateMachine, id: LogId);
     /// Called after a snapshot up to `last` replaced the state. The effects of the skipped entries are never reported.
     fn installed(&self, state: &StateMachine, last: Option<LogId>);
+    /// Called, without the lock, when apply pauses because checkpoints cannot keep up.
+    fn paused(&self) {}
 }
 
 /// The state machine and its checkpoint, shared by openraft's tasks and the server's.
@@ -63,17 +65,15 @@ pub struct StateStore {
     pub(super) compact_after: Mutex<Option<Instant>>,
     /// Set when a checkpoint runs out of space; cleared by the next successful one.
     pub(super) shortage: Mutex<Option<SpaceShortage>>,
-    /// The number of deltas taken.
-    pub(super) delta_count: AtomicU64,
-    /// The number of deltas skipped for lack of disk space.
-    pub(super) skipped_deltas: AtomicU64,
+    /// Growth of the unflushed changes since it was last compared with their limit, in bytes.
+    pub(super) unpaced_bytes: Mutex<u64>,
     /// Serializes flushes and snapshot installations.
-    pub(super) writing: tokio::sync::Mutex<()>,
+    pub(super) writing: Arc<tokio::sync::Mutex<()>>,
     /// Serializes snapshot transfers.
     pub(super) receiving: tokio::sync::Mutex<()>,
     /// Free bytes and time at the last snapshot that ran out of space.
     snapshot_no_space: Mutex<Option<(u64, Instant)>>,
-    listener: Arc<dyn ApplyListener>,
+    pub(super) listener: Arc<dyn ApplyListener>,
     /// See [`Self::has_halted`].
     halted: AtomicBool,
     /// See [`crate::Settings::unflushed_bytes`].
@@ -84,8 +84,6 @@ pub struct StateStore {
 pub(super) struct AppliedState {
     pub id: Option<LogId>,
     pub membership: StoredMembership,
-    /// Counts installed snapshots. A delta taken before an installation must not be written after it.
-    pub generation: u64,
 }
 
 /// The Raft position of a checkpoint.
@@ -138,7 +136,7 @@ impl StateStore {
             Some(bytes) => CheckpointMeta::decode(&bytes)?,
             None => CheckpointMeta::default(),
         };
-        let applied_state = AppliedState { id: meta.applied, membership: meta.membership.clone(), generation: 0 };
+        let applied_state = AppliedState { id: meta.applied, membership: meta.membership.clone() };
         Ok(Self {
             state_machine: Mutex::new(state_machine),
             applied_state: Mutex::new(applied_state),
@@ -148,9 +146,8 @@ impl StateStore {
             stored: Mutex::new(meta),
             compact_after: Mutex::default(),
             shortage: Mutex::new(None),
-            delta_count: AtomicU64::new(0),
-            skipped_deltas: AtomicU64::new(0),
-            writing: tokio::sync::Mutex::new(()),
+            unpaced_bytes: Mutex::new(0),
+            writing: Arc::default(),
             receiving: tokio::sync::Mutex::new(()),
             snapshot_no_space: Mutex::new(None),
             listener,
@@ -223,21 +220,21 @@ impl StateStore {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {index}: {error}")));
         };
         self.record_read_error(&error);
-        if self.damage().is_none() {
-            return Err(error);
-        }
+        let Some(damage) = self.damage() else { return Err(error) };
+        self.failure.mark_untrusted(&damage);
         tracing::error!(index, %error, "cannot apply an entry; this server keeps voting but no longer serves clients");
         self.halted.store(true, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Applies one entry, unless the state machine has halted.
-    fn apply(&self, entry: Entry) -> io::Result<()> {
+    /// Applies one entry, unless the state machine has halted. Returns the growth of the unflushed changes, in bytes.
+    fn apply(&self, entry: Entry) -> io::Result<u64> {
         let id = entry.log_id;
         let mut state_machine = self.state_machine.lock();
         if self.has_halted() {
-            return Ok(());
+            return Ok(0);
         }
+        let unflushed = state_machine.unflushed_bytes();
         let mut servers_changed = false;
         match entry.payload {
             EntryPayload::Blank => {}
@@ -253,7 +250,7 @@ impl StateStore {
                     self.listener.effect(effect);
                 });
                 if let Err(error) = applied {
-                    return self.halt(id.index, error);
+                    return self.halt(id.index, error).map(|()| 0);
                 }
                 if let Some(effect_log) = effect_log {
                     runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
@@ -278,14 +275,10 @@ impl StateStore {
         if servers_changed {
             runtime::observe(|| self.describe_servers(&state_machine, id));
         }
+        let grown = state_machine.unflushed_bytes().saturating_sub(unflushed);
         drop(state_machine);
         runtime::observe(|| self.describe(id));
-        Ok(())
-    }
-
-    /// Returns the number of checkpoint attempts, including those skipped for lack of space.
-    pub fn delta_count(&self) -> u64 {
-        self.delta_count.load(Ordering::Relaxed) + self.skipped_deltas.load(Ordering::Relaxed)
+        Ok(grown)
     }
 
     /// Creates a writer for an incoming snapshot.
@@ -350,7 +343,7 @@ impl StateStore {
         *self.snapshot_no_space.lock() = free.ok().map(|free| (free, runtime::now()));
     }
 
-    pub(super) fn snapshot_of(checkpoint: &Checkpoint) -> io::Result<Option<Snapshot>> {
+    fn snapshot_of(checkpoint: &Checkpoint) -> io::Result<Option<Snapshot>> {
         let reader = checkpoint.snapshot()?;
         let Some(meta) = reader.meta()? else { return Ok(None) };
         let meta = CheckpointMeta::decode(&meta)?;
@@ -366,12 +359,24 @@ impl StateStore {
     }
 }
 
+/// Tells openraft how far the durable checkpoint reaches, which lets it purge the log up to there. It writes nothing,
+/// because openraft treats any error as fatal and takes only the metadata from it.
+pub struct StoredSnapshot(SnapshotMeta);
+
+impl RaftSnapshotBuilder<TypeConfig> for StoredSnapshot {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        Ok(Snapshot { meta: self.0.clone(), snapshot: SnapshotData::Missing })
+    }
+}
+
 /// Implements openraft's state machine trait over a shared [`StateStore`].
 pub struct StateMachineHandle(pub Arc<StateStore>);
 
 impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = CheckpointBuilder;
+    type SnapshotBuilder = StoredSnapshot;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok(self.0.applied())
@@ -383,24 +388,17 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            self.0.apply(entry)?;
+            let grown = self.0.apply(entry)?;
             if let Some(responder) = responder {
                 responder.send(());
             }
+            self.0.pace(grown).await;
         }
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<CheckpointBuilder> {
-        if !force && self.0.damage().is_some() {
-            return None;
-        }
-        // Running out of space in a snapshot would stop Raft, so postpone it. The log keeps the entries.
-        if force { Some(self.0.take_delta()) } else { self.0.take_delta_if_space().await }
-    }
-
-    async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
-        self.0.take_delta()
+    async fn get_snapshot_builder(&mut self) -> StoredSnapshot {
+        StoredSnapshot(self.0.missing_snapshot().meta)
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
@@ -426,8 +424,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         *state.stored.lock() = stored;
         *current = state_machine;
         state.halted.store(false, Ordering::SeqCst);
-        *applied_state =
-            AppliedState { id: meta.applied, membership: meta.membership, generation: applied_state.generation + 1 };
+        *applied_state = AppliedState { id: meta.applied, membership: meta.membership };
         drop(applied_state);
         state.listener.installed(&current, meta_id);
         if let Some(id) = meta_id {

@@ -1,6 +1,5 @@
 //! Backpressure on incoming commands.
 
-use crate::config::batch_limits::outbox_share;
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -9,7 +8,7 @@ impl SessionRegistry {
     pub fn is_keeping_up(&self, session: SessionId) -> bool {
         let mut registry = self.lock();
         // Deliveries stop at a quarter of this, not counting one large message, so a slow consumer can still send.
-        let stop = OUTBOX_PAUSE_BYTES.min(4 * outbox_share(registry.sessions.len()));
+        let stop = OUTBOX_PAUSE_BYTES.min(4 * registry.batch_limits.outbox_share(registry.sessions.len()));
         let session = registry.sessions.get_mut(&session);
         let stopped = session.filter(|session| session.bytes() >= stop + session.reserved_bytes());
         stopped.is_none_or(|session| {

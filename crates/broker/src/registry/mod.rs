@@ -22,7 +22,6 @@ pub(crate) mod routes;
 pub(crate) mod send_window;
 pub(crate) mod sessionless;
 pub(crate) mod streams;
-pub(crate) mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +42,6 @@ use crate::registry::outbox::Outbox;
 use crate::registry::presence::PresenceJournal;
 use crate::registry::send_window::SendWindow;
 use crate::registry::sessionless::SessionlessWaiters;
-use crate::registry::throttle::Throttle;
 
 /// Identifies a session on this server. Later sessions have larger ids.
 pub(crate) type SessionId = u64;
@@ -63,8 +61,6 @@ pub(crate) struct SessionRegistry {
     pub outbox_drained: Notify,
     /// Notified on presence changes.
     pub presence: Notify,
-    /// Slows sends down while checkpoints cannot keep up.
-    pub throttle: Throttle,
     /// Notified when the server stops serving clients.
     pub stopped_serving: Notify,
     /// Notified after each applied entry that leaves an ack or deregistration unfinished.
@@ -162,7 +158,6 @@ impl SessionRegistry {
             capacity_queue: tokio::sync::Mutex::default(),
             outbox_drained,
             presence,
-            throttle: Throttle::default(),
             stopped_serving: Notify::new(),
             trim_unfinished: Notify::new(),
         }

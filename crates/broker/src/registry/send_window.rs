@@ -1,6 +1,6 @@
 //! Keeps pipelining sessions from filling the batcher with a queue that other clients have to wait in.
 //!
-//! Commands are applied in order, so each one waits for all pending bytes before it. `--max-pending-bytes` bounds their
+//! Commands are applied in order, so each one waits for all pending bytes before it. The pending limit bounds their
 //! memory, but on a slow disk or link it amounts to many seconds. A session that already has its share pending may
 //! therefore add more only while the total is within the window, which is about what the cluster applied in the last
 //! second. A session below its share is never held back by the window.

@@ -8,6 +8,7 @@ use restante_state::{BatchOutcome, Effect, StateMachine};
 
 use crate::metrics::Metrics;
 use crate::metrics::counters::Counters;
+use crate::metrics::limits::Limit;
 use crate::raft::{LocalClock, LogId};
 use crate::registry::SessionRegistry;
 
@@ -60,6 +61,10 @@ impl crate::raft::ApplyListener for EffectRouter {
         }
         self.registry.applied.notify_waiters();
         self.registry.notify_capacity();
+    }
+
+    fn paused(&self) {
+        self.metrics.hit(Limit::Unflushed);
     }
 
     fn installed(&self, state: &StateMachine, last: Option<LogId>) {

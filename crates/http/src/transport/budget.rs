@@ -35,10 +35,7 @@ pub(crate) enum BodyError {
     )]
     Evicted,
     /// Other requests hold the whole buffer budget.
-    #[error(
-        "request bodies in flight have reached the limit of {} bytes; retry shortly",
-        limits::HTTP_BODIES_BYTES_MAX
-    )]
+    #[error("request bodies in flight have used up their share of the server's memory limit; retry shortly")]
     NoCapacity,
     /// The connection failed, or the body's encoding does not match its headers.
     #[error("cannot read the request body: {0}")]

@@ -212,6 +212,17 @@ impl Index {
         self.slots.front().and_then(|slot| slot.location).map_or(current, |location| location.segment.min(current))
     }
 
+    /// Returns the segment of the entry at `index`, if it is durable.
+    pub fn segment_of(&self, index: u64) -> Option<u64> {
+        Some(self.slots.get(usize::try_from(index.checked_sub(self.base)?).ok()?)?.location?.segment)
+    }
+
+    /// Returns the last entry in a segment before `segment`.
+    pub fn last_before_segment(&self, segment: u64) -> Option<u64> {
+        let count = self.slots.partition_point(|slot| slot.location.is_some_and(|at| at.segment < segment));
+        Some(self.base + count.checked_sub(1)? as u64)
+    }
+
     /// Looks up the entry at `index`.
     pub fn get(&self, index: u64) -> Option<Lookup> {
         let slot = self.slots.get(usize::try_from(index.checked_sub(self.base)?).ok()?)?;

@@ -323,9 +323,17 @@ impl Wal {
         shared.state.lock().index.evict_below(index, shared.settings.cache_bytes / 16);
     }
 
-    /// Returns the bytes written to the live segments, including by earlier runs.
-    pub fn bytes_in_use(&self) -> u64 {
-        self.handle.shared.state.lock().ends.values().sum()
+    /// Returns the last entry of the newest segment that a purge up to at most `up_to` could delete while leaving at
+    /// least `kept_bytes` of log.
+    pub fn last_removable(&self, up_to: u64, kept_bytes: u64) -> Option<u64> {
+        let state = self.handle.shared.state.lock();
+        let mut bytes = 0;
+        let (&oldest_kept, _) = state.ends.iter().rev().find(|(_, end)| {
+            bytes += **end;
+            bytes >= kept_bytes
+        })?;
+        let needed = state.index.segment_of(up_to + 1).unwrap_or(u64::MAX);
+        state.index.last_before_segment(oldest_kept.min(needed)).filter(|last| *last <= up_to)
     }
 
     /// Returns a histogram of seconds per batch write and sync, including the wait for a blocking thread.

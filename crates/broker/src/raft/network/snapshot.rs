@@ -18,6 +18,7 @@ use crate::raft::state_machine::SnapshotData;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use restante_proto::frame;
 use restante_proto::peer::{self, Purpose};
+use restante_proto::records::Chunk;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
@@ -84,23 +85,22 @@ async fn send_snapshot(
     };
     link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta)).await?;
     runtime::probe(Probe::SnapshotSent);
-    let mut after: Option<Vec<u8>> = None;
-    let mut timeout = CHUNK_TIMEOUT;
-    loop {
-        let (source, from) = (reader.clone(), after.take());
-        let chunk = runtime::blocking(move || source.chunk(from.as_deref(), chunk_bytes)).await;
+    let read = |after: Option<Vec<u8>>| {
+        let (reader, failure) = (reader.clone(), failure.clone());
         // A read error is permanent. Record it so that another server takes over as leader and sends the snapshot.
-        let chunk = failure.track(chunk.map_err(io::Error::from))?;
-        let mut buffer = BytesMut::with_capacity(chunk.bytes.len() + 16);
-        frame::put(&mut buffer, peer::SNAPSHOT_CHUNK, &(), &chunk.bytes);
-        // An oversized chunk takes longer to transfer, and the peer writes it to disk before reading on.
-        timeout = timeout.max(CHUNK_TIMEOUT + transfer_time(buffer.len().saturating_sub(chunk_bytes) as u64));
-        link.writer.send_with_timeout(&mut buffer, timeout).await?;
+        runtime::blocking(move || failure.track(reader.chunk(after.as_deref(), chunk_bytes).map_err(io::Error::from)))
+    };
+    let mut next = Some(read(None).await?);
+    let (mut head, mut timeout) = (BytesMut::new(), CHUNK_TIMEOUT);
+    while let Some(Chunk { bytes, last_key, end, .. }) = next {
+        frame::put_head(&mut head, peer::SNAPSHOT_CHUNK, &(), bytes.len());
+        // An oversized chunk takes longer to transfer, and the peer writes it to disk before reading far beyond it.
+        timeout = timeout.max(CHUNK_TIMEOUT + transfer_time(bytes.len().saturating_sub(chunk_bytes) as u64));
+        // The next chunk is read while this one is sent.
+        let read_next = async { if end { Ok(None) } else { read(last_key).await.map(Some) } };
+        let send = link.writer.send_with_bodies(&mut head, std::slice::from_ref(&bytes), timeout);
+        (next, ()) = futures::try_join!(read_next, send)?;
         on_progress(Progress::Sending);
-        if chunk.end {
-            break;
-        }
-        after = chunk.last_key;
     }
     link.writer.put(peer::SNAPSHOT_END, &()).await?;
     // Wait for the installation without an overall deadline, since giving up would restart the transfer. Keepalives

@@ -230,7 +230,7 @@ fn missing_syncs_are_detected() {
 }
 
 #[test]
-fn bytes_in_use_includes_earlier_runs() {
+fn last_removable_entry_ends_a_segment_of_an_earlier_run() {
     TestRuntime::install(5);
     let disk = FaultDisk::new();
     run(async {
@@ -241,9 +241,13 @@ fn bytes_in_use_includes_earlier_runs() {
     });
     run(async {
         let log = open(&disk.kill(), SEGMENT).await.unwrap();
-        let before = log.bytes_in_use();
-        assert!(log.bytes_written() == 0 && before > 40 * 1500, "{before}");
-        log.purge(40).await.unwrap();
-        assert!(log.bytes_in_use() <= SEGMENT);
+        let last = log.last_removable(40, 0).unwrap();
+        assert_eq!(log.last_removable(last, 0), Some(last));
+        assert!(log.last_removable(last - 1, 0) < Some(last - 1), "only whole segments count");
+        assert!(log.last_removable(40, SEGMENT) < Some(last));
+        assert_eq!(log.last_removable(40, u64::MAX), None);
+        let before = log.bytes_on_disk();
+        log.purge(last).await.unwrap();
+        assert!(log.bytes_on_disk() < before && log.last_removable(40, 0).is_none());
     });
 }
