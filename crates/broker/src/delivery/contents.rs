@@ -84,30 +84,40 @@ impl ContentLoader {
 
     /// Reads the stored contents among `runs`. Blocks.
     fn read(&self, runs: &mut [PendingRun]) -> io::Result<()> {
-        // An earlier read may have cached a run that has gaps.
-        if let Some(first) = runs.first_mut().filter(|first| stored(first).is_some()) {
-            self.try_load_copy(first);
+        // The read before a gap may have cached the first run.
+        for pending in runs.iter_mut().filter(|pending| stored(pending).is_some()) {
+            if !self.try_load_copy(pending) {
+                break;
+            }
         }
-        let keys: Vec<_> = runs.iter().filter_map(stored).map(|(run, _)| content_key(run)).collect();
+        // A run comes in several parts if its messages are retained, or if only some of them are redelivered.
+        let mut parts: Vec<_> = runs.iter_mut().filter_map(|pending| Some((stored(pending)?, pending))).collect();
+        let mut keys: Vec<_> = parts.iter().map(|((run, _), _)| content_key(*run)).collect();
+        keys.dedup();
         if keys.is_empty() {
             return Ok(());
         }
-        let mut values = self.checkpoint.get_all(&keys)?.into_iter();
-        for pending in runs {
-            let Some((run, range)) = stored(pending) else { continue };
-            let Some(value) = values.next().flatten() else { continue };
-            let Some(wanted) = value.get(range.clone()) else {
-                let reason = format!("run {run} has {} bytes of contents, but its index names {range:?}", value.len());
-                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-            };
-            // Copy, because the values of one read share a buffer.
-            let contents = Bytes::copy_from_slice(wanted);
-            if !is_last_use(pending, &range, &value) {
-                let whole =
-                    if contents.len() == value.len() { contents.clone() } else { Bytes::copy_from_slice(&value) };
-                self.cache.lock().insert(run, whole);
+        let values = self.checkpoint.get_all(&keys)?;
+        for (parts, value) in parts.chunk_by_mut(|((a, _), _), ((b, _), _)| a == b).zip(values) {
+            let Some(value) = value else { continue };
+            // Everything is copied, because the values of one read share a buffer.
+            for ((run, range), pending) in parts.iter_mut() {
+                let wanted = value.get(range.clone()).ok_or_else(|| {
+                    let reason =
+                        format!("run {run} has {} bytes of contents, but its index names {range:?}", value.len());
+                    io::Error::new(io::ErrorKind::InvalidData, reason)
+                })?;
+                pending.content = Content::Memory(Bytes::copy_from_slice(wanted));
             }
-            pending.content = Content::Memory(contents);
+            if let Some(((run, range), last)) = parts.last()
+                && !is_last_use(last, range, &value)
+            {
+                let whole = match &last.content {
+                    Content::Memory(contents) if contents.len() == value.len() => contents.clone(),
+                    _ => Bytes::copy_from_slice(&value),
+                };
+                self.cache.lock().insert(*run, whole);
+            }
         }
         Ok(())
     }
@@ -158,4 +168,70 @@ pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
         }
     }
     messages
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::client::DeliveryRun;
+    use restante_proto::records::Change;
+    use restante_proto::{Id, Name, Offset, Sequence, Timestamp};
+    use restante_storage::testing::{FaultDisk, TestRuntime};
+
+    use super::*;
+
+    const RUN: MessageId = Id(1 << 16);
+
+    /// The messages `indexes` of a run of one-byte messages.
+    fn part(indexes: Range<usize>) -> PendingRun {
+        let first = Delivery {
+            offset: Offset(indexes.start as u64 + 1),
+            message: RUN,
+            from: Name::new("alice").unwrap(),
+            producer: Id(1),
+            sequence: Sequence(1),
+            timestamp: Timestamp(0),
+            redelivered: false,
+            content_bytes: 1,
+            topic: None,
+            receipt: None,
+            ttl_ms: None,
+        };
+        PendingRun {
+            deliveries: DeliveryRun { first, rest: vec![1; indexes.len() - 1] },
+            content: Content::Stored { run: RUN, range: indexes },
+            wants_receipt: false,
+            visible_since: Timestamp(0),
+            expires_at: None,
+        }
+    }
+
+    fn loader() -> Arc<ContentLoader> {
+        TestRuntime::install(1);
+        let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
+        let put = Change::Put { key: content_key(RUN), head: Vec::new(), content: Bytes::from_static(b"0123456789") };
+        checkpoint.flush(&[put], b"").unwrap();
+        Arc::new(ContentLoader::new(checkpoint, 1 << 20))
+    }
+
+    async fn load(loader: &Arc<ContentLoader>, runs: Vec<PendingRun>) -> io::Result<Vec<u8>> {
+        Ok(split_messages(loader.load(runs).await?).into_iter().flat_map(|(_, content)| content).collect())
+    }
+
+    #[tokio::test]
+    async fn run_taken_in_parts_is_read_once_and_leaves_the_cache_with_its_last_message() {
+        let loader = loader();
+        assert_eq!(load(&loader, vec![part(0..1), part(1..3), part(4..5)]).await.unwrap(), b"0124");
+        loader.checkpoint.flush(&[Change::Remove { key: content_key(RUN) }], b"").unwrap();
+        let mut runs = vec![part(5..6), part(6..9), part(9..10)];
+        truncate_messages(&mut runs, 3);
+        assert_eq!(load(&loader, runs).await.unwrap(), b"567");
+        assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"89");
+        assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"", "the run is gone");
+    }
+
+    #[tokio::test]
+    async fn range_beyond_the_stored_contents_is_an_error() {
+        let error = load(&loader(), vec![part(8..11)]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    }
 }
