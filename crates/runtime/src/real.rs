@@ -358,7 +358,11 @@ impl File for RealFile {
     }
 
     fn prefetch(&self, offset: u64, bytes: u64) {
-        self.advise(offset, bytes, rustix::fs::Advice::WillNeed);
+        // Linux cuts each hint down to the device's read-ahead size, which is 128 KiB by default.
+        const HINT_BYTES: u64 = 128 << 10;
+        for done in (0..bytes).step_by(HINT_BYTES as usize) {
+            self.advise(offset + done, HINT_BYTES.min(bytes - done), rustix::fs::Advice::WillNeed);
+        }
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crc32c::crc32c;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use restante_runtime::File;
 
@@ -18,11 +18,16 @@ pub const BLOCK_BYTES: u64 = 4096;
 const BLOCK: usize = BLOCK_BYTES as usize;
 
 /// A file whose blocks are verified on every read.
+///
+/// Reads never wait for I/O of other threads. A block must therefore not be read while it is being written, which holds
+/// for redb because it never overwrites a page that a transaction can reach.
 #[derive(Debug)]
 pub struct ChecksummedFile {
     file: Arc<dyn File>,
-    /// The checksum of each block seen so far. Locked during I/O so that data and checksum agree.
+    /// The checksum of each block seen so far. Never locked during I/O.
     checksums: RwLock<Vec<Option<u32>>>,
+    /// Locked while the file is changed or scrubbed, so that a scrub sees data and checksums that agree.
+    changing: Mutex<()>,
     /// A read or partial write hit a checksum mismatch.
     damaged: AtomicBool,
 }
@@ -30,7 +35,7 @@ pub struct ChecksummedFile {
 impl ChecksummedFile {
     /// Wraps `file`, with no checksums recorded yet.
     pub fn new(file: Arc<dyn File>) -> Self {
-        Self { file, checksums: RwLock::default(), damaged: AtomicBool::new(false) }
+        Self { file, checksums: RwLock::default(), changing: Mutex::new(()), damaged: AtomicBool::new(false) }
     }
 
     /// Returns the file's length in bytes.
@@ -49,16 +54,13 @@ impl ChecksummedFile {
     /// [`io::ErrorKind::InvalidData`] on a checksum mismatch, or any other I/O error.
     pub fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut unseen = Vec::new();
-        {
-            let checksums = self.checksums.read();
-            self.file.read_at(offset, out)?;
-            for (number, bytes) in whole_blocks(offset, out) {
-                let sum = crc32c(bytes);
-                match checksum_of(&checksums, number) {
-                    Some(before) if before != sum => return Err(self.mark_damaged(number)),
-                    Some(_) => {}
-                    None => unseen.push((number, sum)),
-                }
+        self.file.read_at(offset, out)?;
+        for (number, bytes) in whole_blocks(offset, out) {
+            let sum = crc32c(bytes);
+            match self.checksum(number) {
+                Some(before) if before != sum => return Err(self.mark_damaged(number)),
+                Some(_) => {}
+                None => unseen.push((number, sum)),
             }
         }
         if !unseen.is_empty() {
@@ -78,14 +80,14 @@ impl ChecksummedFile {
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] if a partly overwritten block is corrupt, or any other I/O error.
     pub fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut checksums = self.checksums.write();
+        let _changing = self.changing.lock();
         let mut after = Vec::new();
         let end = offset + data.len() as u64;
         for number in offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let start = number * BLOCK_BYTES;
             let sum = if start >= offset && start + BLOCK_BYTES <= end {
                 Some(crc32c(&data[(start - offset) as usize..][..BLOCK]))
-            } else if let Some(before) = checksum_of(&checksums, number) {
+            } else if let Some(before) = self.checksum(number) {
                 let mut block = vec![0; BLOCK];
                 self.file.read_at(start, &mut block)?;
                 if crc32c(&block) != before {
@@ -101,10 +103,15 @@ impl ChecksummedFile {
             after.push((number, sum));
         }
         let written = self.file.write_at(offset, data);
+        let mut checksums = self.checksums.write();
         for (number, sum) in after {
             set_checksum(&mut checksums, number, sum.filter(|_| written.is_ok()));
         }
         written
+    }
+
+    fn checksum(&self, number: u64) -> Option<u32> {
+        checksum_of(&self.checksums.read(), number)
     }
 
     fn mark_damaged(&self, number: u64) -> io::Error {
@@ -119,9 +126,9 @@ impl ChecksummedFile {
 
     /// See [`File::set_len`].
     pub fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let mut checksums = self.checksums.write();
+        let _changing = self.changing.lock();
         // Drop the checksums of truncated blocks, which read as zeros if the file grows again.
-        checksums.truncate((bytes / BLOCK_BYTES) as usize);
+        self.checksums.write().truncate((bytes / BLOCK_BYTES) as usize);
         self.file.set_len(bytes)
     }
 
@@ -142,15 +149,16 @@ impl ChecksummedFile {
     /// # Errors
     /// As for [`Self::read`].
     pub fn scrub(&self, number: u64, blocks: u64) -> io::Result<Option<u64>> {
-        let checksums = self.checksums.read();
-        let end = (number + blocks).min(checksums.len() as u64);
+        let _changing = self.changing.lock();
+        let known = self.checksums.read().len() as u64;
+        let end = number.saturating_add(blocks).min(known);
         if number >= end {
             return Ok(None);
         }
         self.file.evict_cache(number * BLOCK_BYTES, (end - number) * BLOCK_BYTES);
         let mut block = vec![0; BLOCK];
         for number in number..end {
-            if let Some(before) = checksum_of(&checksums, number) {
+            if let Some(before) = self.checksum(number) {
                 match self.file.read_at(number * BLOCK_BYTES, &mut block) {
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(mismatch_error(number)),
                     read => read?,
@@ -160,7 +168,7 @@ impl ChecksummedFile {
                 }
             }
         }
-        Ok((end < checksums.len() as u64).then_some(end))
+        Ok((end < known).then_some(end))
     }
 }
 

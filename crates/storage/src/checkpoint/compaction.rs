@@ -1,50 +1,235 @@
 //! Returns unused checkpoint space to the file system.
 //!
-//! redb keeps the free pages left by a drained backlog, which can fill the disk. A mostly empty file is therefore
-//! rewritten.
+//! A message segment is removed once all of its records are dead, which is all that a backlog drained in order needs.
+//! If some records outlive their neighbors, they are moved to the newest segment.
+//!
+//! redb keeps the free pages left by a drained backlog, so a mostly empty index file is rewritten.
 
-use bytes::Bytes;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use super::{Checkpoint, StorageError};
+use super::database::{Edit, RedbFile, Value};
+use super::inventory::{Inventory, Pointer, SegmentSize};
+use super::segments::{read_records, remove_if_present};
+use super::version::{Entry, Version};
+use super::{Checkpoint, Inner, REWRITTEN_PATH, SPARE_BYTES, StorageError};
 use restante_proto::records::Change;
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 
-/// Bytes of records written per transaction.
-const WRITE_BATCH_BYTES: u64 = 1 << 20;
+/// Free space that moving records needs in addition to their size. It is less than a flush needs, so that compaction
+/// can make room for a flush.
+const MOVE_SPARE_BYTES: u64 = SPARE_BYTES / 4;
+/// The index file is rewritten when it is this many times larger than its records.
+const REWRITE_RATIO: u64 = 4;
+/// Bytes of records written per transaction of a rewrite.
+const WRITE_BATCH_BYTES: usize = 1 << 20;
+
+/// The progress and the earlier outcomes of compaction.
+#[derive(Debug, Default)]
+pub(super) struct Compaction {
+    /// The segment being emptied, and the offset of its first record that may be live.
+    moving: Option<(u64, u64)>,
+    /// The commit and the free bytes with which a step last ran out of space.
+    out_of_space: Option<(u64, u64)>,
+    rewrite: Option<Rewrite>,
+}
+
+/// The sizes after the last attempt to rewrite the index file, in bytes.
+#[derive(Debug, Clone, Copy)]
+struct Rewrite {
+    file: u64,
+    records: u64,
+    /// The free space, if it was not enough.
+    too_little_free: Option<u64>,
+}
+
+impl Rewrite {
+    /// Returns whether another attempt could end differently. A file can be mostly empty right after a rewrite.
+    fn is_outdated(self, file: u64, records: u64, free: u64) -> bool {
+        file / 2 > self.file
+            || records < self.records / REWRITE_RATIO
+            || self.too_little_free.is_some_and(|before| free > before.saturating_add(SPARE_BYTES))
+    }
+}
 
 impl Checkpoint {
-    /// Copies all records to a new file that replaces the checkpoint. Returns `false` and changes nothing if the
-    /// records exceed `max_bytes` or `should_continue` returns `false`. Blocks.
+    /// Removes the message segments that nothing needs any more, and then does one step of compaction if one is due.
+    /// Returns whether it did, in which case it should be called again soon. It should also be called periodically, to
+    /// remove the segments that a reader was using at the time of the last flush.
     ///
-    /// The caller must prevent concurrent flushes and snapshot transfers. Existing readers keep the old file.
+    /// A step reads about [`compaction_step_bytes`](super::CheckpointSettings::compaction_step_bytes) of the emptiest
+    /// segment and moves the live records. Flushes wait for it. It changes neither a record nor the meta value.
+    /// Without room for the live records of any segment, it does nothing.
     ///
     /// # Errors
-    /// Fails on damage or an I/O error. If both files do not fit on the disk, the checkpoint is unchanged.
-    pub fn compact(&self, max_bytes: u64, should_continue: &dyn Fn() -> bool) -> Result<bool, StorageError> {
-        let reader = self.snapshot()?;
-        let Some(meta) = reader.meta()? else { return Ok(false) };
-        let mut writer = self.snapshot_writer()?;
-        let (mut part, mut part_bytes, mut bytes) = (Vec::new(), 0, 0);
-        for record in reader.records(None)? {
-            let (key, value): (Vec<u8>, Bytes) = record?;
-            bytes += (key.len() + value.len()) as u64;
-            part_bytes += (key.len() + value.len()) as u64;
-            let is_full = part_bytes > WRITE_BATCH_BYTES;
-            if bytes > max_bytes || (is_full && !should_continue()) {
-                drop(writer);
-                self.remove_unfinished()?;
-                return Ok(false);
-            }
-            part.push(Change::Put { key, head: Vec::new(), content: value });
-            if is_full {
-                self.inner.check_space(&part)?;
-                writer.put(&part)?;
-                part.clear();
-                part_bytes = 0;
+    /// Fails on damage or an I/O error other than a full disk.
+    pub fn compact_segments(&self) -> Result<bool, StorageError> {
+        let inner = &*self.inner;
+        let mut compaction = inner.writing.lock();
+        if inner.segments.is_released() {
+            return Ok(false);
+        }
+        inner.segments.remove_retired()?;
+        let version = inner.current()?;
+        let moving = compaction.moving.filter(|(number, _)| version.inventory.segments.contains_key(number));
+        if moving.is_none() && inner.emptiest_segment(&version.inventory, u64::MAX).is_none() {
+            return Ok(false);
+        }
+        let (commit, free) = (version.inventory.commit, inner.disk.free_bytes()?);
+        // Running out of space can force a verification of the whole index, so do not repeat a hopeless step.
+        if compaction.out_of_space.is_some_and(|before| commit == before.0 && free <= before.1) {
+            return Ok(false);
+        }
+        let room = free.saturating_sub(MOVE_SPARE_BYTES);
+        let moving = moving.filter(|(number, _)| version.inventory.segments[number].live <= room);
+        let Some((number, offset)) = moving.or_else(|| Some((inner.emptiest_segment(&version.inventory, room)?, 0)))
+        else {
+            return Ok(false);
+        };
+        let (live, next) = inner.live_records(&version, number, offset).map_err(|e| inner.segments.track(e))?;
+        drop(version);
+        if !live.is_empty() {
+            match inner.commit(&live, None, Some(number)) {
+                Ok(()) => runtime::probe(Probe::MessageSegmentCompacted),
+                Err(error) if error.is_full() => {
+                    compaction.out_of_space = Some((commit, free));
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
             }
         }
-        self.inner.check_space(&part)?;
-        writer.put(&part)?;
-        writer.complete(&meta)?;
+        (compaction.moving, compaction.out_of_space) = (Some((number, next)), None);
         Ok(true)
     }
+
+    /// Rewrites the index file if it is at least `min_bytes` long, mostly empty, and the disk has room for a copy of
+    /// its records. Message segments are not read. Returns whether the file was replaced. Existing readers keep the
+    /// old one.
+    ///
+    /// Flushes wait for the rewrite, which is abandoned as soon as `should_continue` returns `false`.
+    ///
+    /// # Errors
+    /// Fails on damage or an I/O error other than a full disk.
+    pub fn compact_index(&self, min_bytes: u64, should_continue: &dyn Fn() -> bool) -> Result<bool, StorageError> {
+        let inner = &*self.inner;
+        let mut compaction = inner.writing.lock();
+        if inner.segments.is_released() {
+            return Ok(false);
+        }
+        let version = inner.current()?;
+        let (file, records) = (version.index.blocks().len()?, version.inventory.index_bytes);
+        if file < min_bytes || records > file / REWRITE_RATIO || version.view.meta()?.is_none() {
+            return Ok(false);
+        }
+        // The rewrite frees space on a nearly full disk, so its new file must not use up what is left.
+        let free = inner.disk.free_bytes()?;
+        if records > free / REWRITE_RATIO
+            || compaction.rewrite.is_some_and(|last| !last.is_outdated(file, records, free))
+        {
+            return Ok(false);
+        }
+        let rewritten = inner.rewrite_index(version, &|| !inner.segments.is_released() && should_continue());
+        // A released checkpoint's successor is waiting for the lock on `writing`, so the file is still this one's.
+        let removed = match rewritten {
+            Ok(true) => Ok(()),
+            _ => remove_if_present(&*inner.disk, REWRITTEN_PATH),
+        };
+        match rewritten.and_then(|rewritten| Ok(removed.map(|()| rewritten)?)) {
+            Ok(true) => {
+                let file = inner.current()?.index.blocks().len()?;
+                compaction.rewrite = Some(Rewrite { file, records, too_little_free: None });
+                Ok(true)
+            }
+            Err(error) if error.is_full() => {
+                compaction.rewrite = Some(Rewrite { file, records, too_little_free: Some(free) });
+                Ok(false)
+            }
+            Err(_) if inner.segments.is_released() => Ok(false),
+            other => other,
+        }
+    }
+}
+
+impl Inner {
+    /// Returns the emptiest segment that is worth compacting and has at most `room` live bytes.
+    ///
+    /// The oldest segment of a draining backlog passes through every degree of emptiness, and moving its records is
+    /// wasted work. So a segment is left alone unless it is nearly empty, or the dead bytes of all segments exceed the
+    /// live ones by half a segment, or the disk is nearly full.
+    fn emptiest_segment(&self, inventory: &Inventory, room: u64) -> Option<u64> {
+        let total = inventory.total();
+        let live_eighths_max = if self.low_on_space.load(Ordering::Relaxed) {
+            6
+        } else if total.dead() > total.live + self.segments.segment_bytes / 2 {
+            4
+        } else {
+            1
+        };
+        let is_due = |size: &SegmentSize| {
+            size.dead() > self.segments.slack_bytes()
+                && size.live * 8 <= size.bytes * live_eighths_max
+                && size.live <= room
+        };
+        let due = inventory.segments.iter().filter(|(_, size)| is_due(size));
+        due.min_by_key(|(_, size)| (size.live << 16) / size.bytes).map(|(number, _)| *number)
+    }
+
+    /// Reads one step's part of segment `number`. Returns its live records in key order, and where the next part starts.
+    fn live_records(&self, version: &Version, number: u64, offset: u64) -> Result<(Vec<Change>, u64), StorageError> {
+        let end = version.inventory.segments[&number].bytes;
+        if offset >= end {
+            return Err(StorageError::damaged_file(format!("message segment {number} lacks some of its live records")));
+        }
+        let (file, step) = (self.segments.open_file(number)?, self.settings.compaction_step_bytes);
+        let mut live = Vec::new();
+        let next = read_records(&*file, number, (offset, end), step, |record| {
+            let stored = version.view.get(record.key())?;
+            if stored.map(|stored| Pointer::decode(record.key(), &stored)).transpose()? == Some(record.pointer) {
+                live.push(Change::Put { key: record.key().to_vec(), head: Vec::new(), content: record.into_value() });
+            }
+            Ok(())
+        })?;
+        live.sort_by(|a, b| a.key().cmp(b.key()));
+        Ok((live, next))
+    }
+
+    /// Copies the entries of `version`, pointers included, to a new file that replaces the index.
+    fn rewrite_index(&self, version: Arc<Version>, should_continue: &dyn Fn() -> bool) -> Result<bool, StorageError> {
+        self.check_space(SPARE_BYTES)?;
+        remove_if_present(&*self.disk, REWRITTEN_PATH)?;
+        let new = self.create_index(REWRITTEN_PATH)?;
+        let mut inventory = Inventory { index_bytes: 0, ..Inventory::clone(&version.inventory) };
+        let mut entries = version.view.entries(Bound::Unbounded, Bound::Unbounded)?;
+        loop {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            for entry in entries.by_ref() {
+                let entry = entry?;
+                bytes += entry.0.len() + entry.1.len();
+                batch.push(entry);
+                if bytes >= WRITE_BATCH_BYTES {
+                    break;
+                }
+            }
+            if !should_continue() {
+                return Ok(false);
+            }
+            if batch.is_empty() {
+                break;
+            }
+            self.check_space(2 * bytes as u64 + SPARE_BYTES)?;
+            copy(&new, &batch, &mut inventory)?;
+        }
+        new.commit(&[], &mut inventory, version.view.meta()?.as_deref())?;
+        new.close()?;
+        drop((entries, version));
+        self.replace(REWRITTEN_PATH, None)?;
+        Ok(true)
+    }
+}
+
+fn copy(file: &RedbFile, entries: &[Entry], inventory: &mut Inventory) -> Result<(), StorageError> {
+    let edits: Vec<_> = entries.iter().map(|(key, value)| Edit::Put(key, Value::Inline(value, &[]))).collect();
+    file.stage(&edits, inventory)
 }

@@ -1,27 +1,28 @@
-//! One redb file: its tables, checksummed values and lifecycle.
+//! The index, which is one redb file: its tables, checksummed values and lifecycle.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
-use parking_lot::Mutex;
 use redb::{Builder, CursorError, Database, ReadOnlyTable, ReadTransaction, TableDefinition};
 use redb::{ReadableDatabase as _, ReadableTable as _};
 
 use super::backend::Backend;
 use super::blocks::ChecksummedFile;
 use super::error::{StorageError, catch_redb_panic};
-use restante_proto::records::Change;
+use super::inventory::{Inventory, Pointer};
+use restante_proto::frame;
 use restante_runtime::{Disk, OpenMode};
 
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 const META: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("meta");
 /// The version of our key and value layout, independent of redb's file format.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 const FORMAT_KEY: &[u8] = b"format";
 const META_KEY: &[u8] = b"meta";
+const INVENTORY_KEY: &[u8] = b"inventory";
 const CRC_BYTES: usize = 4;
 /// Maximum read-ahead when opening a file. Read-ahead occupies memory, and a very large file may be mostly free pages.
 const PREFETCH_BYTES_MAX: u64 = 512 << 20;
@@ -32,8 +33,23 @@ pub struct RedbFile {
     database: Option<Database>,
     detached: Arc<AtomicBool>,
     blocks: Arc<ChecksummedFile>,
-    /// The meta values that a reopen may find: the last committed one, and that of a failed commit.
-    possible_metas: Mutex<Vec<Option<Bytes>>>,
+}
+
+/// A change to the index.
+#[derive(Debug, Clone, Copy)]
+pub enum Edit<'a> {
+    Put(&'a [u8], Value<'a>),
+    Remove(&'a [u8]),
+    /// Removes the keys from the first up to, but not including, the second.
+    RemoveRange(&'a [u8], &'a [u8]),
+}
+
+/// What the index stores for a key.
+#[derive(Debug, Clone, Copy)]
+pub enum Value<'a> {
+    /// The two parts of the value itself.
+    Inline(&'a [u8], &'a [u8]),
+    Pointer(Pointer),
 }
 
 impl Drop for RedbFile {
@@ -56,6 +72,7 @@ impl RedbFile {
         catch_redb_panic(|| {
             let transaction = open.database()?.begin_write()?;
             transaction.open_table(STATE)?;
+            put_meta(&mut transaction.open_table(META)?, INVENTORY_KEY, &frame::encode(&Inventory::default()))?;
             Ok(transaction.commit()?)
         })?;
         open.set_format(FORMAT)?;
@@ -66,7 +83,7 @@ impl RedbFile {
     pub(super) fn set_format(&self, format: u32) -> Result<(), StorageError> {
         catch_redb_panic(|| {
             let transaction = self.database()?.begin_write()?;
-            put(&mut transaction.open_table(META)?, FORMAT_KEY, &format.to_le_bytes(), &[])?;
+            put_meta(&mut transaction.open_table(META)?, FORMAT_KEY, &format.to_le_bytes())?;
             Ok(transaction.commit()?)
         })
     }
@@ -82,15 +99,15 @@ impl RedbFile {
         let blocks = Arc::new(ChecksummedFile::new(file));
         let backend = Backend::new(blocks.clone(), detached.clone());
         let database = catch_redb_panic(|| {
-            // redb trusts its pages once open, so verify all of them now. This costs little: redb reads the whole file
-            // after a crash anyway, and the caller loads the whole state.
+            // redb trusts its pages once open, so verify all of them now. This costs little: the file holds no
+            // contents, and redb reads all of it after a crash anyway.
             let mut builder = Builder::new();
             builder.set_cache_size(cache_bytes).set_check_integrity_on_open(true);
             Ok(builder.create_with_backend(backend)?)
         })?;
         // redb reads only part of its header block, so record that checksum explicitly.
         blocks.record_block(0)?;
-        Ok(Self { database: Some(database), detached, blocks, possible_metas: Mutex::default() })
+        Ok(Self { database: Some(database), detached, blocks })
     }
 
     /// Opens the database at `path` and verifies all its pages.
@@ -98,13 +115,9 @@ impl RedbFile {
         let open = Self::open_unchecked(disk, path, cache_bytes)?;
         let format = catch_redb_panic(|| View::new(&open)?.get_in(&View::new(&open)?.meta, FORMAT_KEY))?;
         match format.as_deref().map(|bytes| <[u8; 4]>::try_from(bytes).map(u32::from_le_bytes)) {
-            Some(Ok(FORMAT)) => {
-                let meta = View::new(&open)?.meta()?;
-                *open.possible_metas.lock() = vec![meta];
-                Ok(open)
-            }
+            Some(Ok(FORMAT)) => Ok(open),
             Some(Ok(found)) if found > FORMAT => Err(StorageError::NewerFormat { found, known: FORMAT }),
-            _ => Err(StorageError::damaged_file("the format version is missing")),
+            _ => Err(StorageError::damaged_file("the format version is missing or obsolete")),
         }
     }
 
@@ -127,11 +140,6 @@ impl RedbFile {
         self.detached.load(Ordering::SeqCst)
     }
 
-    /// Returns the meta values that reopening the file may yield.
-    pub fn possible_metas(&self) -> Vec<Option<Bytes>> {
-        self.possible_metas.lock().clone()
-    }
-
     /// Closes the database cleanly.
     pub fn close(mut self) -> Result<(), StorageError> {
         let database = self.database.take();
@@ -141,95 +149,147 @@ impl RedbFile {
         })
     }
 
-    /// Atomically applies `changes` and sets the meta value. Unless `durable` is set, a crash may lose the transaction.
-    pub fn apply(&self, changes: &[Change], meta: Option<&[u8]>, durable: bool) -> Result<(), StorageError> {
-        let after = meta.map(Bytes::copy_from_slice);
-        if after.is_some() {
-            self.possible_metas.lock().push(after.clone());
-        }
+    /// Atomically and durably applies `edits`, counts them in `inventory` and stores it. Also stores `meta`, if given.
+    pub fn commit(
+        &self,
+        edits: &[Edit<'_>],
+        inventory: &mut Inventory,
+        meta: Option<&[u8]>,
+    ) -> Result<(), StorageError> {
+        catch_redb_panic(|| {
+            let transaction = self.database()?.begin_write()?;
+            apply(&mut transaction.open_table(STATE)?, edits, inventory)?;
+            inventory.commit += 1;
+            let mut table = transaction.open_table(META)?;
+            put_meta(&mut table, INVENTORY_KEY, &frame::encode(&*inventory))?;
+            if let Some(meta) = meta {
+                put_meta(&mut table, META_KEY, meta)?;
+            }
+            drop(table);
+            Ok(transaction.commit()?)
+        })
+    }
+
+    /// Applies `edits` to a file that is being built, and counts them in `inventory`. The file is neither durable nor
+    /// consistent until the next [`Self::commit`].
+    pub fn stage(&self, edits: &[Edit<'_>], inventory: &mut Inventory) -> Result<(), StorageError> {
         catch_redb_panic(|| {
             let mut transaction = self.database()?.begin_write()?;
-            if !durable {
-                transaction.set_durability(redb::Durability::None)?;
-            }
-            let mut state = transaction.open_table(STATE)?;
-            let mut rest = changes;
-            while let [first, following @ ..] = rest {
-                let done = match first {
-                    Change::Put { key, head, content } => {
-                        let is_new = put(&mut state, key, head, content)?;
-                        1 + if is_new { put_run(&mut state, key, following)? } else { 0 }
-                    }
-                    Change::Remove { key } => remove_run(&mut state, key, rest)?,
-                    Change::RemoveRange { from, to } if from < to => {
-                        state.retain_in(from.as_slice()..to.as_slice(), |_, _| false)?;
-                        1
-                    }
-                    Change::RemoveRange { .. } => 1,
-                };
-                rest = &rest[done..];
-            }
-            drop(state);
-            if let Some(meta) = meta {
-                put(&mut transaction.open_table(META)?, META_KEY, meta, &[])?;
-            }
+            transaction.set_durability(redb::Durability::None)?;
+            apply(&mut transaction.open_table(STATE)?, edits, inventory)?;
             Ok(transaction.commit()?)
-        })?;
-        if after.is_some() {
-            *self.possible_metas.lock() = vec![after];
-        }
-        Ok(())
+        })
     }
 }
 
 type TableMut<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 
-/// Inserts a value and returns whether the key is new.
-fn put(table: &mut TableMut<'_>, key: &[u8], head: &[u8], content: &[u8]) -> Result<bool, StorageError> {
-    Ok(table.insert(key, encode_value(&mut Vec::new(), key, head, content))?.is_none())
+fn put_meta(table: &mut TableMut<'_>, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+    table.insert(key, encode_value(&mut Vec::new(), key, Value::Inline(value, &[])))?;
+    Ok(())
 }
 
-/// Applies the leading `changes` that insert ascending keys directly after `last`, and returns their count. A backlog
-/// is such a run. A cursor builds full pages once instead of repeatedly searching and splitting them.
-fn put_run(table: &mut TableMut<'_>, last: &[u8], changes: &[Change]) -> Result<usize, StorageError> {
+fn apply(table: &mut TableMut<'_>, edits: &[Edit<'_>], inventory: &mut Inventory) -> Result<(), StorageError> {
+    let (mut rest, mut buffer) = (edits, Vec::new());
+    while let [first, following @ ..] = rest {
+        let done = match *first {
+            Edit::Put(key, value) => {
+                let stored = encode_value(&mut buffer, key, value);
+                inventory.inserted(key, stored.len() - CRC_BYTES);
+                let replaced = table.insert(key, stored)?.map(|old| count_removal(inventory, key, old.value()));
+                match replaced {
+                    Some(counted) => counted.map(|()| 1)?,
+                    None => 1 + put_run(table, key, following, &mut buffer, inventory)?,
+                }
+            }
+            Edit::Remove(key) => remove_run(table, key, rest, inventory)?,
+            Edit::RemoveRange(from, to) if from < to => {
+                remove_range(table, from, to, inventory)?;
+                1
+            }
+            Edit::RemoveRange(..) => 1,
+        };
+        rest = &rest[done..];
+    }
+    Ok(())
+}
+
+fn count_removal(inventory: &mut Inventory, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
+    inventory.removed(key, stored.get(CRC_BYTES..).unwrap_or_default())
+}
+
+/// Applies the leading `edits` that insert ascending keys directly after `last`, and returns their count. A backlog is
+/// such a run. A cursor builds full pages once instead of repeatedly searching and splitting them.
+fn put_run(
+    table: &mut TableMut<'_>,
+    last: &[u8],
+    edits: &[Edit<'_>],
+    buffer: &mut Vec<u8>,
+    inventory: &mut Inventory,
+) -> Result<usize, StorageError> {
     let mut cursor = table.lower_bound_mut(Bound::Excluded(last))?;
-    let (mut value, mut done) = (Vec::new(), 0);
-    while let Some(Change::Put { key, head, content }) = changes.get(done) {
-        match cursor.insert_before(key.as_slice(), encode_value(&mut value, key, head, content)) {
-            Ok(()) => done += 1,
+    let mut done = 0;
+    while let Some(&Edit::Put(key, value)) = edits.get(done) {
+        let stored = encode_value(buffer, key, value);
+        match cursor.insert_before(key, stored) {
+            Ok(()) => inventory.inserted(key, stored.len() - CRC_BYTES),
             Err(CursorError::UnorderedKey) => break,
             Err(error) => return Err(error.into()),
         }
+        done += 1;
     }
     cursor.close()?;
     Ok(done)
 }
 
-/// Applies the leading `changes` that remove `first` and its successive neighbors, and returns their count. A range
+/// Applies the leading `edits` that remove `first` and its successive neighbors, and returns their count. A range
 /// removal frees a drained backlog page by page instead of key by key.
-fn remove_run(table: &mut TableMut<'_>, first: &[u8], changes: &[Change]) -> Result<usize, StorageError> {
-    let mut neighbours = 0;
-    for (change, stored) in changes.iter().zip(table.range(first..)?) {
-        let (stored, _) = stored?;
-        if !matches!(change, Change::Remove { key } if key == stored.value()) {
-            break;
+fn remove_run(
+    table: &mut TableMut<'_>,
+    first: &[u8],
+    edits: &[Edit<'_>],
+    inventory: &mut Inventory,
+) -> Result<usize, StorageError> {
+    let (mut neighbors, mut last) = (0, first);
+    for (edit, found) in edits.iter().zip(table.range(first..)?) {
+        let (found, stored) = found?;
+        match *edit {
+            Edit::Remove(key) if key == found.value() => (neighbors, last) = (neighbors + 1, key),
+            _ => break,
         }
-        neighbours += 1;
+        count_removal(inventory, last, stored.value())?;
     }
-    match &changes[..neighbours] {
-        [] => {}
-        [_] => drop(table.remove(first)?),
-        [.., last] => table.retain_in(first..=last.key(), |_, _| false)?,
+    match neighbors {
+        0 => {}
+        1 => drop(table.remove(first)?),
+        _ => table.retain_in(first..=last, |_, _| false)?,
     }
-    Ok(neighbours.max(1))
+    Ok(neighbors.max(1))
+}
+
+fn remove_range(
+    table: &mut TableMut<'_>,
+    from: &[u8],
+    to: &[u8],
+    inventory: &mut Inventory,
+) -> Result<(), StorageError> {
+    for found in table.range(from..to)? {
+        let (key, stored) = found?;
+        count_removal(inventory, key.value(), stored.value())?;
+    }
+    Ok(table.retain_in(from..to, |_, _| false)?)
 }
 
 /// Encodes the checksum and value into `buffer`, replacing its contents.
-fn encode_value<'a>(buffer: &'a mut Vec<u8>, key: &[u8], head: &[u8], content: &[u8]) -> &'a [u8] {
+fn encode_value<'a>(buffer: &'a mut Vec<u8>, key: &[u8], value: Value<'_>) -> &'a [u8] {
     buffer.clear();
-    buffer.reserve(CRC_BYTES + head.len() + content.len());
-    for part in [&[0; CRC_BYTES], head, content] {
-        buffer.extend_from_slice(part);
+    buffer.extend_from_slice(&[0; CRC_BYTES]);
+    match value {
+        Value::Inline(head, rest) => {
+            buffer.extend_from_slice(head);
+            buffer.extend_from_slice(rest);
+        }
+        Value::Pointer(pointer) => buffer.extend_from_slice(&pointer.encode()),
     }
     let crc = crc32c_append(key_crc(key), &buffer[CRC_BYTES..]);
     buffer[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
@@ -250,7 +310,7 @@ fn verify_value<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], StorageErr
 
 type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
-/// A read transaction, isolated from concurrent writes.
+/// A read transaction, isolated from concurrent writes. For a key that holds contents, its value is the pointer.
 #[derive(Debug)]
 pub struct View {
     state: Table,
@@ -305,21 +365,54 @@ impl View {
         self.get_in(&self.meta, META_KEY)
     }
 
-    /// Iterates over the records after key `after`, in key order.
-    pub fn records(&self, after: Option<&[u8]>) -> Result<Records, StorageError> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let range = catch_redb_panic(|| Ok(self.state.range::<&[u8]>((from, Bound::Unbounded))?))?;
-        Ok(Records { range: Some(range), last: None })
+    /// Returns the inventory.
+    pub fn inventory(&self) -> Result<Inventory, StorageError> {
+        let inventory = self.get_in(&self.meta, INVENTORY_KEY)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
+        inventory.ok_or_else(|| StorageError::damaged_file("the list of message segments is missing"))
+    }
+
+    /// Calls `visit` for the entries in `from..=to` that follow `last`, until it breaks. The values are not copied.
+    /// `last` becomes the key after which `visit` last continued.
+    pub fn scan(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        last: &mut Option<Vec<u8>>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        let from = last.as_deref().map_or(Bound::Included(from), Bound::Excluded);
+        let mut range = catch_redb_panic(|| Ok(self.state.range::<&[u8]>((from, Bound::Included(to)))?))?;
+        // `visit` runs outside `catch_redb_panic`, because its panics are not damage.
+        while let Some((key, stored)) = catch_redb_panic(|| {
+            let Some((key, stored)) = range.next().transpose()? else { return Ok(None) };
+            verify_value(key.value(), stored.value())?;
+            Ok(Some((key, stored)))
+        })? {
+            let key = key.value();
+            if last.as_deref().is_some_and(|last| last >= key) {
+                return Err(StorageError::damaged(key, "the keys are out of order"));
+            }
+            if visit(key, &stored.value()[CRC_BYTES..]).is_break() {
+                break;
+            }
+            key.clone_into(last.get_or_insert_default());
+        }
+        Ok(())
+    }
+
+    /// Iterates over the entries between `from` and `to`, in key order.
+    pub fn entries(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Result<Entries, StorageError> {
+        let range = catch_redb_panic(|| Ok(self.state.range::<&[u8]>((from, to))?))?;
+        Ok(Entries { range: Some(range), last: None })
     }
 }
 
-/// An iterator over records in key order. It continues after a damaged value and ends after a redb error.
-pub struct Records {
+/// An iterator over entries in key order. It continues after a damaged value and ends after a redb error.
+pub struct Entries {
     range: Option<redb::Range<'static, &'static [u8], &'static [u8]>>,
     last: Option<Vec<u8>>,
 }
 
-impl Iterator for Records {
+impl Iterator for Entries {
     type Item = Result<(Vec<u8>, Bytes), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {

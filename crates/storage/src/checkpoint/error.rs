@@ -59,6 +59,23 @@ impl StorageError {
     pub fn damaged_file(why: impl ToString) -> Self {
         Self::Damaged { key: None, why: why.to_string() }
     }
+
+    /// Returns whether the disk was full.
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self, Self::Io(error) if crate::is_full(error))
+    }
+
+    /// Returns an equivalent error, for a failure that affects several records.
+    pub(super) fn duplicate(&self) -> Self {
+        match self {
+            Self::Damaged { key, why } => Self::Damaged { key: key.clone(), why: why.clone() },
+            Self::NewerFormat { found, known } => Self::NewerFormat { found: *found, known: *known },
+            Self::BadChunk(why) => Self::BadChunk(why),
+            Self::Detached => Self::Detached,
+            Self::ReaderTooSlow => Self::ReaderTooSlow,
+            Self::Io(error) => Self::Io(io::Error::new(error.kind(), error.to_string())),
+        }
+    }
 }
 
 impl From<redb::Error> for StorageError {

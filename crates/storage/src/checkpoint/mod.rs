@@ -1,19 +1,32 @@
-//! The checkpoint: the state up to some log index, as key-value records in redb plus one opaque meta value.
+//! The checkpoint: the state up to some log index, as key-value records plus one opaque meta value.
 //!
-//! Every value has a CRC32C over its key and data, because redb verifies nothing on an ordinary read. Each flush is one
-//! redb transaction and is atomic across crashes. redb spills a large transaction to disk, so memory stays bounded.
+//! The records are in the *index*, a redb file. The values of keys that [hold contents] are the exception: they are
+//! appended to *message segments*, and the index has a pointer in their place. Callers see only the logical records.
 //!
-//! A crash while redb creates a file leaves it unopenable. Files are therefore created under a temporary name, closed,
-//! renamed and synced. Leftovers are removed at startup.
+//! A flush syncs the segments first, and then commits the pointers and the live size of each segment in one redb
+//! transaction, so it is atomic across crashes. redb spills a large transaction to disk, so memory stays bounded. A
+//! segment is removed once neither the durable index nor a reader refers to it.
+//!
+//! Every value has a CRC32C over its key and data, because redb verifies nothing on an ordinary read.
+//!
+//! A crash while redb creates a file leaves it unopenable. Index files are therefore created under a temporary name,
+//! closed, renamed and synced. That rename also installs the segments of a snapshot. Leftovers are removed at startup.
+//!
+//! [hold contents]: restante_proto::records::holds_contents
 
+mod appender;
 mod backend;
 mod blocks;
 mod compaction;
 mod database;
 mod error;
+mod inventory;
+mod scrub;
+mod segments;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod version;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -24,18 +37,29 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub use blocks::BLOCK_BYTES;
-pub use database::Records;
 pub use error::StorageError;
 pub use restante_proto::records::{Chunk, ChunkRecords};
+pub use scrub::CheckpointCursor;
+pub use segments::is_message_segment;
 pub use snapshot::{SealedSnapshot, SnapshotReader, SnapshotWriter};
+pub use version::Records;
 
-use database::{RedbFile, View};
+use appender::Appender;
+use compaction::Compaction;
+use database::{Edit, RedbFile, View};
+use inventory::Inventory;
 use restante_proto::limits;
-use restante_proto::records::Change;
+use restante_proto::records::{Change, holds_contents};
 use restante_runtime::Disk;
+use segments::Segments;
+use version::Version;
 
 const DIRECTORY: &str = "checkpoint";
 const PATH: &str = "checkpoint/state.redb";
+/// The copy that [`Checkpoint::compact_index`] writes.
+const REWRITTEN_PATH: &str = "checkpoint/state.tmp";
+/// Free space that a flush needs in addition to that for its changes.
+const SPARE_BYTES: u64 = 1 << 20;
 
 const SUPERSEDED: &str = "superseded by a newer snapshot";
 
@@ -43,50 +67,16 @@ fn temporary(number: u64) -> String {
     format!("{DIRECTORY}/{number}.new")
 }
 
-/// A server's checkpoint. Cheap to clone. All methods block.
-///
-/// Dropping the last clone without [`Checkpoint::close`] behaves like a crash: nothing is written, and the next open
-/// does more verification.
-#[derive(Debug, Clone)]
-pub struct Checkpoint {
-    inner: Arc<Inner>,
-}
-
-#[derive(Debug)]
-struct Inner {
-    disk: Arc<dyn Disk>,
-    cache_bytes: usize,
-    /// `None` after an error that leaves the file's contents unknown.
-    open: Mutex<Option<Arc<RedbFile>>>,
-    /// Serializes writers.
-    writing: Mutex<()>,
-    next_temporary: AtomicU64,
-    /// Damage found by a flush.
-    damage: Mutex<Option<String>>,
-    /// Set by [`Checkpoint::release`] while `open` is locked.
-    released: AtomicBool,
-    /// See [`Checkpoint::set_low_on_space`].
-    low_on_space: AtomicBool,
-}
-
-/// The name of every message segment ends with this.
-const SEGMENT_SUFFIX: &str = ".msg";
-
-/// Returns whether `path`, relative to the data directory, names a message segment.
-pub fn is_message_segment(path: &str) -> bool {
-    path.starts_with(DIRECTORY) && path.ends_with(SEGMENT_SUFFIX)
-}
-
 /// The sizes of a checkpoint's caches, files and background work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointSettings {
-    /// The size of the index's page cache, in bytes.
+    /// The size of the index's page cache, in bytes. An index file that is being built has a quarter of that.
     pub cache_bytes: usize,
-    /// The size at which a message segment is full, in bytes.
+    /// The size at which a message segment is full, in bytes. Its last record may extend beyond it.
     pub segment_bytes: u64,
-    /// How much one step of compaction reads, in bytes.
+    /// How much one step of [`Checkpoint::compact_segments`] reads, in bytes. A step reads at least one record.
     pub compaction_step_bytes: u64,
-    /// How many message segments stay open.
+    /// How many message segments stay open for reading.
     pub open_segments: usize,
 }
 
@@ -102,102 +92,98 @@ impl Default for CheckpointSettings {
 pub struct CheckpointUsage {
     /// The size of the index file, in bytes.
     pub index_bytes: u64,
-    /// The size of the records in the index file, in bytes.
+    /// The approximate size of the records in the index file, in bytes.
     pub index_live_bytes: u64,
-    /// The number of message segments.
+    /// The number of message segments, including those that only a reader or an incoming snapshot needs.
     pub segments: u64,
-    /// The size of all message segments, in bytes.
+    /// The size of those segments, in bytes.
     pub segment_bytes: u64,
-    /// The part of `segment_bytes` that the index refers to.
+    /// The part of `segment_bytes` that the index points to.
     pub segment_live_bytes: u64,
 }
 
-/// The position of a scrub. The default is the start.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct CheckpointCursor(u64);
+/// A server's checkpoint. Cheap to clone. All methods block, but reads do not wait for writes.
+///
+/// Dropping the last clone without [`Checkpoint::close`] behaves like a crash: nothing is written.
+#[derive(Debug, Clone)]
+pub struct Checkpoint {
+    inner: Arc<Inner>,
+}
+
+/// Locks are taken in the order of the fields, and those of `segments` last.
+#[derive(Debug)]
+struct Inner {
+    disk: Arc<dyn Disk>,
+    settings: CheckpointSettings,
+    /// Serializes writers.
+    writing: Mutex<Compaction>,
+    /// Locked from the start of a transaction until the index has been reopened if it failed.
+    committing: Mutex<()>,
+    /// The latest commit, which all reads share. `None` after an error that leaves the index's contents unknown.
+    current: Mutex<Option<Arc<Version>>>,
+    segments: Arc<Segments>,
+    next_temporary: AtomicU64,
+    /// See [`Checkpoint::set_low_on_space`].
+    low_on_space: AtomicBool,
+}
 
 impl Checkpoint {
-    /// Calls `visit` for the records with keys in `from..=to`, in key order, until it breaks.
-    pub fn scan_range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StorageError> {
-        self.snapshot()?.scan_range(from, to, visit)
-    }
-
-    /// Returns the free bytes that a flush of `changes` needs.
-    pub fn space_needed(changes: &[Change]) -> u64 {
-        changes.iter().map(Change::bytes).sum::<u64>() * 2 + (1 << 20)
-    }
-
-    /// Does one step of compaction, and returns whether more is due.
-    pub fn compact_segments(&self) -> Result<bool, StorageError> {
-        Ok(false)
-    }
-
-    /// Rewrites the index file if it is mostly empty.
-    pub fn compact_index(&self, _min_bytes: u64, _should_continue: &dyn Fn() -> bool) -> Result<bool, StorageError> {
-        Ok(false)
-    }
-
-    /// Returns the disk space in use.
-    pub fn usage(&self) -> Result<CheckpointUsage, StorageError> {
-        Ok(CheckpointUsage { index_bytes: self.bytes_on_disk()?, ..CheckpointUsage::default() })
-    }
-
-    /// Verifies about `max_bytes`, and returns the next position and the bytes read.
-    pub fn scrub(
-        &self,
-        from: CheckpointCursor,
-        max_bytes: u64,
-    ) -> Result<(Option<CheckpointCursor>, u64), StorageError> {
-        Ok((self.scrub_blocks(from.0, max_bytes)?.map(CheckpointCursor), max_bytes))
-    }
-
-    /// Opens the checkpoint, creating an empty one if none exists, and verifies every page.
+    /// Opens the checkpoint with the default settings. See [`Self::open_with`].
     ///
     /// # Errors
-    /// Fails on a newer format, an I/O error or damage. After damage the caller should quarantine the directory.
+    /// As for [`Self::open_with`].
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         Self::open_with(disk, CheckpointSettings::default())
     }
 
-    /// Like [`Self::open`], with `settings`.
+    /// Opens the checkpoint, creating an empty one if none exists. Verifies every page of the index and the length of
+    /// every message segment, but reads no contents.
     ///
     /// # Errors
-    /// As for [`Self::open`].
+    /// Fails on a newer format, an I/O error or damage. After damage the caller should quarantine the directory.
     pub fn open_with(disk: Arc<dyn Disk>, settings: CheckpointSettings) -> Result<Self, StorageError> {
-        let cache_bytes = settings.cache_bytes;
         disk.create_directory(DIRECTORY)?;
         disk.sync_directory("")?;
-        let mut temporaries = 0;
-        let mut exists = false;
+        let (mut temporaries, mut exists, mut found) = (0, false, Vec::new());
         for name in disk.list(DIRECTORY)? {
             let path = format!("{DIRECTORY}/{name}");
             exists |= path == PATH;
+            found.extend(segments::number(&path));
             if let Some(number) = name.strip_suffix(".new") {
                 temporaries = temporaries.max(number.parse().unwrap_or(0));
+            }
+            if name.ends_with(".new") || path == REWRITTEN_PATH {
                 disk.remove(&path)?;
             }
         }
         // The previous process may have crashed between a rename and its sync.
         disk.sync_directory(DIRECTORY)?;
         if !exists {
+            // An empty index would make the segments look unused.
+            if !found.is_empty() {
+                return Err(StorageError::damaged_file(format!("{PATH} is missing, but there are message segments")));
+            }
             temporaries += 1;
             let path = temporary(temporaries);
-            RedbFile::create(&*disk, &path, cache_bytes)?;
+            RedbFile::create(&*disk, &path, settings.cache_bytes)?;
             disk.rename(&path, PATH)?;
             disk.sync_directory(DIRECTORY)?;
         }
-        let open = RedbFile::open(&*disk, PATH, cache_bytes)?;
-        let open = Mutex::new(Some(Arc::new(open)));
-        let temporaries = AtomicU64::new(temporaries + 1);
-        let (writing, damage) = (Mutex::new(()), Mutex::new(None));
-        let (released, low_on_space) = (AtomicBool::new(false), AtomicBool::new(false));
-        let inner =
-            Inner { disk, cache_bytes, open, writing, next_temporary: temporaries, damage, released, low_on_space };
+        // Opening commits and syncs, so what it finds is durable before any segment is removed.
+        let index = RedbFile::open(&*disk, PATH, settings.cache_bytes)?;
+        let inventory = View::new(&index)?.inventory()?;
+        let segments = Arc::new(Segments::open(disk.clone(), &settings, &inventory, &found)?);
+        let version = Version::new(Arc::new(index), inventory, &segments)?;
+        let inner = Inner {
+            disk,
+            settings,
+            writing: Mutex::default(),
+            committing: Mutex::new(()),
+            current: Mutex::new(Some(Arc::new(version))),
+            segments,
+            next_temporary: AtomicU64::new(temporaries + 1),
+            low_on_space: AtomicBool::new(false),
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -206,7 +192,7 @@ impl Checkpoint {
     /// # Errors
     /// Fails on damage or an I/O error.
     pub fn meta(&self) -> Result<Option<Bytes>, StorageError> {
-        self.read(View::meta)
+        self.read(|version| version.view.meta())
     }
 
     /// Returns the value of `key`.
@@ -214,46 +200,78 @@ impl Checkpoint {
     /// # Errors
     /// Fails on damage or an I/O error.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.read(|view| view.get(key))
+        self.read(|version| version.get(key))
     }
 
-    /// Returns the values of `keys` from one consistent view. Faster than separate calls to [`Self::get`].
+    /// Returns the values of `keys` from one consistent view. Faster than separate calls to [`Self::get`], especially
+    /// for ascending keys. Contents that are adjacent on disk are slices of one buffer of up to 1 MiB.
     ///
     /// # Errors
     /// Fails on damage or an I/O error.
     pub fn get_all(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.read(|view| view.get_all(keys))
+        self.read(|version| version.get_all(keys))
     }
 
-    /// Reads from the latest state. A flush that hits a full disk detaches and reopens the file, so wait for it and
-    /// retry once.
-    fn read<T>(&self, work: impl Fn(&View) -> Result<T, StorageError>) -> Result<T, StorageError> {
-        let read = || work(&View::new(&*self.inner.current()?)?);
-        match read() {
-            Err(StorageError::Detached) => {
-                drop(self.inner.writing.lock());
-                read()
+    /// Calls `visit` for the records with keys in `from..=to`, in key order, until it breaks. If the index is reopened
+    /// after a full disk, the scan continues after the last visited key and may then see a later flush.
+    ///
+    /// # Errors
+    /// Fails at the first damaged record or on an I/O error.
+    pub fn scan_range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        let mut last = None;
+        self.read(|version| version.scan((from, to), &mut last, visit))
+    }
+
+    /// Reads from the latest commit. A commit that hits a full disk detaches and reopens the index, so wait for it and
+    /// retry.
+    fn read<T>(&self, mut work: impl FnMut(&Arc<Version>) -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let mut version = self.inner.current()?;
+        loop {
+            let result = work(&version);
+            if !matches!(result, Err(StorageError::Detached)) {
+                return result;
             }
-            done => done,
+            drop(self.inner.committing.lock());
+            let latest = self.inner.current()?;
+            if Arc::ptr_eq(&latest, &version) {
+                return result;
+            }
+            version = latest;
         }
+    }
+
+    /// Returns the free bytes that [`Self::flush`] requires for `changes`. Contents count once. Changes to the index
+    /// count twice, because they leave pages partly empty. Removals count for little although they may rewrite a page:
+    /// rejecting them could block the flush that frees space.
+    pub fn space_needed(changes: &[Change]) -> u64 {
+        /// A record's header in the segment, and twice its pointer in the index.
+        const POINTER_BYTES: u64 = 80;
+        let bytes = |change: &Change| match change {
+            Change::Put { key, .. } if holds_contents(key) => change.bytes() + 2 * key.len() as u64 + POINTER_BYTES,
+            _ => 2 * change.bytes(),
+        };
+        changes.iter().map(bytes).sum::<u64>() + SPARE_BYTES
     }
 
     /// Atomically applies `changes` in order and sets the meta value. Durable on return. Much faster if `changes` is
     /// sorted by key.
     ///
     /// # Errors
-    /// After [`io::ErrorKind::StorageFull`] nothing has changed and the flush can be retried. After damage or any other
-    /// I/O error the checkpoint must be reopened.
+    /// After [`io::ErrorKind::StorageFull`] the flush has happened entirely or not at all, and can be repeated. After
+    /// damage or any other I/O error the checkpoint must be reopened.
     pub fn flush(&self, changes: &[Change], meta: &[u8]) -> Result<(), StorageError> {
         let _writing = self.inner.writing.lock();
-        self.inner.check_space(changes)?;
-        let open = self.inner.current()?;
-        let flushed = open.apply(changes, Some(meta), true);
-        if let Err(error) = &flushed {
-            drop(open);
-            self.inner.after_failure(error);
+        if self.inner.segments.is_released() {
+            return Err(StorageError::Detached);
         }
-        flushed
+        self.inner.segments.remove_retired()?;
+        self.inner.check_space(Self::space_needed(changes))?;
+        self.inner.commit(changes, Some(meta), None)
     }
 
     /// Calls `each` for every record in key order until it breaks.
@@ -278,19 +296,19 @@ impl Checkpoint {
         SnapshotReader::new(&self.inner)
     }
 
-    /// Sets whether the disk is nearly full. While it is, [`SnapshotReader::chunk`] fails for readers that make the
-    /// file grow.
+    /// Sets whether the disk is nearly full. While it is, [`SnapshotReader::chunk`] fails for readers that keep
+    /// much space from being freed, and [`Self::compact_segments`] compacts fuller segments.
     pub fn set_low_on_space(&self, is_low: bool) {
         self.inner.low_on_space.store(is_low, Ordering::Relaxed);
     }
 
-    /// Starts receiving a snapshot into a temporary file, removing any left by an earlier writer.
+    /// Starts receiving a snapshot into new files, removing any left by an earlier writer.
     ///
     /// # Errors
     /// Fails on an I/O error.
     pub fn snapshot_writer(&self) -> Result<SnapshotWriter, StorageError> {
-        self.remove_unfinished()?;
         let number = self.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
+        self.inner.replace_incoming(Some(number))?;
         SnapshotWriter::new(self.inner.clone(), number)
     }
 
@@ -299,79 +317,62 @@ impl Checkpoint {
     /// # Errors
     /// Fails on an I/O error.
     pub fn remove_unfinished(&self) -> Result<(), StorageError> {
-        let _open = self.inner.open.lock();
-        if self.inner.released.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        for name in self.inner.disk.list(DIRECTORY)? {
-            if name.ends_with(".new") {
-                self.inner.disk.remove(&format!("{DIRECTORY}/{name}"))?;
-            }
-        }
-        Ok(())
+        self.inner.replace_incoming(None)
     }
 
-    /// Returns the damage found by reads and flushes, if any. Never blocks, so it skips a file that is being reopened.
+    /// Returns the damage found by reads, flushes and compaction, if any. Never blocks, so it skips an index that is
+    /// being reopened.
     pub fn damage(&self) -> Option<String> {
-        let found = self.inner.damage.lock().clone();
-        found.or_else(|| {
-            let open = self.inner.open.try_lock()?.clone();
-            let damaged = open.is_some_and(|open| open.blocks().is_damaged());
+        self.inner.segments.damage().or_else(|| {
+            let current = self.inner.current.try_lock()?;
+            let damaged = current.as_ref().is_some_and(|version| version.index.blocks().is_damaged());
             damaged.then(|| changed_on_disk().to_string())
         })
     }
 
-    /// Returns the file's size in bytes.
+    /// Returns the disk space in use.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn usage(&self) -> Result<CheckpointUsage, StorageError> {
+        let (other_segments, other_bytes) = self.inner.segments.unreferenced();
+        let version = self.inner.current()?;
+        let total = version.inventory.total();
+        Ok(CheckpointUsage {
+            index_bytes: version.index.blocks().len()?,
+            index_live_bytes: version.inventory.index_bytes,
+            segments: version.inventory.segments.len() as u64 + other_segments,
+            segment_bytes: total.bytes + other_bytes,
+            segment_live_bytes: total.live,
+        })
+    }
+
+    /// Returns the size of the index and the message segments, in bytes.
     ///
     /// # Errors
     /// Fails on an I/O error.
     pub fn bytes_on_disk(&self) -> Result<u64, StorageError> {
-        Ok(self.inner.current()?.blocks().len()?)
+        self.usage().map(|usage| usage.index_bytes + usage.segment_bytes)
     }
 
-    /// Verifies about `max_bytes` of the file starting at `block` (in units of [`BLOCK_BYTES`]), bypassing the page
-    /// cache. Returns the block to continue from, or `None` at the end. Damage is only reported.
-    ///
-    /// # Errors
-    /// Fails on damage or an I/O error.
-    fn scrub_blocks(&self, block: u64, max_bytes: u64) -> Result<Option<u64>, StorageError> {
-        let open = self.inner.current()?;
-        let is_gone = || {
-            let names = self.inner.disk.list(DIRECTORY)?;
-            Ok::<_, io::Error>(!names.iter().any(|name| format!("{DIRECTORY}/{name}") == PATH))
-        };
-        if block == 0 && is_gone()? {
-            // A snapshot may be replacing the file, which happens under this lock.
-            let _writing = self.inner.writing.lock();
-            if is_gone()? {
-                return Err(StorageError::damaged_file("the file is missing"));
-            }
-        }
-        match open.blocks().scrub(block, max_bytes.div_ceil(BLOCK_BYTES).max(1)) {
-            // The file was reopened meanwhile, so new writes look like damage. Retry this block.
-            Err(_) if open.is_detached() => Ok(Some(block)),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StorageError::damaged_file(error)),
-            scrubbed => Ok(scrubbed?),
-        }
-    }
-
-    /// Stops this checkpoint from replacing or removing files. Call it before handing the directory to a new checkpoint
-    /// while background work may still use this one.
+    /// Stops this checkpoint from changing, replacing or removing files, after waiting for a flush or a step of
+    /// compaction. Call it before handing the directory to a new checkpoint while background work may still use this
+    /// one.
     pub fn release(&self) {
-        let _open = self.inner.open.lock();
-        self.inner.released.store(true, Ordering::Relaxed);
+        self.inner.segments.release();
+        drop(self.inner.writing.lock());
     }
 
-    /// Closes the file cleanly, unless a reader still has it open.
+    /// Closes the index cleanly, unless a reader still has it open.
     ///
     /// # Errors
     /// Fails on an I/O error.
     pub fn close(self) -> Result<(), StorageError> {
         let _writing = self.inner.writing.lock();
-        match self.inner.open.lock().take().map(Arc::try_unwrap) {
-            Some(Ok(open)) => open.close(),
-            Some(Err(_)) | None => Ok(()),
-        }
+        let current = self.inner.current.lock().take();
+        // The version must be gone before the index can be unwrapped.
+        let index = current.map(|version| version.index.clone());
+        index.and_then(Arc::into_inner).map_or(Ok(()), RedbFile::close)
     }
 }
 
@@ -381,25 +382,20 @@ fn changed_on_disk() -> StorageError {
 }
 
 impl Inner {
-    fn current(&self) -> Result<Arc<RedbFile>, StorageError> {
-        let open = self.open.lock().clone();
-        open.ok_or_else(|| match *self.damage.lock() {
+    fn current(&self) -> Result<Arc<Version>, StorageError> {
+        let current = self.current.lock().clone();
+        current.ok_or_else(|| match self.segments.damage() {
             Some(_) => StorageError::Detached,
             None => StorageError::Io(io::Error::other("the checkpoint is closed or failed earlier")),
         })
     }
 
-    /// Checks free space up front, because running out during a transaction forces a verification of the whole file.
-    /// Removals count for little although they may rewrite a page: rejecting them could block the flush that frees
-    /// space.
-    fn check_space(&self, changes: &[Change]) -> Result<(), StorageError> {
-        const SPARE_BYTES: u64 = 1 << 20;
-        let bytes: u64 = changes.iter().map(Change::bytes).sum();
+    /// Checks free space up front, because running out during a transaction forces a verification of the whole index.
+    fn check_space(&self, needed: u64) -> Result<(), StorageError> {
         let free = self.disk.free_bytes()?;
-        if free < bytes.saturating_mul(2).saturating_add(SPARE_BYTES) {
+        if free < needed {
             let text = format!(
-                "not enough disk space in {}: {free} bytes free, and a checkpoint of {bytes} bytes needs \
-                 twice its size plus 1 MiB",
+                "not enough disk space in {}: {free} bytes free, and the checkpoint needs {needed}",
                 self.disk.describe()
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, text).into());
@@ -407,72 +403,131 @@ impl Inner {
         Ok(())
     }
 
+    /// Creates an empty index file at `path` and opens it.
+    fn create_index(&self, path: &str) -> Result<RedbFile, StorageError> {
+        let cache_bytes = self.settings.cache_bytes / 4;
+        RedbFile::create(&*self.disk, path, cache_bytes)?;
+        RedbFile::open(&*self.disk, path, cache_bytes)
+    }
+
+    /// Removes the files of the incoming snapshot, and makes `next` the incoming one.
+    fn replace_incoming(&self, next: Option<u64>) -> Result<(), StorageError> {
+        self.segments.replace_incoming(next, || {
+            let mut names = self.disk.list(DIRECTORY)?.into_iter().filter(|name| name.ends_with(".new"));
+            names.try_for_each(|name| self.disk.remove(&format!("{DIRECTORY}/{name}")))
+        })
+    }
+
+    /// Applies `changes` durably, without appending to the segment `excluded`. `writing` must be locked.
+    fn commit(&self, changes: &[Change], meta: Option<&[u8]>, excluded: Option<u64>) -> Result<(), StorageError> {
+        let version = self.current()?;
+        let (index, mut inventory) = (version.index.clone(), Inventory::clone(&version.inventory));
+        drop(version);
+        let mut appender = Appender::for_flush(self.segments.clone(), &inventory, excluded);
+        let stored = appender.store(changes, &mut inventory).and_then(|edits| appender.sync().map(|()| edits));
+        let committed = match stored {
+            Ok(edits) => self.commit_edits(index, &edits, inventory, meta),
+            // A failed sync must not be retried.
+            Err(error @ StorageError::Io(_)) if !error.is_full() => {
+                self.after_failure(&error);
+                Err(error)
+            }
+            Err(error) => Err(error),
+        };
+        // Without a current version it is unknown which segments are needed, so leave them to the next startup.
+        let Ok(durable) = self.current() else { return committed };
+        let settled = appender.settle(&durable.inventory, committed.is_ok());
+        match settled.and_then(|()| self.segments.remove_retired()) {
+            Err(error) if committed.as_ref().err().is_none_or(StorageError::is_full) => Err(self.segments.track(error)),
+            _ => committed,
+        }
+    }
+
+    fn commit_edits(
+        &self,
+        index: Arc<RedbFile>,
+        edits: &[Edit<'_>],
+        mut inventory: Inventory,
+        meta: Option<&[u8]>,
+    ) -> Result<(), StorageError> {
+        let _committing = self.committing.lock();
+        inventory.next_segment = self.segments.next_number();
+        let committed = index.commit(edits, &mut inventory, meta);
+        let version = committed.and_then(|()| Version::new(index, inventory, &self.segments));
+        self.publish(version.inspect_err(|error| self.after_failure(error))?);
+        Ok(())
+    }
+
+    /// Makes `version`, which must be durable, the current one, and retires the segments that it no longer has.
+    fn publish(&self, version: Version) {
+        let inventory = version.inventory.clone();
+        let old = self.current.lock().replace(Arc::new(version));
+        if let Some(old) = old {
+            self.segments.retire(old.inventory.difference(&inventory));
+        }
+    }
+
     /// Discards the database, which redb disables after an I/O error, and reopens it if the disk was only full. Old
     /// readers are detached because redb will reuse their pages.
     fn after_failure(&self, error: &StorageError) {
-        let mut open = self.open.lock();
-        let old = open.take();
-        let metas = old.as_ref().map(|old| old.possible_metas()).unwrap_or_default();
+        let mut current = self.current.lock();
+        let Some(old) = current.take() else { return };
+        self.segments.track(error.duplicate());
         // If a reader hit the damage first, redb gives the writer only a generic error.
-        let damage = match error {
-            StorageError::Damaged { .. } => Some(error.to_string()),
-            _ => old.as_ref().filter(|old| old.blocks().is_damaged()).map(|_| changed_on_disk().to_string()),
-        };
-        if let Some(damage) = damage {
-            self.damage.lock().get_or_insert(damage);
+        if old.index.blocks().is_damaged() {
+            self.segments.track(changed_on_disk());
         }
-        if let Some(old) = old {
-            old.detach();
-        }
-        if let StorageError::Io(io) = error
-            && crate::is_full(io)
-        {
-            let reopened = self.reopen(&metas);
-            if let Err(why) = &reopened {
-                tracing::error!(%why, "cannot reopen the checkpoint after the disk filled up");
-                if let StorageError::Damaged { .. } = why {
-                    self.damage.lock().get_or_insert_with(|| why.to_string());
+        old.index.detach();
+        let before = old.inventory.clone();
+        drop(old);
+        if error.is_full() {
+            match self.reopen(before.commit) {
+                Ok(version) => {
+                    self.segments.retire(before.difference(&version.inventory));
+                    *current = Some(Arc::new(version));
+                }
+                Err(why) => {
+                    tracing::error!(%why, "cannot reopen the checkpoint after the disk filled up");
+                    self.segments.track(why);
                 }
             }
-            *open = reopened.ok().map(Arc::new);
         }
     }
 
-    /// Reopens the file and checks that it has one of `metas`. redb silently rolls back a damaged last transaction, and
-    /// later flushes would then lack its changes.
-    fn reopen(&self, metas: &[Option<Bytes>]) -> Result<RedbFile, StorageError> {
-        let reopened = RedbFile::open(&*self.disk, PATH, self.cache_bytes)?;
-        if reopened.possible_metas().iter().all(|meta| metas.contains(meta)) {
-            Ok(reopened)
-        } else {
-            Err(changed_on_disk())
-        }
+    /// Reopens the index and checks that it has `commit` or the failed one after it. redb silently rolls back a damaged
+    /// last transaction, and later flushes would then lack its changes.
+    fn reopen(&self, commit: u64) -> Result<Version, StorageError> {
+        let version = self.open_version(PATH)?;
+        if (commit..=commit + 1).contains(&version.inventory.commit) { Ok(version) } else { Err(changed_on_disk()) }
     }
 
-    /// Replaces the checkpoint with the closed temporary file `number`.
-    fn replace(&self, number: u64) -> Result<(), StorageError> {
-        let _writing = self.writing.lock();
-        let path = temporary(number);
-        let is_superseded = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        // Verification is slow for a large file, so do it while readers can still use the old one.
-        let new = match RedbFile::open(&*self.disk, &path, self.cache_bytes) {
-            Err(StorageError::Io(error)) if is_superseded(&error) => return Err(StorageError::BadChunk(SUPERSEDED)),
-            new => Arc::new(new?),
+    fn open_version(&self, path: &str) -> Result<Version, StorageError> {
+        let index = RedbFile::open(&*self.disk, path, self.settings.cache_bytes)?;
+        let inventory = View::new(&index)?.inventory()?;
+        Version::new(Arc::new(index), inventory, &self.segments)
+    }
+
+    /// Replaces the index with the closed file at `path`, which may be that of the incoming snapshot numbered
+    /// `snapshot`. `writing` must be locked.
+    fn replace(&self, path: &str, snapshot: Option<u64>) -> Result<(), StorageError> {
+        let superseded = |error: StorageError| match error {
+            StorageError::Io(error) if error.kind() == io::ErrorKind::NotFound => StorageError::BadChunk(SUPERSEDED),
+            error => error,
         };
-        let mut open = self.open.lock();
-        if self.released.load(Ordering::Relaxed) {
+        if self.segments.is_released() {
             return Err(StorageError::BadChunk(SUPERSEDED));
         }
-        let moved = match self.disk.rename(&path, PATH) {
-            Err(error) if is_superseded(&error) => return Err(StorageError::BadChunk(SUPERSEDED)),
-            // A rename that fails on a full disk changes nothing, so the old file stays valid.
-            Err(error) if crate::is_full(&error) => return Err(error.into()),
-            moved => moved,
+        // Readers use the old file until the new one is verified and its name is durable.
+        let new = self.open_version(path).map_err(superseded)?;
+        let installed = match self.segments.install(path, PATH, snapshot, &new.inventory).map_err(superseded) {
+            Err(error) if error.is_full() || matches!(error, StorageError::BadChunk(_)) => return Err(error),
+            renamed => renamed.and_then(|()| Ok(self.disk.sync_directory(DIRECTORY)?)),
         };
-        // After a failure here it is unknown which file has the name, so leave the checkpoint closed.
-        *open = None;
-        moved.and_then(|()| self.disk.sync_directory(DIRECTORY))?;
-        *open = Some(new);
-        Ok(())
+        match installed {
+            Ok(()) => self.publish(new),
+            // It is unknown which file has the name, so close the checkpoint.
+            Err(_) => *self.current.lock() = None,
+        }
+        installed
     }
 }

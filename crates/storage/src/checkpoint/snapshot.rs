@@ -1,42 +1,54 @@
 //! A checkpoint on its way to another server, in chunks.
 
+use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use restante_proto::records::{Chunk, ChunkRecords};
+use restante_proto::records::{Change, Chunk, ChunkRecords};
 
-use super::database::{Records, RedbFile, View};
+use super::appender::Appender;
+use super::compaction::Compaction;
+use super::database::RedbFile;
 use super::error::StorageError;
-use super::{Inner, temporary};
-use restante_proto::records::Change;
+use super::inventory::Inventory;
+use super::version::{Records, Version, value_bytes};
+use super::{Checkpoint, Inner, temporary};
+
+/// The bytes of a chunk's record that hold the lengths of its key and value.
+const LENGTHS_BYTES: usize = 8;
 
 /// A consistent view of the checkpoint, isolated from later writes. Cheap to clone. All methods block.
+///
+/// The reader keeps its files on disk even after the checkpoint has stopped using them.
 #[derive(Debug, Clone)]
 pub struct SnapshotReader {
-    view: Arc<View>,
-    // Keeps the file open even after another checkpoint replaces it.
-    open: Arc<RedbFile>,
-    /// The file's size when the reader was created.
-    bytes: u64,
+    version: Arc<Version>,
+    /// The index file's size when the reader was created.
+    index_bytes: u64,
     inner: Weak<Inner>,
 }
 
 impl SnapshotReader {
     pub(super) fn new(inner: &Arc<Inner>) -> Result<Self, StorageError> {
-        let open = inner.current()?;
-        let (view, bytes) = (Arc::new(View::new(&open)?), open.blocks().len()?);
-        Ok(Self { view, open, bytes, inner: Arc::downgrade(inner) })
+        let version = inner.current()?;
+        Ok(Self { index_bytes: version.index.blocks().len()?, version, inner: Arc::downgrade(inner) })
     }
 
-    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced file or by preventing page
-    /// reuse. Growth of up to a quarter is tolerated, or a lagging server would never get a snapshot under load.
+    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced index file or dead segments,
+    /// or by preventing page reuse. A quarter of the checkpoint's size is tolerated, or a lagging server would never
+    /// get a snapshot under load.
     fn pins_needed_space(&self) -> Result<bool, StorageError> {
         let Some(inner) = self.inner.upgrade().filter(|inner| inner.low_on_space.load(Ordering::Relaxed)) else {
             return Ok(false);
         };
-        let is_current = inner.open.lock().as_ref().is_some_and(|open| Arc::ptr_eq(open, &self.open));
-        Ok(!is_current || self.open.blocks().len()? > self.bytes + self.bytes / 4)
+        let Version { index, inventory, .. } = &*self.version;
+        let Some(current) = inner.current().ok().filter(|current| Arc::ptr_eq(&current.index, index)) else {
+            return Ok(true);
+        };
+        let dead: u64 = inventory.difference(&current.inventory).map(|(_, bytes)| bytes).sum();
+        let growth = index.blocks().len()?.saturating_sub(self.index_bytes);
+        Ok(dead + growth > (self.index_bytes + inventory.total().bytes) / 4)
     }
 
     /// Returns the meta value.
@@ -44,7 +56,7 @@ impl SnapshotReader {
     /// # Errors
     /// Fails on damage or an I/O error.
     pub fn meta(&self) -> Result<Option<Bytes>, StorageError> {
-        self.view.meta()
+        self.version.view.meta()
     }
 
     /// Returns the value of `key`.
@@ -52,24 +64,20 @@ impl SnapshotReader {
     /// # Errors
     /// Fails on damage or an I/O error.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.view.get(key)
+        self.version.get(key)
     }
 
     /// Calls `visit` for the records with keys in `from..=to`, in key order, until it breaks.
+    ///
+    /// # Errors
+    /// Fails at the first damaged record or on an I/O error.
     pub fn scan_range(
         &self,
         from: &[u8],
         to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> std::ops::ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
-        let first = self.get(from)?.map(|value| Ok((from.to_vec(), value)));
-        for record in first.into_iter().chain(self.records(Some(from))?) {
-            let (key, value) = record?;
-            if key.as_slice() > to || visit(&key, &value).is_break() {
-                break;
-            }
-        }
-        Ok(())
+        self.version.scan((from, to), &mut None, visit)
     }
 
     /// Iterates over the records after key `after`, in key order.
@@ -77,7 +85,7 @@ impl SnapshotReader {
     /// # Errors
     /// The call and each item fail on damage or an I/O error.
     pub fn records(&self, after: Option<&[u8]>) -> Result<Records, StorageError> {
-        self.view.records(after)
+        self.version.records(after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
     }
 
     /// Encodes the records after key `after` into a chunk of about `max_bytes`. The chunk has at least one record if
@@ -90,44 +98,51 @@ impl SnapshotReader {
             tracing::warn!("disk space is low; aborting a slow snapshot or backup reader, which must start over");
             return Err(StorageError::ReaderTooSlow);
         }
-        let mut body = Vec::new();
-        let mut last_key = None;
-        let mut records = 0u32;
-        let mut end = true;
-        for record in self.view.records(after)? {
-            let (key, value) = record?;
-            if records > 0 && body.len() + 8 + key.len() + value.len() > max_bytes {
+        let (mut entries, mut bytes, mut end) = (Vec::new(), 0, true);
+        for entry in self.version.view.entries(after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)? {
+            let entry = entry?;
+            let length = LENGTHS_BYTES + entry.0.len() + value_bytes(&entry)?;
+            if !entries.is_empty() && bytes + length > max_bytes {
                 end = false;
                 break;
             }
+            bytes += length;
+            entries.push(entry);
+        }
+        self.version.resolve(entries.iter_mut().map(|(key, value)| (&key[..], value)))?;
+        let mut body = Vec::with_capacity(bytes);
+        for (key, value) in &entries {
             body.extend_from_slice(&(key.len() as u32).to_le_bytes());
             body.extend_from_slice(&(value.len() as u32).to_le_bytes());
-            body.extend_from_slice(&key);
-            body.extend_from_slice(&value);
-            records += 1;
-            last_key = Some(key);
+            body.extend_from_slice(key);
+            body.extend_from_slice(value);
         }
-        Ok(Chunk::encode(after.unwrap_or_default(), &body, records, last_key, end))
+        let records = entries.len() as u32;
+        Ok(Chunk::encode(after.unwrap_or_default(), &body, records, entries.pop().map(|(key, _)| key), end))
     }
 }
 
-/// Writes a snapshot to a temporary file that finally replaces the checkpoint. All methods block. If the writer is
-/// dropped unfinished, the next writer or the next startup removes the file.
+/// Writes a snapshot to new message segments and a temporary index file that finally replaces the checkpoint's. All
+/// methods block. If the writer is dropped unfinished, the next writer or the next startup removes the files.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     inner: Arc<Inner>,
     number: u64,
-    open: RedbFile,
+    index: RedbFile,
+    appender: Appender,
+    inventory: Inventory,
     last_key: Vec<u8>,
     end: bool,
+    /// Records were lost, so the snapshot must not be sealed.
+    has_failed: bool,
 }
 
 impl SnapshotWriter {
     pub(super) fn new(inner: Arc<Inner>, number: u64) -> Result<Self, StorageError> {
-        let path = temporary(number);
-        RedbFile::create(&*inner.disk, &path, inner.cache_bytes)?;
-        let open = RedbFile::open(&*inner.disk, &path, inner.cache_bytes)?;
-        Ok(Self { inner, number, open, last_key: Vec::new(), end: false })
+        let (index, appender) =
+            (inner.create_index(&temporary(number))?, Appender::for_snapshot(inner.segments.clone(), number));
+        let inventory = Inventory::default();
+        Ok(Self { inner, number, index, appender, inventory, last_key: Vec::new(), end: false, has_failed: false })
     }
 
     /// Adds the next chunk.
@@ -141,18 +156,18 @@ impl SnapshotWriter {
         if self.end || after != self.last_key {
             return Err(StorageError::BadChunk("missing or duplicate chunk"));
         }
-        let mut changes = Vec::with_capacity(records.len());
-        for (key, value) in records {
-            // Keys are never empty, so the first key also exceeds the initially empty `last_key`.
-            if key <= self.last_key {
-                return Err(StorageError::BadChunk("the keys are out of order"));
-            }
-            self.last_key = key.to_vec();
-            changes.push(Change::Put { key: key.to_vec(), head: Vec::new(), content: value });
+        // Keys are never empty, so the first key also exceeds the initially empty `last_key`.
+        let keys = std::iter::once(&self.last_key[..]).chain(records.iter().map(|(key, _)| &key[..]));
+        if !keys.is_sorted_by(|a, b| a < b) {
+            return Err(StorageError::BadChunk("the keys are out of order"));
         }
-        self.inner.check_space(&changes)?;
-        // The file is unused until it is sealed, so it needs no sync yet.
-        self.open.apply(&changes, None, false)?;
+        let put = |(key, content): (Bytes, Bytes)| Change::Put { key: key.to_vec(), head: Vec::new(), content };
+        let changes: Vec<Change> = records.into_iter().map(put).collect();
+        self.inner.check_space(Checkpoint::space_needed(&changes))?;
+        self.put(&changes)?;
+        if let Some(last) = changes.last() {
+            self.last_key = last.key().to_vec();
+        }
         self.end = end;
         Ok(())
     }
@@ -162,7 +177,17 @@ impl SnapshotWriter {
     /// # Errors
     /// Fails on an I/O error.
     pub fn put(&mut self, changes: &[Change]) -> Result<(), StorageError> {
-        self.open.apply(changes, None, false)
+        self.check_intact()?;
+        self.has_failed = true;
+        let edits = self.appender.store(changes, &mut self.inventory)?;
+        self.index.stage(&edits, &mut self.inventory)?;
+        self.inner.segments.set_incoming_bytes(self.number, self.inventory.total().bytes)?;
+        self.has_failed = false;
+        Ok(())
+    }
+
+    fn check_intact(&self) -> Result<(), StorageError> {
+        if self.has_failed { Err(StorageError::BadChunk("an earlier chunk could not be written")) } else { Ok(()) }
     }
 
     /// Like [`SnapshotWriter::finish`], for a snapshot built with [`SnapshotWriter::put`].
@@ -184,12 +209,15 @@ impl SnapshotWriter {
     ///
     /// # Errors
     /// [`StorageError::BadChunk`] if the last chunk is missing, or an I/O error.
-    pub fn seal(self, meta: &[u8]) -> Result<SealedSnapshot, StorageError> {
+    pub fn seal(mut self, meta: &[u8]) -> Result<SealedSnapshot, StorageError> {
         if !self.end {
             return Err(StorageError::BadChunk("the last chunk is missing"));
         }
-        self.open.apply(&[], Some(meta), true)?;
-        self.open.close()?;
+        self.check_intact()?;
+        self.appender.sync()?;
+        self.inventory.next_segment = self.inner.segments.next_number();
+        self.index.commit(&[], &mut self.inventory, Some(meta))?;
+        self.index.close()?;
         Ok(SealedSnapshot { inner: self.inner, number: self.number })
     }
 
@@ -203,7 +231,7 @@ impl SnapshotWriter {
 }
 
 /// A complete, durable snapshot that is ready to install. If it is dropped, the next writer or the next startup removes
-/// its file.
+/// its files.
 #[derive(Debug)]
 pub struct SealedSnapshot {
     inner: Arc<Inner>,
@@ -215,8 +243,11 @@ impl SealedSnapshot {
     ///
     /// # Errors
     /// [`StorageError::BadChunk`] if a newer snapshot has been started. After an I/O error the next startup may find
-    /// either file; both are complete.
+    /// either checkpoint; both are complete.
     pub fn install(self) -> Result<(), StorageError> {
-        self.inner.replace(self.number)
+        let mut compaction = self.inner.writing.lock();
+        self.inner.replace(&temporary(self.number), Some(self.number))?;
+        *compaction = Compaction::default();
+        self.inner.segments.remove_retired()
     }
 }

@@ -1,5 +1,7 @@
 //! Checkpoint tests under crashes, corruption and full disks.
 
+mod segments;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +22,7 @@ fn key(i: u64) -> Vec<u8> {
 }
 
 fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
-    Checkpoint::open(Arc::new(disk.clone()))
+    Checkpoint::open_with(Arc::new(disk.clone()), CheckpointSettings { cache_bytes: 1 << 20, ..Default::default() })
 }
 
 fn contents(checkpoint: &Checkpoint) -> Result<State, StorageError> {
@@ -263,10 +265,14 @@ fn bit_flips_are_detected_or_harmless() {
 }
 
 fn scrub(checkpoint: &Checkpoint) -> (Result<(), StorageError>, u32) {
-    let (mut next, mut steps) = (Some(0), 0);
-    while let Some(block) = next {
-        match checkpoint.scrub_blocks(block, 10_000) {
-            Ok(then) => next = then,
+    scrub_from(checkpoint, CheckpointCursor::default(), 10_000)
+}
+
+fn scrub_from(checkpoint: &Checkpoint, from: CheckpointCursor, max_bytes: u64) -> (Result<(), StorageError>, u32) {
+    let (mut next, mut steps) = (Some(from), 0);
+    while let Some(cursor) = next {
+        match checkpoint.scrub(cursor, max_bytes) {
+            Ok((then, _)) => next = then,
             Err(error) => return (Err(error), steps),
         }
         steps += 1;
@@ -434,7 +440,7 @@ fn released_checkpoint_leaves_successors_files_alone() {
 fn newer_format_is_reported() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
-    checkpoint.inner.current().unwrap().set_format(9).unwrap();
+    checkpoint.inner.current().unwrap().index.set_format(9).unwrap();
     checkpoint.close().unwrap();
     assert!(matches!(open(&disk.kill()), Err(StorageError::NewerFormat { found: 9, .. })));
 }
@@ -448,15 +454,18 @@ fn compaction_frees_disk_space() {
         let backlog: Vec<Change> = (0..500).map(|i| put(key(part * 500 + i), vec![i as u8; 4000])).collect();
         checkpoint.flush(&backlog, b"").unwrap();
     }
+    assert!(!checkpoint.compact_index(0, &|| true).unwrap(), "the file is in use");
     // Keep every 200th record so that live data is scattered through the file.
     let drained: Vec<Change> = (0..10_000).filter(|i| i % 200 != 7).map(|i| Change::Remove { key: key(i) }).collect();
     checkpoint.flush(&drained, b"drained").unwrap();
     let (full, before) = (checkpoint.bytes_on_disk().unwrap(), contents(&checkpoint).unwrap());
     assert!(full > 40_000_000 && before.len() == 50);
     let reader = checkpoint.snapshot().unwrap();
-    assert!(!checkpoint.compact(1000, &|| true).unwrap(), "the records exceed the limit");
-    assert_eq!(checkpoint.bytes_on_disk().unwrap(), full);
-    assert!(checkpoint.compact(full / 4, &|| true).unwrap());
+    assert!(!checkpoint.compact_index(full + 1, &|| true).unwrap(), "the file is too small");
+    assert!(!checkpoint.compact_index(0, &|| false).unwrap(), "the rewrite is abandoned");
+    assert_eq!((checkpoint.bytes_on_disk().unwrap(), disk.list(DIRECTORY).unwrap().len()), (full, 1));
+    assert!(checkpoint.compact_index(full, &|| true).unwrap());
+    assert!(!checkpoint.compact_index(0, &|| true).unwrap(), "another rewrite would gain nothing");
     assert!(checkpoint.bytes_on_disk().unwrap() < full / 10);
     assert_eq!(reader.records(None).unwrap().count(), 50, "existing readers keep the old file");
     assert_eq!(contents(&checkpoint).unwrap(), before);

@@ -6,7 +6,7 @@
 //! identity        cluster, server name and replica id; absent until the server joins
 //! restored        present if the state came from a backup
 //! log/            the write-ahead log
-//! checkpoint/     the state
+//! checkpoint/     the state: the index `state.redb` and the message segments `<number>.msg`
 //! quarantine/     damaged data, kept for inspection
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```

@@ -1,0 +1,764 @@
+//! Tests of the message segments.
+
+use std::any::Any;
+use std::fmt;
+
+use super::*;
+use restante_proto::records::CONTENT_KIND;
+use restante_runtime::File;
+
+const SEGMENT_BYTES: u64 = 4096;
+const SETTINGS: CheckpointSettings = CheckpointSettings {
+    cache_bytes: 1 << 20,
+    segment_bytes: SEGMENT_BYTES,
+    compaction_step_bytes: 1500,
+    open_segments: 3,
+};
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+fn content_key(i: u64) -> Vec<u8> {
+    [&[0, 0, CONTENT_KIND][..], &i.to_be_bytes()].concat()
+}
+
+/// Contents that differ from those of any other key and at every offset.
+fn message(i: u64, bytes: u64) -> Change {
+    let mut rng = SplitMix64(i ^ (bytes << 32));
+    put(content_key(i), (0..bytes).map(|_| rng.next() as u8).collect::<Vec<u8>>())
+}
+
+fn messages(ids: impl IntoIterator<Item = u64>, bytes: u64) -> Vec<Change> {
+    ids.into_iter().map(|i| message(i, bytes)).collect()
+}
+
+fn removals(ids: impl IntoIterator<Item = u64>) -> Vec<Change> {
+    ids.into_iter().map(|i| Change::Remove { key: content_key(i) }).collect()
+}
+
+fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
+    Checkpoint::open_with(Arc::new(disk.clone()), SETTINGS)
+}
+
+fn segment_files(disk: &FaultDisk) -> Files {
+    disk.files().into_iter().filter(|(path, _)| is_message_segment(path)).collect()
+}
+
+fn used(files: &Files) -> u64 {
+    files.values().map(|bytes| bytes.len() as u64).sum()
+}
+
+fn compact_fully(checkpoint: &Checkpoint) -> Result<u32, StorageError> {
+    let mut steps = 0;
+    while checkpoint.compact_segments()? {
+        steps += 1;
+        assert!(steps < 10_000, "compaction does not end");
+    }
+    Ok(steps)
+}
+
+/// Checks the records, and that the files and the counts are exactly those that the records need.
+#[track_caller]
+fn check(checkpoint: &Checkpoint, disk: &FaultDisk, state: &State, context: &str) {
+    assert!(contents(checkpoint).unwrap() == *state, "{context}: wrong records");
+    let (usage, files) = (checkpoint.usage().unwrap(), segment_files(disk));
+    assert_eq!((usage.segments, usage.segment_bytes), (files.len() as u64, used(&files)), "{context}");
+    let (mut live, mut index) = (0, 0);
+    for (key, value) in state {
+        live += if holds_contents(key) { 12 + key.len() + value.len() } else { 0 };
+        index += 12 + key.len() + if holds_contents(key) { 20 } else { value.len() };
+    }
+    assert_eq!((usage.segment_live_bytes, usage.index_live_bytes), (live as u64, index as u64), "{context}");
+    assert_eq!(checkpoint.damage(), None, "{context}");
+}
+
+/// Receives the kind, path and size of each operation before it happens, and may make it fail.
+type Hook = Arc<dyn Fn(&'static str, &str, u64) -> io::Result<()> + Send + Sync>;
+
+/// A [`FaultDisk`] that reports its operations.
+#[derive(Clone)]
+struct WatchedDisk {
+    disk: FaultDisk,
+    hook: Arc<Mutex<Option<Hook>>>,
+    /// Each open file has a clone.
+    open_files: Arc<()>,
+}
+
+impl fmt::Debug for WatchedDisk {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("WatchedDisk")
+    }
+}
+
+type Log = Arc<Mutex<Vec<(&'static str, u64)>>>;
+
+impl WatchedDisk {
+    fn new(disk: &FaultDisk) -> Arc<Self> {
+        Arc::new(Self { disk: disk.clone(), hook: Arc::default(), open_files: Arc::new(()) })
+    }
+
+    fn watch(&self, hook: impl Fn(&'static str, &str, u64) -> io::Result<()> + Send + Sync + 'static) {
+        *self.hook.lock() = Some(Arc::new(hook));
+    }
+
+    fn stop_watching(&self) {
+        let hook = self.hook.lock().take();
+        drop(hook);
+    }
+
+    /// Starts logging the operations on message segments.
+    fn log_segments(&self) -> Log {
+        let log = Log::default();
+        let shared = log.clone();
+        self.watch(move |kind, path, bytes| {
+            if is_message_segment(path) {
+                shared.lock().push((kind, bytes));
+            }
+            Ok(())
+        });
+        log
+    }
+
+    /// Makes the disk full for one write or creation, after `count` others. Returns whether that has happened.
+    fn fill_after(&self, count: u64) -> impl Fn() -> bool + use<> {
+        let seen = Arc::new(AtomicU64::new(0));
+        let shared = seen.clone();
+        self.watch(move |kind, _, _| {
+            let fails = matches!(kind, "write" | "create") && shared.fetch_add(1, Ordering::Relaxed) == count;
+            if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        });
+        move || seen.load(Ordering::Relaxed) > count
+    }
+
+    fn report(&self, kind: &'static str, path: &str, bytes: u64) -> io::Result<()> {
+        let hook = self.hook.lock().clone();
+        hook.map_or(Ok(()), |hook| hook(kind, path, bytes))
+    }
+}
+
+fn sizes(log: &Log, kind: &str) -> Vec<u64> {
+    log.lock().iter().filter(|(logged, _)| *logged == kind).map(|(_, bytes)| *bytes).collect()
+}
+
+impl Disk for WatchedDisk {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        self.report(if mode == OpenMode::Existing { "open" } else { "create" }, path, 0)?;
+        Ok(Arc::new(WatchedFile { file: self.disk.open(path, mode)?, path: path.to_owned(), disk: self.clone() }))
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<String>> {
+        self.disk.list(path)
+    }
+
+    fn create_directory(&self, path: &str) -> io::Result<()> {
+        self.disk.create_directory(path)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.report("rename", from, 0).and_then(|()| self.disk.rename(from, to))
+    }
+
+    fn rename_new(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename_new(from, to)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.report("remove", path, 0).and_then(|()| self.disk.remove(path))
+    }
+
+    fn sync_directory(&self, path: &str) -> io::Result<()> {
+        self.report("sync", path, 0).and_then(|()| self.disk.sync_directory(path))
+    }
+
+    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
+        self.disk.lock()
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        self.disk.free_bytes()
+    }
+
+    fn describe(&self) -> String {
+        self.disk.describe()
+    }
+}
+
+#[derive(Debug)]
+struct WatchedFile {
+    file: Arc<dyn File>,
+    path: String,
+    disk: WatchedDisk,
+}
+
+impl File for WatchedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.disk.report("read", &self.path, buffer.len() as u64).and_then(|()| self.file.read_at(offset, buffer))
+    }
+
+    fn prefetch(&self, _: u64, bytes: u64) {
+        self.disk.report("prefetch", &self.path, bytes).unwrap();
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.disk.report("write", &self.path, bytes.len() as u64).and_then(|()| self.file.write_at(offset, bytes))
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.file.set_len(bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.disk.report("sync", &self.path, 0).and_then(|()| self.file.sync())
+    }
+}
+
+/// Generates a flush of contents and other records, with overwrites and removals of absent keys.
+fn random_flush(rng: &mut SplitMix64) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for _ in 0..1 + rng.below(4) {
+        let (from, count) = (rng.below(150), rng.below(30));
+        let ids = (from..from + count).step_by(1 + rng.below(2) as usize);
+        match rng.below(8) {
+            0..3 => changes.extend(removals(ids)),
+            3 => changes.push(Change::RemoveRange { from: content_key(from), to: content_key(from + count) }),
+            // These sort before and after the contents.
+            4 => changes.extend([put(key(from), vec![1; count as usize]), put([9, from as u8], vec![2; 10])]),
+            5 => changes.push(message(from, [0, 1, 5000, 70_000][rng.below(4) as usize])),
+            _ => changes.extend(messages(ids, rng.below(600))),
+        }
+    }
+    changes
+}
+
+#[test]
+fn random_operations_match_a_model() {
+    for seed in 0..12 {
+        let (mut rng, mut disk, mut state) = (SplitMix64(seed), FaultDisk::new(), State::new());
+        let mut checkpoint = open(&disk).unwrap();
+        let mut readers: Vec<(SnapshotReader, State)> = Vec::new();
+        for step in 0..80 {
+            let (kind, context) = (rng.below(16), format!("seed {seed}, step {step}"));
+            match kind {
+                0 => readers.push((checkpoint.snapshot().unwrap(), state.clone())),
+                1 | 2 => {
+                    for (reader, state) in readers.drain(..) {
+                        let records: State = reader.records(None).unwrap().map(Result::unwrap).collect();
+                        assert!(records == state, "{context}: a reader's records changed");
+                    }
+                }
+                3 => {
+                    readers.clear();
+                    disk = disk.crash(&mut rng);
+                    checkpoint = open(&disk).unwrap();
+                }
+                4 => replace(&checkpoint, &state, step).unwrap(),
+                5 => drop(checkpoint.compact_index(0, &|| true).unwrap()),
+                6 | 7 => drop(checkpoint.compact_segments().unwrap()),
+                8 if readers.is_empty() => {
+                    compact_fully(&checkpoint).unwrap();
+                    let usage = checkpoint.usage().unwrap();
+                    assert!(
+                        usage.segment_bytes <= 2 * usage.segment_live_bytes + SEGMENT_BYTES,
+                        "{context}: {usage:?}"
+                    );
+                    scrub(&checkpoint).0.unwrap();
+                }
+                _ => {
+                    let changes = random_flush(&mut rng);
+                    checkpoint.flush(&changes, b"meta").unwrap();
+                    apply(&mut state, &changes);
+                }
+            }
+            check(&checkpoint, &disk, &state, &format!("{context}, kind {kind}"));
+            let from = rng.below(150);
+            let keys: Vec<_> = (from..from + 20).chain([from, 3]).map(content_key).chain([key(from)]).collect();
+            let values: Vec<_> = keys.iter().map(|key| state.get(key).cloned()).collect();
+            assert!(checkpoint.get_all(&keys).unwrap() == values, "{context}");
+            assert!(checkpoint.get(&keys[0]).unwrap() == values[0], "{context}");
+            let ends = [key(from), key(from + 40), content_key(from), content_key(from + 9), vec![9, from as u8]];
+            let (from, to, limit) = (&ends[rng.below(5) as usize], &ends[rng.below(5) as usize], 1 + rng.below(200));
+            let mut scanned = Vec::new();
+            let mut visit = |key: &[u8], value: &[u8]| {
+                scanned.push((key.to_vec(), Bytes::copy_from_slice(value)));
+                if scanned.len() as u64 == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            };
+            checkpoint.scan_range(from, to, &mut visit).unwrap();
+            let expected = state.iter().filter(|(key, _)| (from..=to).contains(key)).take(limit as usize);
+            assert!(scanned.iter().map(|(key, value)| (key, value)).eq(expected), "{context}: wrong scan");
+        }
+        readers.clear();
+        checkpoint.flush(&[Change::RemoveRange { from: Vec::new(), to: vec![255] }], b"").unwrap();
+        assert_eq!(segment_files(&disk), Files::new(), "seed {seed}");
+    }
+}
+
+/// A checkpoint with full, sparse and unfinished segments.
+fn sample() -> (Files, State) {
+    let (disk, mut state) = (FaultDisk::new(), State::new());
+    let checkpoint = open(&disk).unwrap();
+    let first = [vec![put(key(1), vec![1])], messages(0..64, 300)].concat();
+    for changes in [first, removals((0..39).filter(|i| i % 13 != 11))] {
+        checkpoint.flush(&changes, b"sample").unwrap();
+        apply(&mut state, &changes);
+    }
+    (disk.files(), state)
+}
+
+/// Every way to change the files of [`sample`].
+#[derive(Debug, Clone, Copy)]
+enum Operation {
+    Flush,
+    CompactSegments,
+    CompactIndex,
+    Install,
+}
+
+impl Operation {
+    const ALL: [Self; 4] = [Self::Flush, Self::CompactSegments, Self::CompactIndex, Self::Install];
+
+    fn changes() -> Vec<Change> {
+        [removals((0..52).filter(|i| *i != 24)), messages(60..90, 200)].concat()
+    }
+
+    fn outcome(self, before: &State) -> State {
+        let mut after = before.clone();
+        if matches!(self, Self::Flush | Self::Install) {
+            apply(&mut after, &Self::changes());
+        }
+        after
+    }
+
+    fn run(self, checkpoint: &Checkpoint, snapshot: &[Chunk]) -> Result<(), StorageError> {
+        match self {
+            Self::Flush => checkpoint.flush(&Self::changes(), b"after"),
+            Self::CompactSegments => compact_fully(checkpoint).map(drop),
+            Self::CompactIndex => checkpoint.compact_index(0, &|| true).map(drop),
+            Self::Install => {
+                let mut writer = checkpoint.snapshot_writer()?;
+                snapshot.iter().try_for_each(|chunk| writer.chunk(&chunk.bytes))?;
+                writer.finish(b"after")
+            }
+        }
+    }
+}
+
+/// The snapshot for [`Operation::Install`].
+fn later_snapshot(files: &Files) -> Vec<Chunk> {
+    let source = open(&FaultDisk::with(files)).unwrap();
+    Operation::Flush.run(&source, &[]).unwrap();
+    chunks(&source.snapshot().unwrap(), 5000)
+}
+
+/// Returns the state that the checkpoint's meta value promises.
+fn promised<'a>(checkpoint: &Checkpoint, before: &'a State, after: &'a State) -> &'a State {
+    match checkpoint.meta().unwrap().as_deref() {
+        Some(b"sample") => before,
+        Some(b"after") => after,
+        meta => panic!("unexpected meta value {meta:?}"),
+    }
+}
+
+#[test]
+fn crash_at_every_operation_leaves_a_consistent_state() {
+    let (files, before) = sample();
+    let snapshot = later_snapshot(&files);
+    for operation in Operation::ALL {
+        let after = operation.outcome(&before);
+        for (count, is_kill) in (0..).flat_map(|count| [(count, true), (count, false)]) {
+            let (disk, context) = (FaultDisk::with(&files), format!("{operation:?}, crash after {count}, {is_kill}"));
+            let checkpoint = open(&disk).unwrap();
+            disk.faults(|faults| faults.crash_after = Some(count));
+            let result = operation.run(&checkpoint, &snapshot);
+            let has_crashed = disk.is_dead();
+            assert!(has_crashed || result.is_ok(), "{context}: {result:?}");
+            let mut rng = SplitMix64(count);
+            let mut disk = if is_kill { disk.kill() } else { disk.crash(&mut rng) };
+            // Recovery removes files, so it must survive a power loss too.
+            if is_kill {
+                disk.faults(|faults| faults.crash_after = Some(rng.below(20)));
+                drop(open(&disk));
+                disk = disk.crash(&mut rng);
+            }
+            let checkpoint = open(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+            let state = if result.is_ok() { &after } else { promised(&checkpoint, &before, &after) };
+            check(&checkpoint, &disk, state, &context);
+            assert_eq!(disk.files().len(), segment_files(&disk).len() + 1, "{context}: a temporary file is left");
+            if !has_crashed && !is_kill {
+                assert!(count > 5, "{operation:?} did nothing");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn full_disk_at_every_write_changes_nothing_and_can_be_retried() {
+    let (files, before) = sample();
+    let snapshot = later_snapshot(&files);
+    for operation in Operation::ALL {
+        let after = operation.outcome(&before);
+        for count in 0.. {
+            let (disk, context) = (FaultDisk::with(&files), format!("{operation:?}, full after {count}"));
+            let watched = WatchedDisk::new(&disk);
+            let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
+            let was_full = watched.fill_after(count);
+            if let Err(error) = operation.run(&checkpoint, &snapshot) {
+                assert!(error.is_full(), "{context}: {error}");
+                assert!(matches!(operation, Operation::Flush | Operation::Install), "{context}: compaction failed");
+            }
+            watched.stop_watching();
+            checkpoint.remove_unfinished().unwrap();
+            check(&checkpoint, &disk, promised(&checkpoint, &before, &after), &context);
+            assert_eq!(disk.files().len(), segment_files(&disk).len() + 1, "{context}: a temporary file is left");
+            operation.run(&checkpoint, &snapshot).unwrap();
+            let disk = disk.crash(&mut SplitMix64(count));
+            check(&open(&disk).unwrap(), &disk, &after, &context);
+            if !was_full() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn repeated_flush_leaks_nothing() {
+    let (files, before) = sample();
+    let disk = FaultDisk::with(&files);
+    let checkpoint = open(&disk).unwrap();
+    for _ in 0..3 {
+        Operation::Flush.run(&checkpoint, &[]).unwrap();
+        check(&checkpoint, &disk, &Operation::Flush.outcome(&before), "");
+    }
+}
+
+#[test]
+fn failed_write_or_sync_of_a_segment_closes_the_checkpoint() {
+    let (files, before) = sample();
+    for fault in ["write in part", "sync", "sync directory", "create"] {
+        let disk = FaultDisk::with(&files);
+        let checkpoint = open(&disk).unwrap();
+        disk.faults(|faults| (faults.fails, faults.fails_once) = (Some(fault), true));
+        for _ in 0..2 {
+            assert!(matches!(Operation::Flush.run(&checkpoint, &[]), Err(StorageError::Io(_))), "{fault}");
+        }
+        let disk = disk.kill();
+        check(&open(&disk).unwrap(), &disk, &before, fault);
+    }
+}
+
+#[test]
+fn missing_or_short_file_is_damage_at_open_and_nothing_is_removed() {
+    let (mut files, _) = sample();
+    files.insert("checkpoint/0000000000000099.msg".to_owned(), vec![1]);
+    for path in files.keys().filter(|path| !path.contains("99")) {
+        for length in [None, Some(0), Some(files[path].len() - 1)] {
+            let mut files = files.clone();
+            match length {
+                None => drop(files.remove(path)),
+                Some(_) if path == PATH => continue,
+                Some(length) => files.get_mut(path).unwrap().truncate(length),
+            }
+            let disk = FaultDisk::with(&files);
+            assert!(matches!(open(&disk), Err(StorageError::Damaged { .. })), "{path}: {length:?}");
+            files.remove(PATH);
+            assert!(segment_files(&disk) == files, "{path}: {length:?}");
+        }
+    }
+}
+
+#[test]
+fn every_changed_byte_of_a_segment_is_detected() {
+    let (files, state) = sample();
+    let disk = FaultDisk::with(&files);
+    let checkpoint = open(&disk).unwrap();
+    let (keys, values): (Vec<_>, Vec<_>) = state.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).unzip();
+    let (path, bytes) = segment_files(&disk).pop_first().unwrap();
+    let file = disk.open(&path, OpenMode::Existing).unwrap();
+    let mut unreadable = 0;
+    for (at, byte) in bytes.iter().enumerate() {
+        file.write_at(at as u64, &[byte ^ (1 << (at % 8))]).unwrap();
+        let found = scrub_from(&checkpoint, CheckpointCursor::segments(), 1000).0;
+        assert!(matches!(found, Err(StorageError::Damaged { .. })), "byte {at}: {found:?}");
+        assert_eq!(checkpoint.damage().is_some(), unreadable > 0, "only reads record damage");
+        match checkpoint.get_all(&keys) {
+            Ok(read) => assert!(read == values, "byte {at} gave wrong data"),
+            Err(StorageError::Damaged { key, .. }) if key == Some(content_key(11)) => unreadable += 1,
+            Err(error) => panic!("byte {at}: {error}"),
+        }
+        file.write_at(at as u64, &[*byte]).unwrap();
+    }
+    assert_eq!(unreadable, 12 + 11 + 305, "the segment has one live record");
+}
+
+#[test]
+fn damage_while_open_fails_every_kind_of_read() {
+    let (files, state) = sample();
+    let paths: Vec<&String> = files.keys().filter(|path| is_message_segment(path)).collect();
+    type Damage<'a> = &'a dyn Fn(&FaultDisk) -> io::Result<()>;
+    let file = |disk: &FaultDisk| disk.open(paths[0], OpenMode::Existing);
+    let damages: [(&str, Damage<'_>); 4] = [
+        ("removed", &|disk| disk.remove(paths[0])),
+        ("truncated", &|disk| file(disk)?.set_len(100)),
+        ("zeroed", &|disk| file(disk)?.write_at(0, &vec![0; files[paths[0]].len()])),
+        ("replaced by another segment", &|disk| file(disk)?.write_at(0, &files[paths[1]])),
+    ];
+    type Read<'a> = &'a dyn Fn(&Checkpoint) -> Result<(), StorageError>;
+    let reads: [(&str, Read<'_>); 7] = [
+        ("get", &|checkpoint| checkpoint.get(&content_key(11)).map(drop)),
+        ("get_all", &|checkpoint| checkpoint.get_all(&[content_key(11), content_key(40)]).map(drop)),
+        ("scan_range", &|checkpoint| checkpoint.scan_range(&[], &[9], &mut |_, _| ControlFlow::Continue(()))),
+        ("records", &|checkpoint| contents(checkpoint).map(drop)),
+        ("chunk", &|checkpoint| checkpoint.snapshot()?.chunk(None, 1 << 20).map(drop)),
+        ("compaction", &|checkpoint| compact_fully(checkpoint).map(drop)),
+        ("scrub", &|checkpoint| scrub(checkpoint).0),
+    ];
+    for (damage_name, damage) in damages {
+        for (read_name, read) in reads {
+            let (disk, context) = (FaultDisk::with(&files), format!("{damage_name}, {read_name}"));
+            let checkpoint = open(&disk).unwrap();
+            damage(&disk).unwrap();
+            let found = read(&checkpoint);
+            assert!(matches!(found, Err(StorageError::Damaged { .. })), "{context}: {found:?}");
+            assert_eq!(checkpoint.damage().is_some(), read_name != "scrub", "{context}");
+            let intact = checkpoint.snapshot().unwrap().records(None).unwrap().filter(Result::is_ok).count();
+            assert_eq!(intact, state.len() - 1, "{context}: the other records stay readable");
+        }
+    }
+}
+
+#[test]
+fn read_error_is_neither_damage_nor_absence() {
+    let (files, state) = sample();
+    let watched = WatchedDisk::new(&FaultDisk::with(&files));
+    let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
+    watched.watch(|_, path, _| if is_message_segment(path) { Err(io::Error::other("bad sector")) } else { Ok(()) });
+    assert!(matches!(checkpoint.get(&content_key(40)), Err(StorageError::Io(_))));
+    watched.stop_watching();
+    check(&checkpoint, &watched.disk, &state, "");
+}
+
+#[test]
+fn segments_are_removed_after_their_last_reader_without_a_flush() {
+    let (files, state) = sample();
+    let disk = FaultDisk::with(&files);
+    let checkpoint = open(&disk).unwrap();
+    let (before, reader) = (segment_files(&disk), checkpoint.snapshot().unwrap());
+    let records = reader.records(None).unwrap();
+    checkpoint.flush(&removals(0..64), b"").unwrap();
+    assert!(reader.chunk(None, 1000).is_ok());
+    drop(reader);
+    assert!(!checkpoint.compact_segments().unwrap());
+    assert!(segment_files(&disk) == before);
+    assert!(records.map(Result::unwrap).collect::<State>() == state);
+    assert!(!checkpoint.compact_segments().unwrap());
+    assert_eq!(segment_files(&disk), Files::new());
+
+    // The names are not used again, even though no file remembers them.
+    let disk = disk.crash(&mut SplitMix64(1));
+    open(&disk).unwrap().flush(&messages(70..71, 1), b"").unwrap();
+    assert!(segment_files(&disk).keys().next() > before.keys().next_back());
+}
+
+#[test]
+fn small_flushes_share_a_segment() {
+    let mut disk = FaultDisk::new();
+    for round in 0..3 {
+        let checkpoint = open(&disk).unwrap();
+        (0..10).for_each(|i| checkpoint.flush(&[message(round * 10 + i, 1)], b"").unwrap());
+        disk = disk.kill();
+    }
+    assert_eq!(segment_files(&disk).len(), 1);
+}
+
+#[test]
+fn old_messages_do_not_pin_segments_even_on_a_nearly_full_disk() {
+    let disk = FaultDisk::new();
+    let watched = WatchedDisk::new(&disk);
+    let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
+    let mut state = State::new();
+    for changes in [messages(0..400, 300), removals((0..400).filter(|i| i % 13 != 5))] {
+        checkpoint.flush(&changes, b"meta").unwrap();
+        apply(&mut state, &changes);
+    }
+    let capacity = used(&disk.files());
+    disk.faults(|faults| faults.capacity = Some(capacity));
+    assert!(!checkpoint.compact_segments().unwrap(), "there is no room at all");
+    disk.faults(|faults| faults.capacity = Some(capacity + (260 << 10)));
+    assert!(checkpoint.flush(&[], b"").unwrap_err().is_full());
+    loop {
+        let log = watched.log_segments();
+        if !checkpoint.compact_segments().unwrap() {
+            break;
+        }
+        assert!(sizes(&log, "read").iter().sum::<u64>() <= SETTINGS.compaction_step_bytes);
+    }
+    let usage = checkpoint.usage().unwrap();
+    assert_eq!(usage.segment_bytes, usage.segment_live_bytes);
+    assert_eq!(checkpoint.meta().unwrap().as_deref(), Some(&b"meta"[..]));
+    check(&checkpoint, &disk, &state, "");
+}
+
+#[test]
+fn draining_backlog_is_compacted_only_when_space_is_low() {
+    let checkpoint = open(&FaultDisk::new()).unwrap();
+    checkpoint.flush(&messages(0..100, 300), b"").unwrap();
+    checkpoint.flush(&removals(0..22), b"").unwrap();
+    assert_eq!(compact_fully(&checkpoint).unwrap(), 0);
+    checkpoint.set_low_on_space(true);
+    assert!(compact_fully(&checkpoint).unwrap() > 0);
+}
+
+#[test]
+fn reader_of_dead_segments_is_aborted_when_space_is_low() {
+    let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
+    checkpoint.flush(&[put(content_key(1), vec![1; 1 << 20])], b"").unwrap();
+    let slow = checkpoint.snapshot().unwrap();
+    checkpoint.set_low_on_space(true);
+    assert!(slow.chunk(None, 1000).is_ok(), "it pins nothing yet");
+    checkpoint.flush(&removals([1]), b"").unwrap();
+    assert!(matches!(slow.chunk(None, 1000), Err(StorageError::ReaderTooSlow)));
+}
+
+#[test]
+fn free_space_check_counts_contents_once() {
+    let disk = FaultDisk::new();
+    let checkpoint = Checkpoint::open(Arc::new(disk.clone())).unwrap();
+    let changes: Vec<Change> = (0..4).map(|i| put(content_key(i), vec![1; 1 << 20])).collect();
+    let (before, needed) = (used(&disk.files()), Checkpoint::space_needed(&changes));
+    assert!(needed < (5 << 20) + 1000);
+    disk.faults(|faults| faults.capacity = Some(before + needed - 1));
+    assert!(checkpoint.flush(&changes, b"").unwrap_err().is_full());
+    disk.faults(|faults| faults.capacity = Some(before + needed));
+    checkpoint.flush(&changes, b"").unwrap();
+}
+
+#[test]
+fn contents_are_written_and_read_in_large_pieces() {
+    let watched = WatchedDisk::new(&FaultDisk::new());
+    let checkpoint = Checkpoint::open(watched.clone()).unwrap();
+    let log = watched.log_segments();
+    checkpoint.flush(&(0..3000).map(|i| put(content_key(i), vec![1; 1000])).collect::<Vec<_>>(), b"").unwrap();
+    assert_eq!((sizes(&log, "write").len(), sizes(&log, "sync").len()), (6, 1));
+    let reads: [&dyn Fn(); 3] = [
+        &|| drop(checkpoint.get_all(&(0..3000).map(content_key).collect::<Vec<_>>()).unwrap()),
+        &|| drop(contents(&checkpoint).unwrap()),
+        &|| drop(chunks(&checkpoint.snapshot().unwrap(), 1 << 20)),
+    ];
+    for read in reads {
+        let log = watched.log_segments();
+        read();
+        let reads = sizes(&log, "read");
+        assert!(reads.len() <= 6 && reads.iter().sum::<u64>() == 3000 * 1028, "{reads:?}");
+        assert_eq!(sizes(&log, "prefetch").len(), 2);
+    }
+}
+
+#[test]
+fn opening_and_rewriting_the_index_read_no_contents_and_few_files_stay_open() {
+    let disk = FaultDisk::new();
+    open(&disk).unwrap().flush(&messages(0..400, 500), b"meta").unwrap();
+    let watched = WatchedDisk::new(&disk.kill());
+    let log = watched.log_segments();
+    let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
+    assert!(checkpoint.compact_index(0, &|| true).unwrap());
+    assert!(log.lock().iter().all(|(kind, _)| *kind == "open"), "{log:?}");
+    let open_files = || Arc::strong_count(&watched.open_files) - 1;
+    assert_eq!(open_files(), 1);
+    assert_eq!(contents(&checkpoint).unwrap().len(), 400);
+    assert_eq!(open_files(), 1 + SETTINGS.open_segments);
+    checkpoint.flush(&removals(0..400), b"").unwrap();
+    assert_eq!(open_files(), 1, "a removed file must be closed to free its space");
+}
+
+/// The reads run inside the writer's I/O calls, so waiting for the writer would be a deadlock.
+#[test]
+fn reads_do_not_wait_for_writes() {
+    let (files, before) = sample();
+    let snapshot = later_snapshot(&files);
+    for operation in Operation::ALL {
+        let watched = WatchedDisk::new(&FaultDisk::with(&files));
+        let checkpoint = Checkpoint::open_with(watched.clone(), CheckpointSettings { cache_bytes: 0, ..SETTINGS });
+        let (checkpoint, states) = (checkpoint.unwrap(), [before.clone(), operation.outcome(&before)]);
+        let reader = checkpoint.clone();
+        watched.watch(move |kind, _, _| {
+            if matches!(kind, "write" | "sync" | "rename" | "remove" | "create") {
+                let mut found = State::new();
+                let mut visit = |key: &[u8], value: &[u8]| {
+                    found.insert(key.to_vec(), Bytes::copy_from_slice(value));
+                    ControlFlow::Continue(())
+                };
+                reader.scan_range(&[], &[9], &mut visit).unwrap();
+                assert!(states.contains(&found) && reader.get(&key(1)).unwrap().is_some());
+            }
+            Ok(())
+        });
+        operation.run(&checkpoint, &snapshot).unwrap();
+        watched.stop_watching();
+    }
+}
+
+#[test]
+fn scan_continues_across_compaction_and_a_reopen() {
+    let watched = WatchedDisk::new(&FaultDisk::new());
+    let checkpoint = Checkpoint::open_with(watched.clone(), CheckpointSettings { cache_bytes: 0, ..SETTINGS }).unwrap();
+    let mut state = State::new();
+    let rows = (0..300).map(|i| put(key(i), vec![1; 100])).collect();
+    for changes in [rows, messages(0..100, 300), removals((0..100).filter(|i| i % 13 != 0))] {
+        checkpoint.flush(&changes, b"meta").unwrap();
+        apply(&mut state, &changes);
+    }
+    let mut visited = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        visited.push((key.to_vec(), Bytes::copy_from_slice(value)));
+        match visited.len() {
+            10 | 150 => {
+                let was_full = watched.fill_after(0);
+                assert!(checkpoint.flush(&[], b"meta").unwrap_err().is_full() && was_full());
+            }
+            250 => assert!(compact_fully(&checkpoint).unwrap() > 0 && checkpoint.compact_index(0, &|| true).unwrap()),
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    };
+    checkpoint.scan_range(&[], &[9], &mut visit).unwrap();
+    assert!(visited == state.into_iter().collect::<Vec<_>>());
+}
+
+#[test]
+fn superseded_snapshot_leaves_no_segments() {
+    let (files, before) = sample();
+    let (snapshot, disk) = (later_snapshot(&files), FaultDisk::with(&files));
+    let checkpoint = open(&disk).unwrap();
+    let mut unfinished = checkpoint.snapshot_writer().unwrap();
+    unfinished.chunk(&snapshot[0].bytes).unwrap();
+    let mut writer = checkpoint.snapshot_writer().unwrap();
+    assert!(matches!(unfinished.chunk(&snapshot[1].bytes), Err(StorageError::BadChunk(_))));
+    snapshot.iter().for_each(|chunk| writer.chunk(&chunk.bytes).unwrap());
+    // Compaction leaves the incoming snapshot alone, and the reverse.
+    assert!(compact_fully(&checkpoint).unwrap() > 0 && checkpoint.compact_index(0, &|| true).unwrap());
+    let sealed = writer.seal(b"after").unwrap();
+    check(&checkpoint, &disk, &before, "sealed");
+    checkpoint.remove_unfinished().unwrap();
+    assert!(matches!(sealed.install(), Err(StorageError::BadChunk(_))));
+    check(&checkpoint, &disk, &before, "abandoned");
+    assert_eq!(
+        checkpoint.usage().unwrap().segments,
+        checkpoint.inner.current().unwrap().inventory.segments.len() as u64
+    );
+}
+
+#[test]
+fn released_checkpoint_changes_no_files() {
+    let (files, _) = sample();
+    let (snapshot, disk) = (later_snapshot(&files), FaultDisk::with(&files));
+    let checkpoint = open(&disk).unwrap();
+    checkpoint.release();
+    let before = disk.files();
+    for operation in Operation::ALL {
+        let _ = operation.run(&checkpoint, &snapshot);
+        assert!(disk.files() == before, "{operation:?}");
+    }
+}
