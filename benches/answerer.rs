@@ -10,11 +10,12 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{ClientInfo, Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
@@ -27,8 +28,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
-/// Maximum number of deliveries per frame.
-const DELIVERIES_MAX: usize = 1024;
+/// A frame of deliveries ends once its contents and metadata may exceed this many bytes.
+const DELIVER_BYTES: usize = 256 << 10;
 
 /// Single-threaded, like a server on a small machine.
 #[tokio::main(flavor = "current_thread")]
@@ -115,7 +116,7 @@ struct Inbox {
 /// Deliveries queued for a consumer's connection.
 #[derive(Default)]
 struct Outbox {
-    backlog: RefCell<Vec<(Id, Epoch, Delivery, Bytes)>>,
+    backlog: RefCell<Vec<(Id, Epoch, DeliveryRun, Bytes)>>,
     notify: Notify,
 }
 
@@ -124,7 +125,7 @@ struct Session {
     address: String,
     out: BytesMut,
     /// Consecutive publish acks that will share one reply.
-    publish_acks: Option<(ProducerId, Sequence, Vec<SendOutcome>)>,
+    publish_acks: Option<(ProducerId, Range<u64>, Vec<OutcomeRun>)>,
     outbox: Rc<Outbox>,
 }
 
@@ -218,7 +219,12 @@ impl Session {
                 state.producers.remove(&producer.0);
                 self.reply(&Reply::ProducerClosed { request_id: *request_id });
             }
-            Command::Send { producer, sequence, to, .. } => self.send(state, *producer, *sequence, to, content)?,
+            Command::Send { producer, sequence, to, .. } => {
+                self.send(state, *producer, *sequence, to, &[content.len() as u32], content)?;
+            }
+            Command::SendBatch { producer, sequence, to, sizes, .. } => {
+                self.send(state, *producer, *sequence, to, sizes, content)?;
+            }
             Command::Attach { request_id, name, .. } => {
                 let Some(inbox) = state.inboxes.get_mut(*name) else {
                     self.reject(*request_id, ErrorCode::NotRegistered);
@@ -251,14 +257,16 @@ impl Session {
         producer: ProducerId,
         sequence: Sequence,
         to: &str,
+        sizes: &[u32],
         content: Bytes,
     ) -> Option<()> {
+        let ((&content_bytes, rest), count) = (sizes.split_first()?, sizes.len() as u64);
         let outcome = match state.inboxes.get_mut(to) {
             Some(inbox) => {
-                inbox.last += 1;
-                let offset = Offset(inbox.last);
+                let offset = Offset(inbox.last + 1);
+                inbox.last += count;
                 if let Some(consumer) = &inbox.consumer {
-                    let delivery = Delivery {
+                    let first = Delivery {
                         offset,
                         message: Id(sequence.0),
                         from: state.producers.get(&producer.0)?.clone(),
@@ -266,46 +274,56 @@ impl Session {
                         sequence,
                         timestamp: Timestamp(0),
                         redelivered: false,
-                        content_bytes: content.len() as u32,
+                        content_bytes,
                         topic: None,
                         receipt: None,
                         ttl_ms: None,
                     };
-                    consumer.backlog.borrow_mut().push((Id(inbox.id), Epoch(inbox.epoch), delivery, content));
+                    let run = DeliveryRun { first, rest: rest.to_vec() };
+                    consumer.backlog.borrow_mut().push((Id(inbox.id), Epoch(inbox.epoch), run, content));
                     consumer.notify.notify_one();
                 }
                 SendOutcome::Accepted(offset)
             }
             None => SendOutcome::Rejected(SendRejection::NoSuchClient),
         };
+        let outcome = OutcomeRun { first: outcome, count: count as u32 };
         match &mut self.publish_acks {
-            Some((of, first, outcomes)) if *of == producer && first.0 + outcomes.len() as u64 == sequence.0 => {
-                outcomes.push(outcome);
+            Some((of, sequences, outcomes)) if *of == producer && sequences.end == sequence.0 => {
+                sequences.end += count;
+                outcome.append_to(outcomes);
             }
             _ => {
                 self.flush_publish_acks();
-                self.publish_acks = Some((producer, sequence, vec![outcome]));
+                self.publish_acks = Some((producer, sequence.0..sequence.0 + count, vec![outcome]));
             }
         }
         Some(())
     }
 
     fn flush_publish_acks(&mut self) {
-        if let Some((producer, first, outcomes)) = self.publish_acks.take() {
-            self.reply(&Reply::PublishAcks { producer, first, outcomes });
+        if let Some((producer, sequences, outcomes)) = self.publish_acks.take() {
+            self.reply(&Reply::PublishAcks { producer, first: Sequence(sequences.start), outcomes });
         }
     }
 
     /// Encodes the queued deliveries, grouping consecutive ones for the same inbox.
     fn deliver(&mut self) {
-        let backlog = self.outbox.backlog.take();
-        for run in backlog.chunk_by(|one, other| one.0 == other.0 && one.1 == other.1) {
-            for part in run.chunks(DELIVERIES_MAX) {
-                let deliveries = part.iter().map(|(_, _, delivery, _)| delivery.clone()).collect();
-                let contents: Vec<u8> = part.iter().flat_map(|(_, _, _, content)| content.iter().copied()).collect();
-                let reply = Reply::Deliver { registration: part[0].0, epoch: part[0].1, deliveries };
-                frame::put(&mut self.out, REPLY_KIND, &reply, &contents);
+        let mut backlog = self.outbox.backlog.take().into_iter().peekable();
+        let bytes = |run: &DeliveryRun, content: &Bytes| limits::DELIVERY_BYTES_MAX + 3 * run.count() + content.len();
+        while let Some((registration, epoch, run, content)) = backlog.next() {
+            let mut total = bytes(&run, &content);
+            let (mut deliveries, mut contents) = (vec![run], vec![content]);
+            while let Some((_, _, run, content)) = backlog.next_if(|(of, at, run, content)| {
+                total += bytes(run, content);
+                (*of, *at) == (registration, epoch) && total <= DELIVER_BYTES
+            }) {
+                deliveries.push(run);
+                contents.push(content);
             }
+            let reply = Reply::Deliver { registration, epoch, deliveries };
+            frame::put_head(&mut self.out, REPLY_KIND, &reply, contents.iter().map(Bytes::len).sum());
+            contents.iter().for_each(|content| self.out.extend_from_slice(content));
         }
     }
 }

@@ -106,3 +106,9 @@ def result_of(bench):
     if bench.returncode:
         raise SystemExit(f"restante bench exited with {bench.returncode}:\n{errors}")
     return json.loads(output.splitlines()[-1])
+
+
+def report(what, **values):
+    """Prints one measurement as a JSON object."""
+    rounded = {key: round(value, 3) if isinstance(value, float) else value for key, value in values.items()}
+    print(json.dumps({"what": what, **rounded}), flush=True)

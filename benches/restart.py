@@ -14,12 +14,11 @@ Starts three local servers, fills one inbox, and then times:
 Needs only Python 3. Prints one JSON object per measurement.
 """
 
-import json
 import shutil
 import sys
 import time
 
-from cluster import Cluster, has_leader
+from cluster import Cluster, has_leader, report
 
 
 def has_caught_up(name):
@@ -30,10 +29,6 @@ def has_caught_up(name):
         most = max((other.get("applied_index") or 0 for other in rows.values()), default=0)
         return row.get("reachable") is True and row.get("role") == "follower" and most > 0 and row.get("applied_index") == most
     return condition
-
-
-def report(what, **values):
-    print(json.dumps({"what": what, **{key: round(value, 3) for key, value in values.items()}}), flush=True)
 
 
 def main():

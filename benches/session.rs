@@ -10,7 +10,7 @@ use divan::counter::ItemsCount;
 
 use restante_client::session::{Next, Output, Response, SendAttempt, Session};
 use restante_client::{ClientSettings, Message};
-use restante_proto::client::{Delivery, REPLY_KIND, Reply};
+use restante_proto::client::{Delivery, OutcomeRun, REPLY_KIND, Reply};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
@@ -111,7 +111,8 @@ fn sends_and_publish_acks(bencher: Bencher<'_, '_>) {
             }
             out.clear();
             fixture.session.transmit(NOW, &mut out);
-            let outcomes = (1..=IN_FLIGHT).map(|n| SendOutcome::Accepted(Offset(fixture.done + n))).collect();
+            let first = SendOutcome::Accepted(Offset(fixture.done + 1));
+            let outcomes = vec![OutcomeRun { first, count: IN_FLIGHT as u32 }];
             let publish_acks =
                 Reply::PublishAcks { producer: Id(1 << 16), first: Sequence(fixture.done + 1), outcomes };
             fixture.session.received(NOW, &reply(&publish_acks, &[]));
@@ -173,6 +174,6 @@ fn deliver(before: u64, registration: Id, epoch: Epoch, contents: &Bytes) -> Fra
         receipt: None,
         ttl_ms: None,
     };
-    let deliveries = (1..=IN_FLIGHT).map(delivery).collect();
+    let deliveries = (1..=IN_FLIGHT).map(|n| delivery(n).into()).collect();
     reply(&Reply::Deliver { registration, epoch, deliveries }, contents)
 }

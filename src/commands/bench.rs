@@ -36,9 +36,11 @@ use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
 ///   w4  backlog: messages accumulate for an offline recipient, which then consumes them
 ///   w5  failover: the leader is killed under the load of w3 (--local only)
 ///   w6  crash recovery: all servers are killed under load and restarted (--local only)
+///   batch  throughput of send_batch: 4 senders to 4 recipients, each sender with 2 batches in flight
 ///
 /// Run only when named:
 ///
+///   w8  deep backlog: fill rate, memory and disk; then all servers restart and it is drained (--local only)
 ///   names  many clients: registration rate, memory per client, restart time (--local only)
 #[derive(Debug, Args)]
 #[command(
@@ -48,14 +50,14 @@ Examples:
   restante bench --local 3                           all workloads on a temporary cluster
   restante bench --local 3 w1 w2 --runs 5            medians of five runs
   restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --payload 4KiB
-  restante bench --local 3 w4 --backlog 5000000 --serve-arg=--memory-limit=96MiB
+  restante bench --local 3 w8 --backlog 20000000 --memory-limit 256MiB
   restante bench --local 3 names --names 1000000     register a million clients
   restante bench --local 3 --json | jq .             one JSON object per workload
 
 The benchmark registers clients whose names start with bench-, and deregisters them afterwards."
 )]
 pub struct Bench {
-    /// Workloads to run: w1 to w6, or names [default: all of w1 to w6 that the cluster allows]
+    /// Workloads to run: w1 to w6, w8, batch or names [default: those of w1 to w6 and batch that the cluster allows]
     #[arg(value_name = "WORKLOADS", value_delimiter = ',')]
     workloads: Vec<Workload>,
     /// Start a temporary cluster with this many servers
@@ -70,18 +72,21 @@ pub struct Bench {
     /// Extra `restante serve` argument for the --local servers; can be repeated
     #[arg(long, value_name = "ARGUMENT", requires = "local", allow_hyphen_values = true)]
     serve_arg: Vec<String>,
+    /// Memory limit of each --local server [default: that of `restante serve`]
+    #[arg(long, value_name = "SIZE", requires = "local")]
+    memory_limit: Option<Size>,
     /// Number of times to run each workload
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
 
-    /// Duration of w1, w3 and w5, in seconds
+    /// Duration of w1, w3, w5 and batch, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400),
           help_heading = "Load")]
     seconds: u64,
     /// Payload size of each message; at least 16 bytes
     #[arg(long, value_name = "SIZE", default_value_t = Size(256), help_heading = "Load")]
     payload: Size,
-    /// Number of senders in w1, w4 and w6
+    /// Number of senders in w1, w4, w6 and w8
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..),
           help_heading = "Load")]
     senders: u16,
@@ -89,11 +94,11 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000),
           help_heading = "Load")]
     recipients: u32,
-    /// Maximum messages awaiting a publish ack, per sender, in w1, w4 and w6
+    /// Maximum messages awaiting a publish ack, per sender, in w1, w4, w6 and w8
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096),
           help_heading = "Load")]
     max_in_flight: u32,
-    /// Stop w1 after this many messages, even if time remains
+    /// Stop w1 and batch after this many messages, even if time remains
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     messages: Option<u64>,
     /// Number of messages in w2
@@ -104,10 +109,20 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000),
           help_heading = "Load")]
     rate: u64,
-    /// Number of messages in w4
-    #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..),
+    /// Number of messages in w4 and w8 [default: 200000 in w4, 2000000 in w8]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
+    backlog: Option<u64>,
+    /// Number of inboxes over which w8 interleaves its messages
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000_000),
           help_heading = "Load")]
-    backlog: u64,
+    inboxes: u32,
+    /// Give each message of w8 this TTL, and so a timer. A message that expires counts as lost
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, help_heading = "Load")]
+    ttl: Option<Duration>,
+    /// Messages per call in the batch workload
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000),
+          help_heading = "Load")]
+    batch_size: u64,
     /// Number of clients that the names workload registers
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000),
           help_heading = "Load")]
@@ -170,7 +185,7 @@ impl Bench {
         match self.workloads.iter().find(|workload| workload.kills() && self.local.is_none()) {
             Some(workload) => {
                 Err(Failure::new(Exit::Usage, format!("{workload} kills servers, so it requires --local"))
-                    .hint("Pass --local 3, or omit w5 and w6."))
+                    .hint("Pass --local 3, or omit the workload."))
             }
             None if self.workloads.contains(&Workload::W5) && self.local.is_some_and(|servers| servers < 3) => {
                 Err(Failure::new(Exit::Usage, "w5 kills the leader, so it requires at least three servers")
@@ -202,12 +217,17 @@ impl Bench {
         process::check_ports(&ports, "bench --local 3").await?;
         let (data, temporary) = files::data_directory(self.data.as_deref(), "restante-bench-")?;
         let mut servers = Servers::new(&ports, &data)?;
-        let bytes = self.backlog.saturating_mul(self.payload.0 + MESSAGE_OVERHEAD_BYTES);
+        let backlog = self.plan().deep_backlog;
+        let bytes = backlog.saturating_mul(self.payload.0 + MESSAGE_OVERHEAD_BYTES);
         let mut arguments = vec![
-            format!("--inbox-messages={}", limits::INBOX_MESSAGES_DEFAULT.max(self.backlog + 1)),
+            format!("--inbox-messages={}", limits::INBOX_MESSAGES_DEFAULT.max(backlog + 1)),
             format!("--inbox-bytes={}", limits::INBOX_BYTES_DEFAULT.max(bytes)),
-            format!("--clients={}", limits::CLIENTS_DEFAULT.max(u64::from(self.recipients.max(self.names)) * 2)),
+            format!(
+                "--clients={}",
+                limits::CLIENTS_DEFAULT.max(u64::from(self.recipients.max(self.names).max(self.inboxes)) * 2)
+            ),
         ];
+        arguments.extend(self.memory_limit.map(|limit| format!("--memory-limit={}", limit.0)));
         arguments.extend(self.serve_arg.iter().cloned());
         servers.set_arguments(arguments);
         Ok(LocalCluster { servers, _temporary: temporary })
@@ -275,7 +295,11 @@ impl Bench {
             messages: self.messages,
             singles: self.singles,
             rate: self.rate,
-            backlog: self.backlog,
+            backlog: self.backlog.unwrap_or(200_000),
+            deep_backlog: self.backlog.unwrap_or(2_000_000),
+            inboxes: self.inboxes as usize,
+            ttl: self.ttl,
+            batch_size: self.batch_size,
             prefetch: self.prefetch,
             names: self.names as usize,
             heartbeat_timeout: self.silence_timeout,
@@ -289,6 +313,7 @@ impl Bench {
                 "version": env!("CARGO_PKG_VERSION"), "servers": self.local, "serve": self.serve_arg,
                 "receipt": "synced on a majority", "body_bytes": plan.payload_bytes, "senders": plan.senders,
                 "recipients": plan.recipients, "window": plan.max_in_flight, "seconds": plan.seconds,
+                "memory_limit": self.memory_limit.map(|limit| limit.0),
             },
         })
     }
@@ -407,6 +432,13 @@ impl Cluster for Target {
         }
     }
 
+    fn data_directories(&self) -> Vec<PathBuf> {
+        match self {
+            Self::Local(local) => local.servers.all().iter().map(|server| server.data.clone()).collect(),
+            Self::External(_) => Vec::new(),
+        }
+    }
+
     async fn kill_leader(&mut self) -> Result<String, Failure> {
         let servers = self.local_servers()?;
         let (leader, _) = servers.wait_for_leader().await?;
@@ -438,9 +470,9 @@ mod tests {
             let Command::Bench(bench) = arguments.command else { unreachable!("parsed a bench command") };
             bench.workloads().unwrap()
         };
-        let [w1, w2, w3, w4, _, w6] = Workload::DEFAULT;
+        let [w1, w2, w3, w4, _, w6, batch] = Workload::DEFAULT;
         assert_eq!(workloads(&["--local", "3"]), Workload::DEFAULT);
-        assert_eq!(workloads(&["--local", "2"]), [w1, w2, w3, w4, w6]);
-        assert_eq!(workloads(&[]), [w1, w2, w3, w4]);
+        assert_eq!(workloads(&["--local", "2"]), [w1, w2, w3, w4, w6, batch]);
+        assert_eq!(workloads(&[]), [w1, w2, w3, w4, batch]);
     }
 }

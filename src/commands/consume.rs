@@ -10,6 +10,11 @@ use crate::common::failure::{Context as _, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, Payload, grouped, printable};
 
+/// Maximum number of messages taken from the consumer at once.
+const PRINT_BATCH: u64 = 256;
+/// The lines of a batch are printed together, and then acked, whenever they amount to this many bytes.
+const PRINT_BYTES: usize = 16 << 10;
+
 /// Consume messages from an inbox and print them as they arrive.
 ///
 /// Each message is acked after it is printed, which removes it from the inbox. An inbox has one consumer at a time: a
@@ -107,14 +112,20 @@ impl Consume {
     async fn print_all(&self, consumer: &mut Consumer) -> Result<(), Failure> {
         let mut remaining = self.count.unwrap_or(u64::MAX);
         while remaining > 0 {
-            let Some(delivery) = consumer.next().await else { return Ok(()) };
-            let delivery = delivery.map_err(|error| self.add_context(error.into()))?;
-            let shown = message_view(&delivery);
-            self.output.print(&shown, |shown| text(shown, delivery.payload.len()))?;
-            if !self.no_ack {
-                consumer.ack_up_to(delivery.offset);
+            let Some(batch) = consumer.next_batch(remaining.min(PRINT_BATCH) as usize).await else { return Ok(()) };
+            let batch = batch.map_err(|error| self.add_context(error.into()))?;
+            let mut lines = String::new();
+            for (count, delivery) in (1..).zip(&batch) {
+                lines.push_str(&line(delivery, self.output));
+                lines.push('\n');
+                if lines.len() >= PRINT_BYTES || count == batch.len() {
+                    output::print(&std::mem::take(&mut lines))?;
+                    if !self.no_ack {
+                        consumer.ack_up_to(delivery.offset);
+                    }
+                }
             }
-            remaining -= 1;
+            remaining -= batch.len() as u64;
         }
         Ok(())
     }

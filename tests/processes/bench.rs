@@ -73,6 +73,19 @@ fn failover_and_power_cut_lose_nothing() {
 }
 
 #[test]
+fn batch_and_deep_backlog_workloads_deliver_everything() {
+    let results = bench(&["batch", "w8", "--messages", "10001", "--inboxes", "7", "--ttl", "1h"]);
+    let of = |workload: &str| results.iter().find(|result| result["w"] == workload).unwrap();
+    let (batch, w8) = (of("batch"), of("w8"));
+    assert_clean(batch);
+    assert_clean(w8);
+    assert!(w8["delivered"] == 3000 && w8["empty"]["left"] == 0, "{w8}");
+    for field in ["fill_per_s", "full_rss_mb", "disk_mb", "first_delivery_ms"] {
+        assert!(w8[field].as_f64().is_some_and(|value| value > 0.0), "{field} in {w8}");
+    }
+}
+
+#[test]
 fn bench_cleans_up_an_existing_cluster() {
     let cluster = Cluster::start(3);
     let table = cluster.run(&["bench", "w1", "w2", "--seconds", "1", "--singles", "20", "--senders", "4"]).ok();

@@ -19,7 +19,12 @@ impl Default for Latency {
 impl Latency {
     /// Records the time from `due` to `now`, both in nanoseconds.
     pub fn record(&mut self, due: u64, now: u64) {
-        self.0.saturating_record((now.saturating_sub(due) / 1000).max(1));
+        self.record_many(due, now, 1);
+    }
+
+    /// Records the same time for `count` messages.
+    pub fn record_many(&mut self, due: u64, now: u64, count: u64) {
+        self.0.saturating_record_n((now.saturating_sub(due) / 1000).max(1), count);
     }
 
     /// Merges another histogram into this one.

@@ -20,6 +20,7 @@ mod workloads;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -47,6 +48,8 @@ pub trait Cluster {
     fn addresses(&self) -> Vec<String>;
     /// The process ids of the local servers whose resource usage can be measured.
     fn pids(&self) -> Vec<u32>;
+    /// The data directories of the local servers.
+    fn data_directories(&self) -> Vec<PathBuf>;
     /// Kills the leader with SIGKILL and returns a description of it.
     async fn kill_leader(&mut self) -> Result<String, Self::Error>;
     /// Kills all servers at once with SIGKILL.
@@ -70,38 +73,46 @@ pub enum Workload {
     W5,
     /// Power cut: all servers are killed under load and restarted.
     W6,
+    /// Maximum throughput with `send_batch` and `next_batch`.
+    Batch,
+    /// A deep backlog: memory, disk, and the time to restart and drain. Not run by default.
+    W8,
     /// Registering many names and restarting with them. Not run by default.
     Names,
 }
 
 impl Workload {
     /// The workloads run by default, in order.
-    pub const DEFAULT: [Self; 6] = [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6];
+    pub const DEFAULT: [Self; 7] = [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6, Self::Batch];
     /// All workloads.
-    pub const ALL: [Self; 7] = [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6, Self::Names];
+    pub const ALL: [Self; 9] =
+        [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6, Self::Batch, Self::W8, Self::Names];
 
     /// A short description.
     pub fn title(self) -> &'static str {
         match self {
-            Self::W1 => "throughput",
+            Self::W1 | Self::Batch => "throughput",
             Self::W2 => "latency",
             Self::W3 => "latency under load",
             Self::W4 => "backlog",
             Self::W5 => "failover",
             Self::W6 => "power cut",
+            Self::W8 => "deep backlog",
             Self::Names => "many registrations",
         }
     }
 
     /// Whether the workload kills servers, which requires a cluster that the benchmark started.
     pub fn kills(self) -> bool {
-        matches!(self, Self::W5 | Self::W6 | Self::Names)
+        matches!(self, Self::W5 | Self::W6 | Self::W8 | Self::Names)
     }
 }
 
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Batch => write!(f, "batch"),
+            Self::W8 => write!(f, "w8"),
             Self::Names => write!(f, "names"),
             numbered => write!(f, "w{}", *numbered as usize + 1),
         }
@@ -112,7 +123,7 @@ impl FromStr for Workload {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|workload| workload.to_string().eq_ignore_ascii_case(text));
-        found.ok_or_else(|| format!("unknown workload {text:?}: use w1 to w6, or names"))
+        found.ok_or_else(|| format!("unknown workload {text:?}: use w1 to w6, w8, batch or names"))
     }
 }
 
@@ -121,15 +132,15 @@ impl FromStr for Workload {
 pub struct Plan {
     /// Payload size in bytes. The minimum is 16, for the message id and timestamp.
     pub payload_bytes: usize,
-    /// Number of senders in W1, W4 and W6.
+    /// Number of senders in W1, W4, W6 and W8.
     pub senders: usize,
     /// Number of recipients in W1.
     pub recipients: usize,
-    /// Maximum unacked sends per sender in W1, W4 and W6.
+    /// Maximum unacked sends per sender in W1, W4, W6 and W8.
     pub max_in_flight: usize,
-    /// Duration of W1, W3 and W5, in seconds.
+    /// Duration of W1, W3, W5 and the batch workload, in seconds.
     pub seconds: u64,
-    /// Ends W1 early after this many sends.
+    /// Ends W1 and the batch workload early after this many sends.
     pub messages: Option<u64>,
     /// Number of messages in W2.
     pub singles: u64,
@@ -137,7 +148,15 @@ pub struct Plan {
     pub rate: u64,
     /// Number of messages in W4.
     pub backlog: u64,
-    /// Prefetch of each consumer.
+    /// Number of messages in W8.
+    pub deep_backlog: u64,
+    /// Number of inboxes over which W8 interleaves its messages.
+    pub inboxes: usize,
+    /// The TTL of W8's messages, which gives each a timer. A message that expires counts as lost.
+    pub ttl: Option<Duration>,
+    /// Messages per call in the batch workload.
+    pub batch_size: u64,
+    /// Prefetch of each consumer, except in W4, W8 and the batch workload.
     pub prefetch: u32,
     /// Number of names that [`Workload::Names`] registers.
     pub names: usize,
@@ -254,6 +273,8 @@ impl<'a, C: Cluster> Bench<'a, C> {
             Workload::W4 => Ok(vec![self.backlog().await?]),
             Workload::W5 => Ok(vec![self.failover().await?]),
             Workload::W6 => Ok(vec![self.power_cut().await?]),
+            Workload::Batch => Ok(vec![self.batches().await?]),
+            Workload::W8 => Ok(vec![self.deep_backlog().await?]),
             Workload::Names => Ok(vec![self.names().await?]),
         }
     }

@@ -1,7 +1,9 @@
-//! Measures CPU time and memory through `/proc`.
+//! Measures CPU time and memory through `/proc`, and disk space.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -136,6 +138,19 @@ fn ticks(pid: u32) -> Option<u64> {
 /// The combined resident memory of these processes, in MiB.
 pub fn resident_mb(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| resident_kib(*pid)).sum::<u64>() as f64 / 1024.0
+}
+
+/// The disk space that these directories take, in MiB.
+pub fn disk_mb(directories: &[PathBuf]) -> f64 {
+    directories.iter().map(|directory| disk_bytes(directory)).sum::<u64>() as f64 / f64::from(1 << 20)
+}
+
+/// Counts allocated blocks, as `du` does. A file that is removed in the meantime counts as zero.
+#[expect(clippy::disallowed_methods, reason = "measures real servers, and never runs in a simulation")]
+fn disk_bytes(path: &Path) -> u64 {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let own = fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512);
+    own + entries.map(|entry| disk_bytes(&entry.path())).sum::<u64>()
 }
 
 fn resident_kib(pid: u32) -> u64 {

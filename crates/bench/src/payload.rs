@@ -56,10 +56,24 @@ impl PayloadGenerator {
     /// Builds the payload of a message scheduled for `due`, in nanoseconds of the benchmark clock.
     pub fn payload(&self, id: Id, due: u64) -> Bytes {
         let mut payload = Vec::with_capacity(self.payload_bytes);
-        payload.extend_from_slice(&id.packed().to_le_bytes());
-        payload.extend_from_slice(&due.to_le_bytes());
-        payload.extend_from_slice(self.filler_for(id));
+        self.put(id, due, &mut payload);
         payload.into()
+    }
+
+    /// Builds the payloads of `count` consecutive messages from `first` on, in one allocation.
+    pub fn payloads(&self, first: Id, count: u64, due: u64) -> impl Iterator<Item = Bytes> + use<> {
+        let mut all = Vec::with_capacity(self.payload_bytes * count as usize);
+        for sequence in first.sequence..first.sequence + count {
+            self.put(Id { sequence, ..first }, due, &mut all);
+        }
+        let (mut all, bytes) = (Bytes::from(all), self.payload_bytes);
+        (0..count).map(move |_| all.split_to(bytes))
+    }
+
+    fn put(&self, id: Id, due: u64, out: &mut Vec<u8>) {
+        out.extend_from_slice(&id.packed().to_le_bytes());
+        out.extend_from_slice(&due.to_le_bytes());
+        out.extend_from_slice(self.filler_for(id));
     }
 
     /// Returns a payload's id and scheduled time, or `None` if it is corrupt.
@@ -84,6 +98,8 @@ mod tests {
             assert_eq!(payload.len(), bytes.max(HEADER_BYTES));
             assert_eq!(content.read(&payload), Some((id, 77)));
             assert_eq!(content.read(&payload[1..]), None);
+            let next = content.payload(Id { sequence: id.sequence + 1, ..id }, 77);
+            assert!(content.payloads(id, 2, 77).eq([payload.clone(), next]));
             if bytes > HEADER_BYTES {
                 let mut altered = payload.to_vec();
                 altered[bytes - 1] ^= 1;

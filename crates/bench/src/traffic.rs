@@ -5,10 +5,13 @@ use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use restante_client::{self as client, Client, Consumer, Producer, PublishAck, PublishAckFuture, SendError};
+use restante_client::{
+    self as client, BatchError, Client, Consumer, Delivery, Message, Producer, PublishAck, PublishAckFuture, SendError,
+};
 use restante_proto::Name;
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
@@ -22,7 +25,7 @@ use super::ledger::Ledger;
 use super::payload::{Id, PayloadGenerator};
 
 /// Maximum deliveries processed per clock read and ack.
-const BATCH_SIZE: usize = 256;
+pub const BATCH_SIZE: usize = 1024;
 
 /// State shared by all senders and recipients.
 #[derive(Debug, Clone)]
@@ -37,6 +40,23 @@ pub struct Common {
     pub acks: Arc<Mutex<Gap>>,
     /// Notified when messages are delivered.
     pub arrived: Arc<Notify>,
+}
+
+impl Common {
+    /// Verifies `messages` and enters them in `ledger`. Calls `on_message` with the scheduled time of each intact one.
+    pub fn verify(&self, messages: &[Delivery], ledger: &mut Ledger, mut on_message: impl FnMut(u64)) {
+        let before = ledger.delivered;
+        for message in messages {
+            match self.generator.read(&message.payload) {
+                Some((id, due)) => {
+                    ledger.record(id);
+                    on_message(due);
+                }
+                None => ledger.altered += 1,
+            }
+        }
+        self.progress.deliveries.fetch_add(ledger.delivered - before, Relaxed);
+    }
 }
 
 /// Tracks the longest interval between events.
@@ -118,52 +138,22 @@ async fn consume(
     mut stopped: oneshot::Receiver<()>,
 ) {
     loop {
-        let mut next = tokio::select! {
+        let next = tokio::select! {
             biased;
             _ = &mut stopped => break,
-            next = consumer.next() => next,
+            next = consumer.next_batch(BATCH_SIZE) => next,
         };
         let now = common.clock.now();
-        let mut received = received.lock();
-        let (mut last, mut first_copies) = (None, 0);
-        for taken in 1.. {
-            let delivery = match next {
-                Some(Ok(delivery)) => delivery,
-                Some(Err(error)) => {
-                    received.error = Some(error.to_string());
-                    break;
-                }
-                None => {
-                    received.error.get_or_insert_with(|| "the consumer ended".to_owned());
-                    break;
-                }
-            };
-            last = Some(delivery.offset);
-            match common.generator.read(&delivery.payload) {
-                Some((id, due)) => {
-                    first_copies += u64::from(received.ledger.record(id));
-                    received.latency.record(due, now);
-                }
-                None => received.ledger.altered += 1,
+        let Received { ledger, latency, gap, error } = &mut *received.lock();
+        match next {
+            Some(Ok(batch)) => {
+                common.verify(&batch, ledger, |due| latency.record(due, now));
+                gap.hit(now);
+                batch.ack();
+                common.arrived.notify_one();
             }
-            if taken == BATCH_SIZE {
-                break;
-            }
-            match consumer.next().now_or_never() {
-                Some(one) => next = one,
-                None => break,
-            }
-        }
-        received.gap.hit(now);
-        let ended = received.error.is_some();
-        drop(received);
-        if let Some(last) = last {
-            consumer.ack_up_to(last);
-        }
-        common.progress.deliveries.fetch_add(first_copies, Relaxed);
-        common.arrived.notify_one();
-        if ended {
-            return;
+            Some(Err(ended)) => return *error = Some(ended.to_string()),
+            None => return *error = Some("the consumer ended".to_owned()),
         }
     }
     if let Err(error) = consumer.flush().await {
@@ -176,27 +166,43 @@ async fn consume(
 /// How a sender chooses recipients.
 #[derive(Debug, Clone)]
 pub enum Route {
-    /// Round-robin over all recipients.
-    Spread(Arc<Vec<Name>>),
+    /// Round-robin over all recipients, starting at this index.
+    Spread(usize, Arc<Vec<Name>>),
     /// Always the recipient at this index.
     One(usize, Arc<Vec<Name>>),
 }
 
 impl Route {
-    fn of(&self, sender: usize, message: u64) -> (usize, &Name) {
-        let (recipient, names) = match self {
-            Self::Spread(names) => ((sender as u64 + message) as usize % names.len(), names),
-            Self::One(recipient, names) => (*recipient, names),
-        };
-        (recipient, &names[recipient])
+    /// The recipient's index and name for a sender's `message`, counting from 0, and the number of earlier messages to
+    /// that recipient.
+    fn of(&self, message: u64) -> (usize, &Name, u64) {
+        match self {
+            Self::Spread(first, names) => {
+                let recipient = (first + message as usize) % names.len();
+                (recipient, &names[recipient], message / names.len() as u64)
+            }
+            Self::One(recipient, names) => (*recipient, &names[*recipient], message),
+        }
+    }
+
+    /// How many of a sender's first `sent` messages go to `recipient`.
+    fn count(&self, sent: u64, recipient: usize) -> u64 {
+        match self {
+            Self::Spread(first, names) => {
+                let earlier = (recipient + names.len() - first % names.len()) % names.len();
+                sent.saturating_sub(earlier as u64).div_ceil(names.len() as u64)
+            }
+            Self::One(one, _) if *one == recipient => sent,
+            Self::One(..) => 0,
+        }
     }
 }
 
 /// A sender's statistics.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// Number of sends, by recipient.
-    pub to: BTreeMap<usize, u64>,
+    /// Where the sends went. `None` if the sender's task panicked.
+    pub route: Option<Route>,
     /// Sequence numbers that got no publish ack, by recipient.
     pub unacked: BTreeMap<usize, BTreeSet<u64>>,
     /// Total number of sends.
@@ -214,6 +220,16 @@ pub struct Sent {
 }
 
 impl Sent {
+    /// The number of sends to `recipient`.
+    pub fn to(&self, recipient: usize) -> u64 {
+        self.route.as_ref().map_or(0, |route| route.count(self.sent, recipient))
+    }
+
+    /// The number of publish acks for sends to `recipient`.
+    pub fn accepted_by(&self, recipient: usize) -> u64 {
+        self.to(recipient) - self.unacked.get(&recipient).map_or(0, |unacked| unacked.len() as u64)
+    }
+
     fn failed(&mut self, error: &dyn std::fmt::Display) {
         self.errors += 1;
         self.first_error.get_or_insert_with(|| error.to_string());
@@ -226,6 +242,8 @@ pub struct Sender {
     client: Client,
     producer: Producer,
     route: Route,
+    /// The TTL of each message.
+    ttl: Option<Duration>,
     common: Common,
     in_flight: VecDeque<InFlight>,
     sent: Sent,
@@ -252,18 +270,21 @@ impl Sender {
     ) -> Result<Self, client::Error> {
         let producer = client.open_producer(name).await?;
         let (in_flight, sent) = (VecDeque::new(), Sent::default());
-        Ok(Self { index, client, producer, route, common, in_flight, sent })
+        Ok(Self { index, client, producer, route, ttl: None, common, in_flight, sent })
+    }
+
+    /// Gives each message this TTL.
+    pub fn with_ttl(self, ttl: Option<Duration>) -> Self {
+        Self { ttl, ..self }
     }
 
     /// Keeps `max_in_flight` sends in flight until time `until` (in nanoseconds) or `limit` sends, then waits for the
     /// remaining acks.
     pub async fn closed_loop(mut self, max_in_flight: usize, until: u64, limit: u64) -> Sent {
         loop {
-            while self.in_flight.len() < max_in_flight && self.sent.sent < limit {
-                let now = self.common.clock.now();
-                if now >= until {
-                    break;
-                }
+            // Sends that refill the window together share one reading of the clock.
+            let now = self.common.clock.now();
+            while self.in_flight.len() < max_in_flight && self.sent.sent < limit && now < until {
                 if let Err(error) = self.send(now).await {
                     self.sent.failed(&error);
                     return self.finish().await;
@@ -274,6 +295,43 @@ impl Sender {
             }
             let first = self.first_ack().await;
             self.record_acks(first);
+        }
+    }
+
+    /// Like [`Sender::closed_loop`], with `batches` calls of `send_batch` in flight that have `size` messages each. The
+    /// route must have one recipient.
+    pub async fn batch_loop(mut self, size: u64, batches: usize, until: u64, limit: u64) -> Sent {
+        let mut in_flight = VecDeque::new();
+        let mut open = true;
+        loop {
+            let now = self.common.clock.now();
+            open &= self.sent.sent < limit && now < until;
+            if open && in_flight.len() < batches {
+                let (recipient, name, sequence) = self.route.of(self.sent.sent);
+                let (first, count) = (Id { sender: self.index as u16, sequence }, size.min(limit - self.sent.sent));
+                match self.producer.send_batch(name, self.common.generator.payloads(first, count, now)).await {
+                    Ok(acks) => {
+                        self.sent.sent += count;
+                        in_flight.push_back((recipient, sequence, count, now, acks));
+                    }
+                    Err(error) => {
+                        self.sent.failed(&error);
+                        open = false;
+                    }
+                }
+                continue;
+            }
+            let Some((recipient, first, mut count, due, acks)) = in_flight.pop_front() else {
+                return self.finish().await;
+            };
+            for (index, error) in acks.await.err().iter().flat_map(BatchError::failures) {
+                self.sent.failed(error);
+                self.sent.unacked.entry(recipient).or_default().insert(first + index as u64);
+                count -= 1;
+            }
+            let now = self.common.clock.now();
+            self.sent.latency.record_many(due, now, count);
+            self.count_acks(count, now);
         }
     }
 
@@ -308,7 +366,8 @@ impl Sender {
 
     /// Closes the connection and returns the statistics.
     pub async fn finish(self) -> Sent {
-        let Self { client, producer, in_flight, mut sent, .. } = self;
+        let Self { client, producer, route, in_flight, mut sent, .. } = self;
+        sent.route = Some(route);
         for InFlight { recipient, id, .. } in in_flight {
             sent.errors += 1;
             sent.unacked.entry(recipient).or_default().insert(id.sequence);
@@ -319,11 +378,13 @@ impl Sender {
     }
 
     async fn send(&mut self, due: u64) -> Result<(), client::Error> {
-        let (recipient, name) = self.route.of(self.index, self.sent.sent);
-        let sequence = self.sent.to.entry(recipient).or_default();
-        let id = Id { sender: self.index as u16, sequence: *sequence };
-        let ack = self.producer.send(name, self.common.generator.payload(id, due)).await?;
-        *sequence += 1;
+        let (recipient, name, sequence) = self.route.of(self.sent.sent);
+        let id = Id { sender: self.index as u16, sequence };
+        let mut message = Message::new(self.common.generator.payload(id, due));
+        if let Some(ttl) = self.ttl {
+            message = message.ttl(ttl);
+        }
+        let ack = self.producer.send(name, message).await?;
         self.sent.sent += 1;
         self.in_flight.push_back(InFlight { recipient, id, due, ack });
         Ok(())
@@ -340,15 +401,14 @@ impl Sender {
     /// Records `first` and any following publish acks that are already available.
     fn record_acks(&mut self, first: Result<PublishAck, SendError>) {
         let now = self.common.clock.now();
-        let accepted = self.sent.accepted;
+        let mut accepted = 0;
         let mut result = first;
         loop {
             let Some(InFlight { recipient, id, due, .. }) = self.in_flight.pop_front() else { break };
             match result {
                 Ok(_) => {
-                    self.sent.accepted += 1;
+                    accepted += 1;
                     self.sent.latency.record(due, now);
-                    self.sent.gap.hit(now);
                 }
                 Err(error) => {
                     self.sent.failed(&error);
@@ -360,10 +420,34 @@ impl Sender {
                 None => break,
             }
         }
-        let accepted = self.sent.accepted - accepted;
+        self.count_acks(accepted, now);
+    }
+
+    fn count_acks(&mut self, accepted: u64, now: u64) {
         if accepted > 0 {
+            self.sent.accepted += accepted;
+            self.sent.gap.hit(now);
             self.common.acks.lock().hit(now);
             self.common.progress.acks.fetch_add(accepted, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn route_counts_match_its_choices() {
+        let names = Arc::new(["a", "b", "c"].map(|name| Name::new(name).unwrap()).to_vec());
+        for route in [Route::Spread(0, names.clone()), Route::Spread(5, names.clone()), Route::One(1, names)] {
+            let mut counts = [0; 3];
+            for message in 0..8 {
+                assert_eq!([0, 1, 2].map(|recipient| route.count(message, recipient)), counts, "{route:?}");
+                let (recipient, _, earlier) = route.of(message);
+                assert_eq!(earlier, counts[recipient]);
+                counts[recipient] += 1;
+            }
         }
     }
 }

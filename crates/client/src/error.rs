@@ -164,6 +164,19 @@ pub enum SendError {
     NotSent(AbortReason),
 }
 
+impl SendError {
+    /// The error of a message that could not be queued because of `error`.
+    pub(crate) fn not_sent(error: Error) -> Self {
+        Self::NotSent(match error {
+            Error::Closed => AbortReason::Closed,
+            Error::ProducerLost { .. } | Error::RegistrationEnded { .. } | Error::Rejected(_) => {
+                AbortReason::ProducerClosed
+            }
+            error => AbortReason::Ended(Box::new(error)),
+        })
+    }
+}
+
 /// Why the client stopped waiting for a publish ack.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

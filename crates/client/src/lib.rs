@@ -2,7 +2,9 @@
 //!
 //! * [`Client`] connects to a cluster, registers names and manages topics. It fails over automatically.
 //! * [`Producer`] sends ordered, deduplicated messages, with thousands of [`PublishAck`]s outstanding.
+//!   [`Producer::send_batch`] sends many with one call.
 //! * [`Consumer`] is a stream of an inbox's messages, each acked with [`Delivery::ack`].
+//!   [`Consumer::next_batch`] takes many with one call and one ack.
 //! * [`Requester`] implements request/reply with a deadline.
 //! * [`Presence`] reports clients registering, connecting and leaving.
 //! * [`Admin`] changes cluster membership, reads the status and downloads backups.
@@ -33,14 +35,20 @@ pub use restante_proto::{ErrorCode, Name, Offset, RegistrationId, SendRejection,
 pub use restante_runtime::WatchReceiver;
 
 pub use self::api::{
-    Admin, Backup, BackupError, CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Presence,
-    PresenceChange, Producer, PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester, TrackedSend,
+    Admin, Backup, BackupError, BatchAckFuture, BatchError, CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS,
+    InboxPage, Presence, PresenceChange, Producer, PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester,
+    TrackedSend,
 };
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
-pub use self::message::{Delivery, Message, PublishAck, Registration};
+pub use self::message::{Delivery, DeliveryBatch, Message, PublishAck, Registration};
 pub use self::settings::ClientSettings;
 
 /// Compiles the example in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 pub struct Readme;
+
+/// Compiles the example in the guide to batches.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/how-to/send-in-bulk.md")]
+pub struct BulkGuide;

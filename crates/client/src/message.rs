@@ -1,6 +1,7 @@
 //! Outgoing messages, publish acks and received messages.
 
 use std::fmt;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -95,6 +96,11 @@ impl Message {
     /// The payload.
     pub fn payload(&self) -> &Bytes {
         &self.payload
+    }
+
+    /// An upper bound on the size of the encoded headers and the payload, in bytes. Exact without headers.
+    pub(super) fn content_bytes_max(&self) -> usize {
+        1 + self.headers.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>() + self.payload.len()
     }
 
     /// Checks the options and the size limits.
@@ -218,14 +224,58 @@ impl Delivery {
     /// nothing if the consumer has been closed, dropped or fenced, or if the message was not received from a consumer.
     pub fn ack(&self) {
         if let Some(target) = &self.acker.0 {
-            target.ack(self.offset);
+            target.ack(self.offset, self.offset);
         }
+    }
+}
+
+/// One or more messages in offset order, from [`Consumer::next_batch`](crate::Consumer::next_batch). It dereferences to
+/// a slice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeliveryBatch(pub(crate) Vec<Delivery>);
+
+impl DeliveryBatch {
+    /// Acks all messages of this batch, and no others. Otherwise like [`Delivery::ack`].
+    pub fn ack(&self) {
+        // Any offset in between that is not in the batch has already left the inbox.
+        if let (Some(first), Some(last)) = (self.first(), self.last())
+            && let Some(target) = &first.acker.0
+        {
+            target.ack(first.offset, last.offset);
+        }
+    }
+}
+
+impl Deref for DeliveryBatch {
+    type Target = [Delivery];
+
+    fn deref(&self) -> &[Delivery] {
+        &self.0
+    }
+}
+
+impl IntoIterator for DeliveryBatch {
+    type Item = Delivery;
+    type IntoIter = std::vec::IntoIter<Delivery>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.into_iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a DeliveryBatch {
+    type Item = &'a Delivery;
+    type IntoIter = std::slice::Iter<'a, Delivery>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.iter()
     }
 }
 
 /// The consumer that received a message.
 pub(crate) trait AckTarget: Send + Sync {
-    fn ack(&self, offset: Offset);
+    /// Acks the offsets `first..=last`.
+    fn ack(&self, first: Offset, last: Offset);
 }
 
 /// A message's link to its consumer. It is ignored when messages are compared.

@@ -41,7 +41,8 @@ pub struct ClientSettings {
     pub close_timeout: Duration,
     /// Maximum number of unacked sends per producer. Lowered automatically if it exceeds the cluster's quota.
     pub max_in_flight: u32,
-    /// Maximum bytes of unacked sends across all producers. One send is always allowed. Default: 32 MiB.
+    /// Maximum bytes of unacked sends across all producers. One send, or one part of a batch, is always
+    /// allowed. Default: 32 MiB.
     pub max_pending_bytes: usize,
     /// Idle time after which a producer confirms its received publish acks with a separate command, so that the cluster
     /// can discard their outcomes. Default: 200 ms.

@@ -133,7 +133,10 @@ impl Name {
 
     /// Whether `text` is a valid name.
     pub fn is_valid(text: &str) -> bool {
-        (1..=limits::NAME_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
+        // Names are checked per message. Without an early exit, the test for printable ASCII is vectorized.
+        let is_printable_ascii = || text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+        (1..=limits::NAME_BYTES_MAX).contains(&text.len())
+            && (is_printable_ascii() || !text.chars().any(char::is_control))
     }
 
     /// The name as a string slice.

@@ -2,16 +2,12 @@
 
 use std::sync::Arc;
 
-use restante_proto::limits;
 use serde_json::{Value, json};
 
 use super::super::meter::Meter;
 use super::super::traffic::Route;
 use super::super::{Bench, Cluster};
-use super::{Counts, extend, milliseconds, per_second, seconds, stop, tenths};
-
-/// The consumer's prefetch while draining.
-const DRAIN_PREFETCH: u32 = 16 * limits::PREFETCH_DEFAULT;
+use super::{BULK_PREFETCH, Counts, extend, milliseconds, per_second, seconds, stop, tenths};
 
 impl<C: Cluster> Bench<'_, C> {
     pub(in super::super) async fn backlog(&mut self) -> Result<Value, C::Error> {
@@ -33,7 +29,7 @@ impl<C: Cluster> Bench<'_, C> {
         self.progress.phase("w4 backlog: draining");
         let draining = Meter::begin(&self.cluster.pids());
         let drain_start = self.clock.now();
-        let recipients = self.attach(&to, plan.senders, DRAIN_PREFETCH).await?;
+        let recipients = self.attach(&to, plan.senders, BULK_PREFETCH).await?;
         let all_delivered = self.wait_for_deliveries(sent.iter().map(|sent| sent.accepted).sum()).await;
         let empty = self.wait_until_empty(&to).await?;
         let usage = draining.end();

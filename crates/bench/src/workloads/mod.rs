@@ -1,12 +1,14 @@
 //! The workloads, with their shared setup and accounting.
 
 mod backlog;
+mod deep_backlog;
 mod latency;
 mod names;
 mod open_loop;
 mod power_cut;
 mod throughput;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,11 +16,12 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use restante_client as client;
-use restante_proto::Name;
+use restante_proto::{Name, limits};
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
 use super::latency::Latency;
+use super::ledger::Ledger;
 use super::traffic::{Common, Gap, Recipient, Route, Sender, Sent};
 use super::{Bench, CONCURRENCY, Cluster};
 
@@ -26,6 +29,8 @@ use super::{Bench, CONCURRENCY, Cluster};
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// Undelivered messages count as lost after this long without any delivery.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The prefetch of consumers that drain a backlog or receive batches.
+const BULK_PREFETCH: u32 = 16 * limits::PREFETCH_DEFAULT;
 
 impl<C: Cluster> Bench<'_, C> {
     fn common(&self) -> Common {
@@ -61,8 +66,7 @@ impl<C: Cluster> Bench<'_, C> {
     fn closed_loops(&self, senders: Vec<Sender>, until: u64, limit: u64) -> Running {
         let all = senders.len() as u64;
         let tasks = senders.into_iter().enumerate().map(|(index, sender)| {
-            let limit = limit / all + u64::from((index as u64) < limit % all);
-            runtime::spawn(sender.closed_loop(self.plan.max_in_flight, until, limit))
+            runtime::spawn(sender.closed_loop(self.plan.max_in_flight, until, share(limit, all, index)))
         });
         Running(tasks.collect())
     }
@@ -84,6 +88,11 @@ impl<C: Cluster> Bench<'_, C> {
             runtime::sleep(Duration::from_millis(2)).await;
         }
     }
+}
+
+/// The share of the part at `index` when `total` is divided into `parts`.
+fn share(total: u64, parts: u64, index: usize) -> u64 {
+    total / parts + u64::from((index as u64) < total % parts)
 }
 
 /// Stops all recipients.
@@ -145,23 +154,30 @@ impl Counts {
         }
         for (index, recipient) in recipients.iter().enumerate() {
             let received = recipient.received.lock();
-            let ledger = &received.ledger;
-            counts.delivered += ledger.delivered;
-            counts.duplicated += ledger.duplicated;
-            counts.reordered += ledger.reordered;
-            counts.altered += ledger.altered;
-            for (sender, one) in sent.iter().enumerate() {
-                let unacked = one.unacked.get(&index).cloned().unwrap_or_default();
-                counts.lost += ledger.lost(sender, one.to.get(&index).copied().unwrap_or(0), &unacked);
-            }
+            counts.add_inbox(sent, index, &received.ledger);
             if let Some(error) = &received.error {
-                counts.errors += 1;
-                counts.first_error = counts.first_error.or_else(|| Some(error.clone()));
+                counts.failed(error);
             }
             counts.delivery_latency.add(&received.latency);
             counts.deliveries = merge_gaps(counts.deliveries, received.gap);
         }
         counts
+    }
+
+    /// Adds what the recipient at `index` received.
+    fn add_inbox(&mut self, sent: &[Sent], index: usize, ledger: &Ledger) {
+        self.delivered += ledger.delivered;
+        self.duplicated += ledger.duplicated;
+        self.reordered += ledger.reordered;
+        self.altered += ledger.altered;
+        for (sender, one) in sent.iter().enumerate() {
+            self.lost += ledger.lost(sender, one.to(index), one.unacked.get(&index).unwrap_or(&BTreeSet::new()));
+        }
+    }
+
+    fn failed(&mut self, error: &str) {
+        self.errors += 1;
+        self.first_error.get_or_insert_with(|| error.to_owned());
     }
 
     /// The fields common to all results.

@@ -6,12 +6,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use super::client::{Client, unexpected};
-use crate::connection::shared::Shared;
+use crate::connection::shared::{LazyNow, Shared, State};
 use crate::error::Error;
-use crate::message::{AckTarget, Acker, Delivery};
+use crate::message::{AckTarget, Acker, Delivery, DeliveryBatch};
 use crate::session::{Next, Response, Session, Token};
 use restante_proto::internal::is_reply_name;
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId, limits};
@@ -74,13 +74,18 @@ struct Attachment {
 }
 
 impl Attachment {
-    fn ack_with(&self, cumulative: bool, offset: Offset) {
-        self.shared.with_and_notify(|state, _| match (self.open.load(Relaxed), cumulative) {
-            (true, true) => state.session.ack_up_to(self.key, offset),
-            (true, false) => state.session.ack_one(self.key, offset),
-            (false, _) => {}
+    /// Acks the offsets `first..=last`, or everything up to `last` if there is no `first`.
+    fn ack_with(&self, first: Option<Offset>, last: Offset) {
+        self.shared.with_lazy_time(|state, _| {
+            state.notify_driver();
+            match (self.open.load(Relaxed), first) {
+                (true, None) => state.session.ack_up_to(self.key, last),
+                (true, Some(first)) => state.session.ack_range(self.key, first, last),
+                (false, _) => {}
+            }
         });
-        runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: offset.0, cumulative });
+        let cumulative = first.is_none();
+        runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: last.0, cumulative });
     }
 
     /// Starts detaching, unless that has already happened.
@@ -92,8 +97,8 @@ impl Attachment {
 }
 
 impl AckTarget for Attachment {
-    fn ack(&self, offset: Offset) {
-        self.ack_with(false, offset);
+    fn ack(&self, first: Offset, last: Offset) {
+        self.ack_with(Some(first), last);
     }
 }
 
@@ -160,41 +165,96 @@ impl Consumer {
         poll_fn(|context| self.poll_delivery(context)).await
     }
 
-    fn poll_delivery(&self, context: &mut Context<'_>) -> Poll<Option<Result<Delivery, Error>>> {
-        let next = self.attachment.shared.with(|state, now| {
-            let next = state.session.next_delivery(now, self.attachment.key);
-            if let Next::Pending = next {
-                state.wait_for_arrival(self.attachment.key, context.waker());
-            }
-            next
+    /// Waits for a message, and returns it together with those that have arrived after it: between 1 and `max`
+    /// messages. It does not wait for a batch to fill. Otherwise like [`Consumer::next`], at a lower cost.
+    ///
+    /// The cluster delivers no more than the prefetch ahead of the acks. For the highest throughput, choose a prefetch
+    /// of several times `max`.
+    ///
+    /// ```no_run
+    /// # use restante_client::{Client, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let mut consumer = client.consume("bob", 16_000).await?;
+    /// while let Some(batch) = consumer.next_batch(1000).await {
+    ///     let batch = batch?;
+    ///     for message in &batch {
+    ///         println!("{} bytes from {}", message.payload.len(), message.from);
+    ///     }
+    ///     batch.ack();
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn next_batch(&mut self, max: usize) -> Option<Result<DeliveryBatch, Error>> {
+        let (key, mut batch) = (self.attachment.key, Vec::new());
+        let first = poll_fn(|context| {
+            self.attachment.shared.with_lazy_time(|state, now| {
+                let first = ready!(self.take(state, now, context));
+                let Some(Ok(first)) = first else { return Poll::Ready(first.map(|error| error.map(drop))) };
+                let more = state.session.queued_deliveries(key).min(max.saturating_sub(1));
+                batch.reserve_exact(1 + more);
+                batch.push(first);
+                for _ in 0..more {
+                    let Next::Delivery(delivery) = state.session.next_delivery(now, key) else { break };
+                    batch.push(delivery);
+                }
+                Poll::Ready(Some(Ok(())))
+            })
         });
-        match next {
-            Next::Delivery(mut delivery) => {
-                delivery.acker = Acker(Some(self.attachment.clone()));
-                runtime::observe(|| Event::ClientDelivery {
-                    inbox: self.attachment.name.to_string(),
-                    offset: delivery.offset.0,
-                    from: delivery.from.to_string(),
-                    producer: delivery.producer.0,
-                    sequence: delivery.sequence.0,
-                });
-                Poll::Ready(Some(Ok(delivery)))
+        if let Err(error) = first.await? {
+            return Some(Err(error));
+        }
+        batch.iter_mut().for_each(|delivery| self.hand_over(delivery));
+        Some(Ok(DeliveryBatch(batch)))
+    }
+
+    fn poll_delivery(&self, context: &mut Context<'_>) -> Poll<Option<Result<Delivery, Error>>> {
+        let mut next = self.attachment.shared.with_lazy_time(|state, now| self.take(state, now, context));
+        if let Poll::Ready(Some(Ok(delivery))) = &mut next {
+            self.hand_over(delivery);
+        }
+        next
+    }
+
+    /// Takes the next message from the session, or registers the task to be woken when there is one.
+    fn take(
+        &self,
+        state: &mut State,
+        now: LazyNow<'_>,
+        context: &Context<'_>,
+    ) -> Poll<Option<Result<Delivery, Error>>> {
+        match state.session.next_delivery(now, self.attachment.key) {
+            Next::Delivery(delivery) => Poll::Ready(Some(Ok(delivery))),
+            Next::Pending => {
+                state.wait_for_arrival(self.attachment.key, context.waker());
+                Poll::Pending
             }
-            Next::Pending => Poll::Pending,
             Next::Ended(error) => Poll::Ready(error.map(Err)),
         }
+    }
+
+    /// Links a message to this consumer before the application gets it.
+    fn hand_over(&self, delivery: &mut Delivery) {
+        delivery.acker = Acker(Some(self.attachment.clone()));
+        runtime::observe(|| Event::ClientDelivery {
+            inbox: self.attachment.name.to_string(),
+            offset: delivery.offset.0,
+            from: delivery.from.to_string(),
+            producer: delivery.producer.0,
+            sequence: delivery.sequence.0,
+        });
     }
 
     /// Acks every received message up to and including `up_to`. Returns immediately; use [`Consumer::flush`] to wait
     /// for durability.
     pub fn ack_up_to(&self, up_to: Offset) {
-        self.attachment.ack_with(true, up_to);
+        self.attachment.ack_with(None, up_to);
     }
 
     /// Acks the single received message at `offset`. Returns immediately; use [`Consumer::flush`] to wait for
     /// durability.
     pub fn ack(&self, offset: Offset) {
-        self.attachment.ack_with(false, offset);
+        self.attachment.ack_with(Some(offset), offset);
     }
 
     /// Waits until all acks so far are durable.

@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod batch;
 mod client;
 mod cluster_clock;
 mod consumer;
@@ -13,6 +14,7 @@ mod topics;
 
 pub use self::admin::Admin;
 pub use self::backup::{Backup, BackupError};
+pub use self::batch::{BatchAckFuture, BatchError};
 pub use self::client::Client;
 pub use self::consumer::Consumer;
 pub use self::inbox::{Cursor, InboxPage};

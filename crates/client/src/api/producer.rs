@@ -77,6 +77,15 @@ impl Producer {
         &self.name
     }
 
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.client.handle.0
+    }
+
+    /// The producer's key in the session.
+    pub(super) fn key(&self) -> usize {
+        self.key
+    }
+
     /// Whether the cluster closed the producer with unknown send outcomes, which makes it unusable.
     pub(super) fn is_lost(&self) -> bool {
         self.client.handle.0.with(|state, _| state.session.is_lost(self.key))
@@ -88,6 +97,10 @@ impl Producer {
     /// queues nothing. Once queued, the message is retried across failovers until the cluster responds, even if the
     /// returned future is dropped.
     ///
+    /// A message is written as soon as the connection can take it. Consecutive messages for one recipient, without a
+    /// TTL or a delay, that are waiting by then are sent and stored as one run, which costs the servers little more
+    /// than a single message.
+    ///
     /// # Errors
     /// [`Error::InvalidName`], [`Error::TooLarge`], [`Error::ProducerLost`], or the error that shut the client down.
     /// Nothing is sent on error.
@@ -98,7 +111,7 @@ impl Producer {
         }
         Name::check(to)?;
         message.check()?;
-        let shared = &self.client.handle.0;
+        let shared = self.shared();
         let mut waiter = SendWaiter::new(shared);
         let (token, sequence) = poll_fn(|context| {
             waiter.poll_send(self.key, context, |state, now| {
@@ -142,7 +155,7 @@ impl Producer {
     ) -> Result<PublishAckFuture, Error> {
         let (to, message) = (to.into(), message.into());
         let (token, _, sequence) = self.enqueue(&to, &message, false).await?;
-        Ok(PublishAckFuture { shared: Arc::clone(&self.client.handle.0), token: Some(token), sequence })
+        Ok(PublishAckFuture { shared: Arc::clone(self.shared()), token: Some(token), sequence })
     }
 
     /// Like [`Producer::send_to`], and also requests a delivery receipt for when the message has left every inbox.
@@ -173,7 +186,7 @@ impl Producer {
     ) -> Result<TrackedSend, Error> {
         let (to, message) = (to.into(), message.into());
         let (token, delivered, sequence) = self.enqueue(&to, &message, true).await?;
-        let shared = &self.client.handle.0;
+        let shared = self.shared();
         Ok(TrackedSend {
             ack: PublishAckFuture { shared: Arc::clone(shared), token: Some(token), sequence },
             receipt: ReceiptFuture { shared: Arc::clone(shared), token: delivered },
@@ -192,7 +205,7 @@ impl Producer {
             return Err(Error::InvalidRecipients { count: clients.len() });
         }
         message.check()?;
-        let mut waiter = SendWaiter::new(&self.client.handle.0);
+        let mut waiter = SendWaiter::new(self.shared());
         let enqueued = poll_fn(|context| {
             waiter.poll_send(self.key, context, |state, now| {
                 let token = state.publish_acks.next();
@@ -271,7 +284,7 @@ impl Future for PublishAckFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(token) = self.token else { return Poll::Pending };
-        let polled = self.shared.with(|state, _| state.publish_acks.poll(token, context));
+        let polled = self.shared.with_lazy_time(|state, _| state.publish_acks.poll(token, context));
         if polled.is_ready() {
             self.token = None;
         }
@@ -282,7 +295,7 @@ impl Future for PublishAckFuture {
 impl Drop for PublishAckFuture {
     fn drop(&mut self) {
         if let Some(token) = self.token {
-            self.shared.with(|state, _| drop(state.publish_acks.abandon(token)));
+            self.shared.with_lazy_time(|state, _| drop(state.publish_acks.abandon(token)));
         }
     }
 }
@@ -316,7 +329,7 @@ impl Future for ReceiptFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(token) = self.token else { return Poll::Pending };
-        let polled = self.shared.with(|state, _| state.receipts.poll(token, context));
+        let polled = self.shared.with_lazy_time(|state, _| state.receipts.poll(token, context));
         if polled.is_ready() {
             self.token = None;
         }
@@ -327,7 +340,7 @@ impl Future for ReceiptFuture {
 impl Drop for ReceiptFuture {
     fn drop(&mut self) {
         if let Some(token) = self.token {
-            self.shared.with(|state, _| drop(state.receipts.abandon(token)));
+            self.shared.with_lazy_time(|state, _| drop(state.receipts.abandon(token)));
         }
     }
 }

@@ -36,6 +36,8 @@ struct Driver {
     outbound: BytesMut,
     /// The last write returned `Pending`.
     stalled: bool,
+    /// Empty between uses, and kept for its capacity.
+    observations: Vec<Observation>,
     server: WatchSender<Option<ServerAddress>>,
 }
 
@@ -72,6 +74,7 @@ pub(crate) async fn drive(shared: Arc<Shared>, host: Host, server: WatchSender<O
         inbound: BytesMut::new(),
         outbound: BytesMut::new(),
         stalled: false,
+        observations: Vec::new(),
         server,
     };
     let mut sleep = std::pin::pin!(runtime::sleep_until(runtime::now()));
@@ -96,8 +99,8 @@ impl Driver {
     /// Executes the session's pending actions. Returns `false` once the session has finished.
     fn run_actions(&mut self) -> bool {
         loop {
-            let (actions, observations) = self.shared.take_actions();
-            for observation in observations {
+            let actions = self.shared.take_actions(&mut self.observations);
+            for observation in self.observations.drain(..) {
                 runtime::observe(|| event(observation));
             }
             if actions.is_empty() {
@@ -170,6 +173,11 @@ impl Driver {
                         }
                     }
                 }
+                // Rewind the buffer unless a payload still references it, so that reads keep to the few pages that are
+                // resident and in the CPU's cache.
+                if inbound.is_empty() {
+                    let _ = inbound.try_reclaim(READ_BYTES);
+                }
                 if inbound.capacity() - inbound.len() < READ_BYTES_MIN {
                     inbound.reserve(READ_BYTES);
                 }
@@ -226,11 +234,6 @@ impl Driver {
                             break;
                         }
                     }
-                }
-                // Rewind the buffer unless a payload still references it. Otherwise pongs alone would eventually touch
-                // every page of it, which adds up over thousands of idle connections.
-                if inbound.is_empty() {
-                    let _ = inbound.try_reclaim(READ_BYTES);
                 }
             }
             if let Some(cause) = lost {

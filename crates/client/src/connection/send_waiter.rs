@@ -1,9 +1,8 @@
 //! Waiting for capacity to send.
 
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use super::shared::{Shared, State};
+use super::shared::{LazyNow, Shared, State};
 use super::waitlist::{Ahead, Waiter};
 use crate::error::Error;
 use crate::session::SendAttempt;
@@ -27,10 +26,11 @@ impl<'a> SendWaiter<'a> {
         &mut self,
         producer: usize,
         context: &Context<'_>,
-        send: impl FnOnce(&mut State, Duration) -> Result<R, SendAttempt>,
+        send: impl FnOnce(&mut State, LazyNow<'_>) -> Result<R, SendAttempt>,
     ) -> Poll<Result<R, Error>> {
         let shared = self.shared;
-        let polled = shared.with_and_notify(|state, now| {
+        let polled = shared.with_lazy_time(|state, now| {
+            state.notify_driver();
             let shared_limit = match state.waitlist.ahead(producer, self.ticket.unwrap_or(u64::MAX)) {
                 // Yield to woken waiters only once: their task may be busy, or even blocked on this very send.
                 Some(Ahead { shared_limit, woken }) if !(woken && self.yielded) => {

@@ -1,8 +1,8 @@
 //! State shared by the application's handles and the driver task.
 //!
-//! A send takes the lock, encodes its frame into the session and returns, waking the driver only if it is asleep. A
-//! publish ack finds its future through a slab index. Under load, a message therefore costs no task switch or
-//! allocation of its own.
+//! A send takes the lock, copies its message into the session and returns, waking the driver only if it is asleep. The
+//! driver encodes all sends that are waiting by then. A publish ack finds its future through a slab index. Under load,
+//! a message therefore costs no task switch, allocation or clock read of its own.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ pub(crate) struct State {
     pub(crate) session: Session,
     pub(crate) publish_acks: Tickets<Result<PublishAck, SendError>>,
     pub(crate) receipts: Tickets<Result<DeliveryOutcome, ReceiptError>>,
-    responses: Tickets<Result<Response, Error>>,
+    pub(crate) responses: Tickets<Result<Response, Error>>,
     /// Sends blocked by backpressure.
     pub(crate) waitlist: Waitlist,
     /// Wakers of consumers waiting for a message, by consumer key.
@@ -57,6 +57,16 @@ pub(crate) struct State {
 pub(crate) enum Observation {
     PublishAck { sequence: Sequence, accepted: Option<u64> },
     Acked { consumer: usize, up_to: u64 },
+}
+
+/// The session's time, which is read from the clock only if it is converted to a [`Duration`].
+#[derive(Clone, Copy)]
+pub(crate) struct LazyNow<'a>(&'a Shared);
+
+impl From<LazyNow<'_>> for Duration {
+    fn from(lazy: LazyNow<'_>) -> Self {
+        lazy.0.now()
+    }
 }
 
 impl Shared {
@@ -90,6 +100,12 @@ impl Shared {
     /// Runs `work` under the lock and dispatches the session's outputs. Tasks are woken after the lock is released.
     pub(crate) fn with<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
         let now = self.now();
+        self.with_lazy_time(|state, _| work(state, now))
+    }
+
+    /// Like [`Shared::with`], for work that is done per message and rarely needs the time.
+    pub(crate) fn with_lazy_time<R>(&self, work: impl FnOnce(&mut State, LazyNow<'_>) -> R) -> R {
+        let now = LazyNow(self);
         let mut wakers = Vec::new();
         let result = {
             let mut state = self.state.lock();
@@ -111,7 +127,7 @@ impl Shared {
     /// Like [`Shared::with`], and also notifies the driver.
     pub(crate) fn with_and_notify<R>(&self, work: impl FnOnce(&mut State, Duration) -> R) -> R {
         self.with(|state, now| {
-            state.driver_notified = true;
+            state.notify_driver();
             work(state, now)
         })
     }
@@ -123,11 +139,16 @@ impl Shared {
             work(&mut state.session, now, token);
             token
         });
+        self.response(token)
+    }
+
+    /// The future for a token of [`State::responses`].
+    pub(crate) fn response(self: &Arc<Self>, token: Token) -> ResponseFuture {
         ResponseFuture { shared: Arc::clone(self), token: Some(token) }
     }
 
-    /// Ticks the session and takes the actions and observations queued for the driver.
-    pub(crate) fn take_actions(&self) -> (VecDeque<Output>, Vec<Observation>) {
+    /// Ticks the session, takes the actions queued for the driver, and moves the observations to `observations`.
+    pub(crate) fn take_actions(&self, observations: &mut Vec<Observation>) -> VecDeque<Output> {
         self.with(|state, now| {
             state.driver_notified = false;
             if state.abandoned {
@@ -136,7 +157,8 @@ impl Shared {
             state.session.tick(now);
         });
         let mut state = self.state.lock();
-        (std::mem::take(&mut state.actions), std::mem::take(&mut state.observations))
+        observations.append(&mut state.observations);
+        std::mem::take(&mut state.actions)
     }
 
     /// Returns whether the driver has work, and registers its waker if not.
@@ -150,13 +172,18 @@ impl Shared {
 }
 
 impl State {
+    /// Wakes the driver once the lock is released.
+    pub(crate) fn notify_driver(&mut self) {
+        self.driver_notified = true;
+    }
+
     /// Routes the session's outputs to their futures or to the driver.
-    fn settle(&mut self, now: Duration, wakers: &mut Vec<Waker>) {
+    fn settle(&mut self, now: LazyNow<'_>, wakers: &mut Vec<Waker>) {
         while let Some(output) = self.session.poll_output() {
             match output {
                 Output::Response { token, result } => {
                     if let Err(unwanted) = self.responses.resolve(token, result, wakers) {
-                        self.undo(now, unwanted);
+                        self.undo(now.into(), unwanted);
                     }
                 }
                 Output::PublishAck { token, sequence, result } => {
@@ -292,7 +319,7 @@ impl Future for ResponseFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(token) = self.token else { return Poll::Pending };
-        let polled = self.shared.with(|state, _| state.responses.poll(token, context));
+        let polled = self.shared.with_lazy_time(|state, _| state.responses.poll(token, context));
         if polled.is_ready() {
             self.token = None;
         }

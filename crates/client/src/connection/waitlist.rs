@@ -56,6 +56,9 @@ impl Waitlist {
 
     /// Describes the waiters before `ticket` that compete with a send on `producer`.
     pub(super) fn ahead(&self, producer: usize, ticket: u64) -> Option<Ahead> {
+        if self.waiting.is_empty() {
+            return None;
+        }
         let of_producer = || self.by_producer.range((producer, 0)..(producer, ticket)).map(|(_, ticket)| ticket);
         let shared_limit = || self.shared_limit.range(..ticket);
         let first = of_producer().next().into_iter().chain(shared_limit().next()).min()?;

@@ -65,6 +65,8 @@ pub(super) struct ConsumerState {
     pub(super) ack_floor: u64,
     /// When the pending ack started lingering.
     pub(super) held_since: Option<Duration>,
+    /// Acks linger until this time even if none is in flight, because the last one covered many messages.
+    pub(super) streaming_until: Duration,
     /// The consumer is in the transmit queue.
     pub(super) ready: bool,
     pub(super) flushes: Vec<Flush>,
@@ -76,8 +78,10 @@ pub(super) struct ConsumerState {
     pub(super) closing: Option<Option<Token>>,
 }
 
-/// Maximum time an ack is held back for coalescing while an earlier ack is in flight.
+/// Maximum time an ack is held back for coalescing.
 pub(super) const ACK_LINGER: Duration = Duration::from_millis(50);
+/// An ack of this many messages shows that more are likely to follow at once.
+const STREAMING_MESSAGES: u64 = 16;
 
 impl ConsumerState {
     pub(super) fn new(name: Name, prefetch: u32) -> Self {
@@ -98,6 +102,7 @@ impl ConsumerState {
             unsent: Ranges::default(),
             ack_floor: 0,
             held_since: None,
+            streaming_until: Duration::ZERO,
             ready: false,
             flushes: Vec::new(),
             request_flush: false,
@@ -135,18 +140,19 @@ impl ConsumerState {
         self.merge_ranges();
     }
 
-    /// Records an ack of a single offset.
-    pub(super) fn ack_one(&mut self, offset: u64) {
-        if offset > self.acked {
-            self.ranges.insert(offset, offset);
-            self.unsent.insert(offset, offset);
-            self.merge_ranges();
+    /// Records an ack of the offsets `first..=last`.
+    pub(super) fn ack_range(&mut self, first: u64, last: u64) {
+        if first.saturating_sub(1) <= self.acked {
+            self.ack_up_to(last);
+        } else {
+            self.ranges.insert(first, last);
+            self.unsent.insert(first, last);
         }
     }
 
     /// Merges ranges adjacent to the cumulative ack into it.
     fn merge_ranges(&mut self) {
-        while let Some(end) = self.ranges.take_at(self.acked + 1) {
+        while let Some(end) = self.ranges.take_at(self.acked.saturating_add(1)) {
             self.acked = end;
         }
         self.unsent.remove_up_to(self.acked);
@@ -157,18 +163,18 @@ impl ConsumerState {
         self.live && (self.acked > self.sent || !self.unsent.is_empty())
     }
 
-    /// Whether to hold back the next ack. Acks are coalesced while one is in flight to save log entries, unless a
-    /// caller is waiting or the prefetch could run out.
+    /// Whether to hold back the next ack. To save writes and log space, acks are coalesced while one is in flight or
+    /// messages arrive in bulk, unless a caller is waiting or the prefetch could run out.
     pub(super) fn should_linger(&self, now: Duration) -> bool {
         let urgent = !self.flushes.is_empty() || self.closing.is_some();
         let waited = self.held_since.is_some_and(|since| since + ACK_LINGER <= now);
         let in_flight = self.sent > self.ack_floor;
         let many = self.acked - self.sent >= u64::from(self.prefetch / 4).max(1);
-        in_flight && !(urgent || waited || many)
+        (in_flight || now < self.streaming_until) && !(urgent || waited || many)
     }
 
     /// Appends the unsent acks to `out`.
-    pub(super) fn transmit(&mut self, out: &mut BytesMut) {
+    pub(super) fn transmit(&mut self, now: Duration, out: &mut BytesMut) {
         let Some(registration) = self.registration else { return };
         loop {
             let ranges = self.unsent.take(limits::ACK_RANGES_MAX);
@@ -183,6 +189,9 @@ impl ConsumerState {
                 break;
             }
         }
+        if self.acked - self.sent >= STREAMING_MESSAGES {
+            self.streaming_until = now + ACK_LINGER;
+        }
         self.sent = self.acked;
         self.held_since = None;
     }
@@ -191,6 +200,7 @@ impl ConsumerState {
     pub(super) fn on_disconnect(&mut self) {
         self.live = false;
         self.sent = self.ack_floor;
+        self.streaming_until = Duration::ZERO;
         self.unsent = self.ranges.clone();
         self.request_flush = !self.flushes.is_empty();
     }

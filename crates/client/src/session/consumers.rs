@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
@@ -12,7 +12,7 @@ use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Output, Response, Session, TRANSMIT_BYTES, Token};
 use crate::message::{Acker, Delivery};
 use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::command::{Command, decode_content};
+use restante_proto::command::{Command, Headers};
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, client, frame};
 
 /// All consumers, indexed by the key that their handles hold.
@@ -235,10 +235,12 @@ impl Session {
     ///
     /// An expired message holds back the queue until the server withdraws it. Skipping it would let a cumulative ack
     /// overtake the expiry if this clock runs fast, and the sender's delivery receipt would then report an ack.
-    pub fn next_delivery(&mut self, now: Duration, key: usize) -> Next {
+    ///
+    /// `now` is converted only for a message with a TTL, so that it can be read lazily.
+    pub fn next_delivery(&mut self, now: impl Into<Duration>, key: usize) -> Next {
         let Some(consumer) = self.consumers.all.get_mut(key) else { return Next::Ended(None) };
         let time_left = |(arrived, delivery): &(Duration, Delivery)| {
-            delivery.ttl.map(|ttl| ttl.saturating_sub(now.saturating_sub(*arrived)))
+            delivery.ttl.map(|ttl| ttl.saturating_sub(now.into().saturating_sub(*arrived)))
         };
         let ttl = consumer.queue.front().and_then(time_left);
         if ttl == Some(Duration::ZERO) {
@@ -255,6 +257,11 @@ impl Session {
         }
     }
 
+    /// The number of messages that have arrived for the consumer and were not taken yet.
+    pub fn queued_deliveries(&self, key: usize) -> usize {
+        self.consumers.all.get(key).map_or(0, |consumer| consumer.queue.len())
+    }
+
     /// Acks everything up to `offset`, clamped to what the application has taken.
     pub fn ack_up_to(&mut self, key: usize, offset: Offset) {
         self.ack_with(key, |consumer| consumer.ack_up_to(offset.0.min(consumer.taken)));
@@ -262,9 +269,14 @@ impl Session {
 
     /// Acks one message. Ignored if the application has not taken it.
     pub fn ack_one(&mut self, key: usize, offset: Offset) {
+        self.ack_range(key, offset, offset);
+    }
+
+    /// Acks the offsets `first..=last`. Ignored if the application has not taken `last`.
+    pub fn ack_range(&mut self, key: usize, first: Offset, last: Offset) {
         self.ack_with(key, |consumer| {
-            if offset.0 <= consumer.taken {
-                consumer.ack_one(offset.0);
+            if first <= last && last.0 <= consumer.taken {
+                consumer.ack_range(first.0, last.0);
             }
         });
     }
@@ -310,7 +322,7 @@ impl Session {
             let follows = self.requests.follows(key);
             if consumer.has_unsent_acks() {
                 if follows || !consumer.should_linger(now) {
-                    consumer.transmit(out);
+                    consumer.transmit(now, out);
                 } else {
                     let due = *consumer.held_since.get_or_insert(now) + ACK_LINGER;
                     self.arm(due);
@@ -515,11 +527,12 @@ pub(super) fn unpack_all(messages: Vec<client::Delivery>, mut contents: Bytes) -
     Ok(all)
 }
 
-fn unpack(delivery: client::Delivery, content: Bytes) -> Delivery {
-    let decoded = decode_content(&content);
+fn unpack(delivery: client::Delivery, mut payload: Bytes) -> Delivery {
+    let decoded = frame::take::<Headers>(&payload).map(|(headers, rest)| (headers, payload.len() - rest.len()));
     // Delivery receipts have no content, which does not make them malformed.
     let malformed = decoded.is_err() && delivery.receipt.is_none();
-    let (headers, payload) = decoded.unwrap_or((Vec::new(), content));
+    let (headers, headers_bytes) = decoded.unwrap_or_default();
+    payload.advance(headers_bytes);
     Delivery {
         offset: delivery.offset,
         message_id: delivery.message,

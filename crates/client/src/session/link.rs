@@ -88,6 +88,11 @@ impl Link {
         matches!(self.phase, Phase::Up { .. } | Phase::Handshake { .. })
     }
 
+    /// Whether a timeout suggests that the link has little bandwidth.
+    pub(super) fn is_slow(&self) -> bool {
+        self.bandwidth.is_slow()
+    }
+
     pub(super) fn server(&self) -> Option<&ServerAddress> {
         match &self.phase {
             Phase::Up { server, .. } => Some(server),

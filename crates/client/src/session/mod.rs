@@ -7,6 +7,7 @@
 //! sends have sequence numbers, requests have request ids, and acks and confirmations are monotonic.
 
 mod bandwidth;
+mod byte_queue;
 mod consumer;
 mod consumers;
 mod link;
@@ -80,6 +81,8 @@ pub enum Response {
     Registered(Registration),
     ProducerOpened(usize),
     ConsumerAttached(usize),
+    /// The outcome of each send that one [`Session::send_batch`] queued.
+    Batch(Vec<Result<PublishAck, SendError>>),
     /// Success without a value.
     Done,
     Clients {
@@ -386,7 +389,7 @@ impl Session {
         }
         if self.link.is_up() {
             self.transmit_acks(now, out);
-            self.transmit_sends(out);
+            self.transmit_sends(now, out);
         }
         if out.len() > before {
             self.link.last_activity(now);

@@ -3,13 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 use super::Token;
+use super::byte_queue::ByteQueue;
 use super::receipt_tracker::ReceiptTracker;
 use crate::error::Error;
-use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence};
+use crate::message::Message;
+use restante_proto::command::{self, Command};
+use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence, frame, limits};
 
 /// A producer's lifecycle.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,16 +29,57 @@ pub(super) enum State {
     Lost(Error),
 }
 
-/// A send with an assigned sequence number.
+/// Where a send goes.
+#[derive(Debug)]
+pub(super) enum Destination<'a> {
+    /// One client, without options. Only such sends can form a run.
+    Plain(&'a str),
+    WithOptions(Box<(Recipients, SendOptions)>),
+}
+
+/// Who waits for the outcome of a send.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum AckWaiter {
+    /// The future of a single send.
+    Single(Token),
+    /// The message at `index` of the batch with this key.
+    Batch { key: usize, index: u32 },
+}
+
+/// A send with an assigned sequence number. Its frame is encoded when it is transmitted, so that it can share one with
+/// its neighbors and carries the latest confirmation.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// The encoded frame. Its `confirmed` field may be stale when resent, which is harmless because confirmations are
-    /// monotonic.
-    pub(super) frame: Bytes,
-    /// The future waiting for the publish ack, unless it has timed out.
-    pub(super) token: Option<Token>,
-    pub(super) enqueued_at: Duration,
+    /// The position in the producer's `bytes` of the recipient's name, which the content follows.
+    start: u64,
+    /// The length of the recipient's name, or 0 if there are `options`.
+    to_bytes: u32,
+    content_bytes: u32,
+    options: Option<Box<(Recipients, SendOptions)>>,
+    /// `None` once the send has timed out.
+    pub(super) waiter: Option<AckWaiter>,
+    /// When the send times out, if there is a send timeout.
+    pub(super) deadline: Option<Duration>,
     pub(super) answered: bool,
+}
+
+/// What a send counts toward `max_pending_bytes` in addition to its recipients and content.
+pub(super) const SEND_OVERHEAD_BYTES: usize = 16;
+
+impl Slot {
+    /// What the send counts toward `max_pending_bytes`.
+    fn pending_bytes(&self) -> usize {
+        let to_bytes = self.options.as_ref().map_or(self.to_bytes as usize, |options| options.0.bytes());
+        SEND_OVERHEAD_BYTES + to_bytes + self.content_bytes as usize
+    }
+
+    fn recipient<'a>(&self, bytes: &'a ByteQueue) -> &'a [u8] {
+        bytes.get(self.start, self.to_bytes as usize)
+    }
+
+    fn content<'a>(&self, bytes: &'a ByteQueue) -> &'a [u8] {
+        bytes.get(self.start + u64::from(self.to_bytes), self.content_bytes as usize)
+    }
 }
 
 /// One producer. Invariant: `base <= cursor <= high <= base + slots.len()`. `cursor` is rewound to resend.
@@ -49,6 +93,8 @@ pub(super) struct ProducerState {
     pub(super) base: u64,
     /// Sends, starting at `base`.
     pub(super) slots: VecDeque<Slot>,
+    /// The recipients and contents of `slots`.
+    pub(super) bytes: ByteQueue,
     /// The next sequence number to transmit on this connection.
     pub(super) cursor: u64,
     /// Sequence numbers below this were transmitted at least once.
@@ -58,14 +104,9 @@ pub(super) struct ProducerState {
     pub(super) resent_below: u64,
     /// Maximum number of unanswered sends.
     pub(super) max_in_flight: u32,
-    /// Sequence numbers below this were queued before `max_in_flight` was lowered, so their frames may confirm too
-    /// little.
-    pub(super) oversized_below: u64,
-    /// The highest `Confirm` inserted before such a frame on this connection.
-    pub(super) confirmed: u64,
     /// The highest confirmation sent to the cluster by any command.
     pub(super) confirm_sent: u64,
-    /// When the last send was queued.
+    /// When the last send was transmitted.
     pub(super) last_send: Duration,
     /// The highest sequence number rewound to after a gap error on this connection.
     pub(super) gap_filled: u64,
@@ -88,6 +129,8 @@ pub(super) struct ProducerState {
     pub(super) tracking: ReceiptTracker,
 }
 
+/// The encoding of an empty list of headers.
+const NO_HEADERS: &[u8] = &[0];
 /// The initial retry delay for sends. It doubles up to [`BACKOFF_MAX`].
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -101,12 +144,11 @@ impl ProducerState {
             state: State::Opening,
             base: 1,
             slots: VecDeque::new(),
+            bytes: ByteQueue::default(),
             cursor: 1,
             high: 1,
             resent_below: 1,
             max_in_flight: max_in_flight.max(1),
-            oversized_below: 1,
-            confirmed: 0,
             confirm_sent: 0,
             last_send: Duration::ZERO,
             gap_filled: 0,
@@ -131,16 +173,46 @@ impl ProducerState {
         self.slots.len() < self.max_in_flight as usize
     }
 
-    pub(super) fn has_more(&self) -> bool {
-        self.state == State::Open
-            && !self.held
-            && self.cursor < self.next().min(self.base + u64::from(self.max_in_flight))
+    /// The end of the sequence numbers that are queued and within the in-flight limit.
+    fn window_end(&self) -> u64 {
+        self.next().min(self.base + u64::from(self.max_in_flight))
     }
 
-    /// Lowers the in-flight limit, also for sends that are already queued.
-    pub(super) fn lower_max_in_flight(&mut self, max_in_flight: u32) {
-        self.max_in_flight = self.max_in_flight.min(max_in_flight).max(1);
-        self.oversized_below = self.next();
+    pub(super) fn has_more(&self) -> bool {
+        self.state == State::Open && !self.held && self.cursor < self.window_end()
+    }
+
+    /// Queues a send under the next sequence number, and returns what it counts toward `max_pending_bytes`.
+    pub(super) fn push(
+        &mut self,
+        to: Destination<'_>,
+        message: &Message,
+        waiter: AckWaiter,
+        deadline: Option<Duration>,
+    ) -> usize {
+        let (to, options) = match to {
+            Destination::Plain(to) => (to, None),
+            Destination::WithOptions(options) => ("", Some(options)),
+        };
+        let start = self.bytes.end();
+        self.bytes.push(to.as_bytes());
+        if message.headers().is_empty() {
+            self.bytes.push(NO_HEADERS);
+        } else {
+            self.bytes.push(&frame::encode(message.headers()));
+        }
+        self.bytes.push(message.payload());
+        let to_bytes = to.len() as u32;
+        let content_bytes = (self.bytes.end() - start) as u32 - to_bytes;
+        let slot = Slot { start, to_bytes, content_bytes, options, waiter: Some(waiter), deadline, answered: false };
+        let bytes = slot.pending_bytes();
+        self.slots.push_back(slot);
+        bytes
+    }
+
+    /// Releases the recipients and contents of the sends before `base`.
+    pub(super) fn release_bytes(&mut self) {
+        self.bytes.release(self.slots.front().map_or(self.bytes.end(), |slot| slot.start));
     }
 
     /// Whether some received publish acks have not been confirmed to the cluster.
@@ -152,12 +224,11 @@ impl ProducerState {
         self.slots.get_mut(usize::try_from(sequence.checked_sub(self.base)?).ok()?)
     }
 
-    /// Marks a send as answered, and returns its token and the bytes freed. Returns `None` for a duplicate answer.
-    pub(super) fn settle(&mut self, sequence: u64) -> Option<(Option<Token>, usize)> {
+    /// Marks a send as answered, and returns its waiter and the bytes freed. Returns `None` for a duplicate answer.
+    pub(super) fn settle(&mut self, sequence: u64) -> Option<(Option<AckWaiter>, usize)> {
         let slot = self.slot(sequence).filter(|slot| !slot.answered)?;
         slot.answered = true;
-        let bytes = std::mem::take(&mut slot.frame).len();
-        let token = slot.token.take();
+        let (waiter, bytes) = (slot.waiter.take(), slot.pending_bytes());
         if self.slots.front().is_some_and(|slot| slot.answered) {
             while self.slots.front().is_some_and(|slot| slot.answered) {
                 self.slots.pop_front();
@@ -173,7 +244,7 @@ impl ProducerState {
             self.backoff = BACKOFF_MIN;
             self.last_error = None;
         }
-        Some((token, bytes))
+        Some((waiter, bytes))
     }
 
     /// Resends from `sequence` onwards. The cursor never moves forward past an untransmitted send.
@@ -190,7 +261,6 @@ impl ProducerState {
         self.held = false;
         // The last confirmation may have been lost, so it must be sent again.
         self.confirm_sent = 0;
-        self.confirmed = 0;
         self.tracking.on_disconnect();
     }
 
@@ -202,32 +272,58 @@ impl ProducerState {
         at
     }
 
-    /// Appends frames until `out` holds at least `limit` bytes.
-    pub(super) fn transmit(&mut self, out: &mut BytesMut, limit: usize) {
+    /// Appends frames until `out` holds at least `limit` bytes. A run has at most `run_bytes` bytes of content.
+    pub(super) fn transmit(&mut self, now: Duration, out: &mut BytesMut, limit: usize, run_bytes: usize) {
+        let Some(id) = self.id else { return };
         self.cursor = self.cursor.max(self.base);
         while self.has_more() && out.len() < limit {
             let at = (self.cursor - self.base) as usize;
-            if !self.slots[at].answered {
-                self.confirm_for(self.cursor, out);
-                out.extend_from_slice(&self.slots[at].frame);
+            if self.slots[at].answered {
+                self.cursor += 1;
+                continue;
             }
-            self.cursor += 1;
+            let count = self.run_length(at, run_bytes);
+            self.put_run(id, at, count, out);
+            self.cursor += count as u64;
+            (self.confirm_sent, self.last_send) = (self.base - 1, now);
         }
         self.high = self.high.max(self.cursor);
     }
 
-    /// Inserts a `Confirm` before a frame whose own confirmation is too old. Otherwise the cluster would count acked
-    /// sends as in flight and reject the frame.
-    fn confirm_for(&mut self, sequence: u64, out: &mut BytesMut) {
-        let confirmed = self.base - 1;
-        if sequence < self.oversized_below
-            && sequence > self.confirmed + u64::from(self.max_in_flight)
-            && confirmed > self.confirmed
-            && let Some(producer) = self.id
-        {
-            Command::Confirm { producer, confirmed: Sequence(confirmed) }.put(out, &[]);
-            self.confirmed = confirmed;
-            self.confirm_sent = self.confirm_sent.max(confirmed);
+    /// How many sends from the slot `at` on go into one frame: those without options for the same recipient, within
+    /// the limits of a run and the in-flight limit.
+    fn run_length(&self, at: usize, run_bytes: usize) -> usize {
+        let first = &self.slots[at];
+        if first.options.is_some() {
+            return 1;
         }
+        let end = ((self.window_end() - self.base) as usize).min(at + limits::RUN_MESSAGES_MAX);
+        let (to, mut bytes) = (first.recipient(&self.bytes), first.content_bytes as usize);
+        let followers = self.slots.range(at + 1..end).take_while(|slot| {
+            bytes += slot.content_bytes as usize;
+            bytes <= run_bytes && !slot.answered && slot.options.is_none() && slot.recipient(&self.bytes) == to
+        });
+        1 + followers.count()
+    }
+
+    /// Appends the frame for the `count` sends from the slot `at` on.
+    fn put_run(&self, producer: ProducerId, at: usize, count: usize, out: &mut BytesMut) {
+        let (first, run) = (&self.slots[at], self.slots.range(at..at + count));
+        let (sequence, confirmed) = (Sequence(self.base + at as u64), Sequence(self.base - 1));
+        let Ok(to) = str::from_utf8(first.recipient(&self.bytes)) else { unreachable!("a string was queued") };
+        let command = match first.options.as_deref() {
+            Some((to, options)) => {
+                Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: *options }
+            }
+            None if count == 1 => Command::Send { producer, sequence, confirmed, to },
+            None => {
+                let sizes = run.clone().map(|slot| slot.content_bytes).collect();
+                Command::SendBatch { producer, sequence, confirmed, to, sizes }
+            }
+        };
+        let bytes = run.clone().map(|slot| slot.content_bytes as usize).sum();
+        frame::put_head(out, command::KIND, &command, bytes);
+        out.reserve(bytes);
+        run.for_each(|slot| out.extend_from_slice(slot.content(&self.bytes)));
     }
 }

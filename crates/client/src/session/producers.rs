@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::producer::{ProducerState, Slot, State};
+use super::producer::{AckWaiter, Destination, ProducerState, SEND_OVERHEAD_BYTES, State};
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token};
 use crate::message::Message;
@@ -15,7 +15,7 @@ use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::sharing::Recipients;
 use restante_proto::sharing::SendOptions;
-use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, Sequence, frame};
+use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, Sequence, limits};
 
 /// All producers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
@@ -28,8 +28,17 @@ pub(super) struct Producers {
     pub(super) pending: usize,
     /// A send is blocked until `pending` decreases.
     has_waiters: bool,
-    /// Frames are encoded here and split off, so that many share one allocation.
-    arena: BytesMut,
+    /// The batches with sends that have no outcome yet.
+    batches: Slab<Batch>,
+}
+
+/// Collects the outcomes of sends that were queued together.
+#[derive(Debug)]
+struct Batch {
+    token: Token,
+    outcomes: Vec<Result<PublishAck, SendError>>,
+    /// How many of `outcomes` are still placeholders.
+    missing: usize,
 }
 
 /// The result of trying to queue a send.
@@ -47,8 +56,8 @@ pub enum SendAttempt {
 
 /// Bytes that one producer may transmit per round-robin turn.
 const TURN_BYTES: usize = 64 << 10;
-/// Size of an arena allocation. Large frames are allocated separately.
-const CHUNK_BYTES: usize = 64 << 10;
+/// Maximum size of a run on a slow link, where a larger frame would delay replies until the client fails over.
+const SLOW_RUN_BYTES: usize = 16 << 10;
 
 impl Producers {
     pub(super) fn name(&self, key: usize) -> Option<&Name> {
@@ -76,18 +85,6 @@ impl Producers {
             producer.ready = true;
             self.ready.push_back(key);
         }
-    }
-
-    pub(super) fn encode(&mut self, command: &Command<'_>, content: &dyn Fn(&mut BytesMut), size: usize) -> Bytes {
-        if self.arena.capacity() - self.arena.len() < size {
-            self.arena = BytesMut::with_capacity(if size > CHUNK_BYTES / 4 { size } else { CHUNK_BYTES });
-        }
-        debug_assert!(self.arena.is_empty(), "earlier frames were split off");
-        command.put(&mut self.arena, &[]);
-        content(&mut self.arena);
-        let length = (self.arena.len() - 4) as u32;
-        self.arena[..4].copy_from_slice(&length.to_le_bytes());
-        self.arena.split().freeze()
     }
 }
 
@@ -152,102 +149,145 @@ impl Session {
     }
 
     /// Queues a message for one client. Its result is an [`Output::PublishAck`] with `token`.
-    pub fn send(&mut self, now: Duration, key: usize, to: &str, message: &Message, token: Token) -> SendAttempt {
-        self.enqueue(now, key, to.len(), message, token, |producer, sequence, confirmed| Command::Send {
-            producer,
-            sequence,
-            confirmed,
-            to,
-        })
+    ///
+    /// The methods that queue sends convert `now` only if they need the time, so that it can be read lazily.
+    pub fn send(
+        &mut self,
+        now: impl Into<Duration>,
+        key: usize,
+        to: &str,
+        message: &Message,
+        token: Token,
+    ) -> SendAttempt {
+        match self.admit(now, key, 1, SEND_OVERHEAD_BYTES + to.len() + message.content_bytes_max()) {
+            Ok(deadline) => SendAttempt::Sent(self.enqueue(key, Destination::Plain(to), message, token, deadline)),
+            Err(attempt) => attempt,
+        }
     }
 
     /// Queues a message with arbitrary recipients and options. If `delivered` is set, an [`Output::DeliveryReceipt`]
     /// follows with that token.
     pub fn send_with_options(
         &mut self,
-        now: Duration,
+        now: impl Into<Duration> + Copy,
         key: usize,
         to: &Recipients,
         message: &Message,
         token: Token,
         delivered: Option<Token>,
     ) -> SendAttempt {
+        let deadline = match self.admit(now, key, 1, SEND_OVERHEAD_BYTES + to.bytes() + message.content_bytes_max()) {
+            Ok(deadline) => deadline,
+            Err(attempt) => return attempt,
+        };
         let options = SendOptions { receipt: delivered.is_some(), ..message.options() };
-        let sent = self.enqueue(now, key, to.bytes(), message, token, |producer, sequence, confirmed| {
-            Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options }
-        });
-        if let (SendAttempt::Sent(sequence), Some(token)) = (&sent, delivered) {
-            self.track(now, key, sequence.0, token);
+        let sequence =
+            self.enqueue(key, Destination::WithOptions(Box::new((to.clone(), options))), message, token, deadline);
+        if let Some(token) = delivered {
+            self.track(now.into(), key, sequence.0, token);
         }
-        sent
+        SendAttempt::Sent(sequence)
     }
 
-    fn enqueue<'a>(
+    /// Queues as many of `messages` as fit one run and the in-flight limit, or none, so that backpressure does not
+    /// break runs into small ones. Returns the first sequence number and the count. Completes with [`Response::Batch`].
+    ///
+    /// `messages` must not be empty.
+    pub fn send_batch(
         &mut self,
-        now: Duration,
+        now: impl Into<Duration>,
         key: usize,
-        to_bytes: usize,
-        message: &Message,
+        to: &Name,
+        messages: &[Message],
         token: Token,
-        command: impl FnOnce(ProducerId, Sequence, Sequence) -> Command<'a>,
-    ) -> SendAttempt {
-        if let Some(error) = self.unusable() {
-            return SendAttempt::Failed(error);
+    ) -> Result<(Sequence, usize), SendAttempt> {
+        let max_in_flight = self.producers.all.get(key).map_or(1, |producer| producer.max_in_flight as usize);
+        let (mut count, mut bytes) = (0, 0);
+        for size in messages.iter().take(max_in_flight.min(limits::RUN_MESSAGES_MAX)).map(Message::content_bytes_max) {
+            if count > 0 && bytes + size > limits::RUN_BYTES_MAX.min(self.settings.max_pending_bytes) {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + size);
         }
-        let Some(producer) = self.producers.all.get_mut(key) else { return SendAttempt::Failed(Error::Closed) };
+        let deadline = self.admit(now, key, count, bytes + count * (SEND_OVERHEAD_BYTES + to.len()))?;
+        let outcomes = vec![Err(SendError::NotSent(AbortReason::Closed)); count];
+        let batch = self.producers.batches.insert(Batch { token, outcomes, missing: count });
+        let producer = &mut self.producers.all[key];
+        let first = Sequence(producer.next());
+        for (index, message) in (0..).zip(&messages[..count]) {
+            let to = if message.options() == SendOptions::default() {
+                Destination::Plain(to)
+            } else {
+                Destination::WithOptions(Box::new((Recipients::Client(to.clone()), message.options())))
+            };
+            self.producers.pending += producer.push(to, message, AckWaiter::Batch { key: batch, index }, deadline);
+        }
+        self.producers.make_ready(key);
+        Ok((first, count))
+    }
+
+    /// Checks that the producer can take `count` sends of `bytes` bytes in total. Returns their deadline, if there is a
+    /// send timeout.
+    fn admit(
+        &mut self,
+        now: impl Into<Duration>,
+        key: usize,
+        count: usize,
+        bytes: usize,
+    ) -> Result<Option<Duration>, SendAttempt> {
+        if let Some(error) = self.unusable() {
+            return Err(SendAttempt::Failed(error));
+        }
+        let Some(producer) = self.producers.all.get_mut(key) else { return Err(SendAttempt::Failed(Error::Closed)) };
         match &producer.state {
-            State::Open => {}
-            State::Opening => {
+            State::Open if producer.slots.len() + count <= producer.max_in_flight as usize => {}
+            State::Open | State::Opening => {
                 producer.has_waiters = true;
-                return SendAttempt::InFlightLimit;
+                return Err(SendAttempt::InFlightLimit);
             }
             State::Expired => {
                 producer.has_waiters = true;
                 self.reopen(key);
-                return SendAttempt::InFlightLimit;
+                return Err(SendAttempt::InFlightLimit);
             }
-            State::Closing => return SendAttempt::Failed(Error::Closed),
-            State::Lost(error) => return SendAttempt::Failed(error.clone()),
+            State::Closing => return Err(SendAttempt::Failed(Error::Closed)),
+            State::Lost(error) => return Err(SendAttempt::Failed(error.clone())),
         }
-        if !producer.has_capacity() {
-            producer.has_waiters = true;
-            return SendAttempt::InFlightLimit;
-        }
-        let headers = message.headers();
-        let size = message.payload().len()
-            + to_bytes
-            + headers.iter().map(|(name, value)| name.len() + value.len() + 10).sum::<usize>()
-            + 64;
-        if self.producers.pending > 0 && self.producers.pending + size > self.settings.max_pending_bytes {
+        if self.producers.pending > 0 && self.producers.pending + bytes > self.settings.max_pending_bytes {
             self.producers.has_waiters = true;
-            return SendAttempt::BufferFull;
+            return Err(SendAttempt::BufferFull);
         }
-        let Some(id) = producer.id else { return SendAttempt::Failed(Error::Closed) };
-        let (sequence, confirmed) = (producer.next(), producer.base - 1);
-        let content = |buffer: &mut BytesMut| {
-            frame::put_postcard(buffer, headers);
-            buffer.extend_from_slice(message.payload());
-        };
-        let frame = self.producers.encode(&command(id, Sequence(sequence), Sequence(confirmed)), &content, size);
-        self.producers.pending += frame.len();
-        let producer = &mut self.producers.all[key];
-        producer.confirm_sent = producer.confirm_sent.max(confirmed);
-        producer.last_send = now;
-        producer.slots.push_back(Slot { frame, token: Some(token), enqueued_at: now, answered: false });
-        self.producers.make_ready(key);
-        if let Some(timeout) = self.settings.send_timeout {
-            self.arm(now + timeout);
+        let deadline = self.settings.send_timeout.map(|timeout| now.into() + timeout);
+        if let Some(deadline) = deadline {
+            self.arm(deadline);
         }
-        SendAttempt::Sent(Sequence(sequence))
+        Ok(deadline)
     }
 
-    /// Appends the producers' queued frames, round-robin.
-    pub(super) fn transmit_sends(&mut self, out: &mut BytesMut) {
+    /// Queues a single send that was admitted.
+    fn enqueue(
+        &mut self,
+        key: usize,
+        to: Destination<'_>,
+        message: &Message,
+        token: Token,
+        deadline: Option<Duration>,
+    ) -> Sequence {
+        let producer = &mut self.producers.all[key];
+        let sequence = Sequence(producer.next());
+        self.producers.pending += producer.push(to, message, AckWaiter::Single(token), deadline);
+        self.producers.make_ready(key);
+        sequence
+    }
+
+    /// Appends the producers' queued sends, round-robin.
+    pub(super) fn transmit_sends(&mut self, now: Duration, out: &mut BytesMut) {
+        let run_bytes = if self.link.is_slow() { SLOW_RUN_BYTES } else { limits::RUN_BYTES_MAX };
         while out.len() < TRANSMIT_BYTES {
             let Some(key) = self.producers.ready.pop_front() else { return };
             let Some(producer) = self.producers.all.get_mut(key) else { continue };
             producer.ready = false;
-            producer.transmit(out, TRANSMIT_BYTES.min(out.len() + TURN_BYTES));
+            producer.transmit(now, out, TRANSMIT_BYTES.min(out.len() + TURN_BYTES), run_bytes);
             self.producers.make_ready(key);
         }
     }
@@ -266,33 +306,45 @@ impl Session {
         if first.0.checked_add(count).is_none_or(|end| end > producer.high.max(producer.base)) {
             return Err("publish ack for a sequence number that was never sent");
         }
-        for (sequence, outcome) in (first.0..).zip(outcomes.iter().flat_map(|run| run.iter())) {
-            let empty = PublishAck {
-                sequence: Sequence(sequence),
-                offset: Offset(0),
-                inboxes: 0,
-                skipped_full: 0,
-                scheduled: None,
-            };
-            let result = match outcome {
-                SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
-                SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
-                SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time.into()), ..empty }),
-                SendOutcome::Rejected(error_code) => Err(SendError::Rejected(error_code)),
-            };
-            self.settle(key, sequence, result);
+        let (base, mut start) = (producer.base, first.0);
+        for run in outcomes {
+            let end = start + u64::from(run.count);
+            // Starting at `base` bounds the work by the sends in flight, whatever count the server claims.
+            for sequence in start.max(base)..end {
+                self.settle(key, sequence, result_of(Sequence(sequence), run.nth((sequence - start) as u32)));
+            }
+            start = end;
         }
         self.settled(now, key);
         Ok(())
     }
 
     pub(super) fn settle(&mut self, key: usize, sequence: u64, result: Result<PublishAck, SendError>) {
-        if let Some((token, bytes)) = self.producers.all[key].settle(sequence) {
+        if let Some((waiter, bytes)) = self.producers.all[key].settle(sequence) {
             self.producers.pending -= bytes;
             if let Err(error) = &result {
                 self.untrack(key, sequence, error);
             }
-            self.outputs.push_back(Output::PublishAck { token, sequence: Sequence(sequence), result });
+            self.report(waiter, Sequence(sequence), result);
+        }
+    }
+
+    /// Hands the outcome of a send to whoever waits for it.
+    fn report(&mut self, waiter: Option<AckWaiter>, sequence: Sequence, result: Result<PublishAck, SendError>) {
+        match waiter {
+            None => self.outputs.push_back(Output::PublishAck { token: None, sequence, result }),
+            Some(AckWaiter::Single(token)) => {
+                self.outputs.push_back(Output::PublishAck { token: Some(token), sequence, result });
+            }
+            Some(AckWaiter::Batch { key, index }) => {
+                let batch = &mut self.producers.batches[key];
+                batch.outcomes[index as usize] = result;
+                batch.missing -= 1;
+                if batch.missing == 0 {
+                    let Batch { token, outcomes, .. } = self.producers.batches.remove(key);
+                    self.respond(Some(token), Ok(Response::Batch(outcomes)));
+                }
+            }
         }
     }
 
@@ -300,6 +352,7 @@ impl Session {
     /// completed.
     pub(super) fn settled(&mut self, now: Duration, key: usize) {
         let producer = &mut self.producers.all[key];
+        producer.release_bytes();
         let due = (producer.is_unconfirmed()).then_some(producer.last_send.max(now) + self.settings.confirm_after);
         if producer.has_capacity() && std::mem::take(&mut producer.has_waiters) {
             self.outputs.push_back(Output::Capacity(Some(key)));
@@ -334,7 +387,9 @@ impl Session {
         if sequence.0 >= producer.high.max(producer.base) {
             return Err("failure for a sequence number that was never sent");
         }
-        if producer.slot(sequence.0).is_none_or(|slot| slot.answered) {
+        // A server that turns a run away may report only its first sequence, which another copy may have answered.
+        let concerns_run = matches!(reason, SendFailure::Unavailable(_)) && producer.high > producer.base;
+        if !concerns_run && producer.slot(sequence.0).is_none_or(|slot| slot.answered) {
             return Ok(());
         }
         match reason {
@@ -363,10 +418,8 @@ impl Session {
                 self.settled(now, key);
             }
             SendFailure::TooManyInFlight { max_in_flight } => {
-                producer.lower_max_in_flight(max_in_flight.saturating_sub(max_in_flight / 8));
-                let (confirm, at) = (producer.base - 1, producer.retry_later(now, true));
-                producer.confirm_sent = confirm;
-                Command::Confirm { producer: id, confirmed: Sequence(confirm) }.put(&mut self.control, &[]);
+                producer.max_in_flight = producer.max_in_flight.min(max_in_flight - max_in_flight / 8).max(1);
+                let at = producer.retry_later(now, true);
                 self.arm(at);
             }
             SendFailure::Unavailable(error_code @ (ErrorCode::NoLeader | ErrorCode::Stopping)) => {
@@ -409,7 +462,7 @@ impl Session {
         let (confirm_after, timeout, up) = (self.settings.confirm_after, self.settings.send_timeout, self.link.is_up());
         let mut next: Option<Duration> = None;
         let mut retries: Vec<usize> = Vec::new();
-        let mut expired: Vec<(Token, Sequence, AbortReason)> = Vec::new();
+        let mut expired: Vec<(AckWaiter, Sequence, AbortReason)> = Vec::new();
         for (key, producer) in &mut self.producers.all {
             if producer.retry.is_some_and(|at| at <= now) {
                 producer.retry = None;
@@ -425,21 +478,22 @@ impl Session {
                     producer.confirm_sent = producer.base - 1;
                     Command::Confirm { producer: id, confirmed: Sequence(producer.confirm_sent) }
                         .put(&mut self.control, &[]);
+                    producer.bytes.free_if_empty();
                 } else {
                     due = [due, Some(at)].into_iter().flatten().min();
                 }
             }
             if let Some(timeout) = timeout {
                 while let Some(slot) = producer.slot(producer.timed_out_below) {
-                    if slot.enqueued_at + timeout > now {
-                        due = [due, Some(slot.enqueued_at + timeout)].into_iter().flatten().min();
+                    if slot.deadline.is_none_or(|deadline| deadline > now) {
+                        due = [due, slot.deadline].into_iter().flatten().min();
                         break;
                     }
-                    if let Some(token) = slot.token.take() {
+                    if let Some(waiter) = slot.waiter.take() {
                         let last_error =
                             producer.last_error.as_ref().map_or(String::new(), |t| format!("; last error: {t}"));
                         expired.push((
-                            token,
+                            waiter,
                             Sequence(producer.timed_out_below),
                             AbortReason::TimedOut { timeout, last_error },
                         ));
@@ -449,12 +503,8 @@ impl Session {
             }
             next = [next, due].into_iter().flatten().min();
         }
-        for (token, sequence, abort_reason) in expired {
-            self.outputs.push_back(Output::PublishAck {
-                token: Some(token),
-                sequence,
-                result: Err(SendError::Unknown(abort_reason)),
-            });
+        for (waiter, sequence, abort_reason) in expired {
+            self.report(Some(waiter), sequence, Err(SendError::Unknown(abort_reason)));
         }
         for key in retries {
             self.producers.make_ready(key);
@@ -476,6 +526,7 @@ impl Session {
                 let error = if sequence < high { SendError::Unknown } else { SendError::NotSent };
                 self.settle(key, sequence, Err(error(abort_reason.clone())));
             }
+            self.producers.all[key].release_bytes();
             // The remaining receipt futures belong to stored messages, whose receipts go to the sender's inbox.
             self.stop_tracking(key, Some(error));
             self.respond(token, Err(error.clone()));
@@ -497,5 +548,15 @@ impl Session {
     #[cfg(test)]
     pub(super) fn pending_bytes(&self) -> usize {
         self.producers.pending
+    }
+}
+
+fn result_of(sequence: Sequence, outcome: SendOutcome) -> Result<PublishAck, SendError> {
+    let empty = PublishAck { sequence, offset: Offset(0), inboxes: 0, skipped_full: 0, scheduled: None };
+    match outcome {
+        SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
+        SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
+        SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time.into()), ..empty }),
+        SendOutcome::Rejected(rejection) => Err(SendError::Rejected(rejection)),
     }
 }

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::producer::{ProducerState, State};
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
 use crate::error::ReceiptError;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence, frame};
+use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence};
 
 impl Session {
     /// Handles the cluster closing a producer.
@@ -110,24 +108,8 @@ impl Session {
         Ok(())
     }
 
-    /// Re-encodes the queued sends under a new producer id with sequence numbers from 1. None of them was stored.
+    /// Moves the queued sends to a new producer id, with sequence numbers from 1. None of them was stored.
     fn resequence(&mut self, key: usize, id: ProducerId) {
-        let producer = &mut self.producers.all[key];
-        let mut slots = std::mem::take(&mut producer.slots);
-        for (sequence, slot) in (1..).zip(&mut slots) {
-            let payload = slot.frame.slice(frame::HEADER_BYTES..);
-            let decoded = Command::decode(&payload);
-            let Ok((mut command, content)) = decoded else { unreachable!("the session encoded this frame") };
-            if let Command::Send { producer, sequence: n, confirmed, .. }
-            | Command::SendWithOptions { producer, sequence: n, confirmed, .. } = &mut command
-            {
-                (*producer, *n, *confirmed) = (id, Sequence(sequence), Sequence(0));
-            }
-            let put = |buffer: &mut BytesMut| buffer.extend_from_slice(&content);
-            let frame = self.producers.encode(&command, &put, slot.frame.len() + 32);
-            self.producers.pending = self.producers.pending + frame.len() - slot.frame.len();
-            slot.frame = frame;
-        }
         let producer = &mut self.producers.all[key];
         let (tracking, orphaned) = producer.tracking.resequence(producer.base);
         for (_, token) in orphaned {
@@ -139,8 +121,8 @@ impl Session {
             registration: producer.registration,
             id: Some(id),
             state: State::Open,
-            oversized_below: slots.len() as u64 + 1,
-            slots,
+            slots: std::mem::take(&mut producer.slots),
+            bytes: std::mem::take(&mut producer.bytes),
             last_send: producer.last_send,
             ready: producer.ready,
             has_waiters: producer.has_waiters,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
 use restante_proto::{
     CLIENT_MAGIC, ClusterId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, ServerAddress, Time,
     frame, limits,
 };
 use restante_runtime::{Connection, JoinHandle, Network, RealNetwork, WatchSender, watch};
-use restante_state::{ConsumerView, Content, Effect, PendingMessage, Response, StateMachine};
+use restante_state::{ConsumerView, Content, Effect, PendingRun, Response, StateMachine};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -22,7 +22,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 pub(super) struct Replica {
     pub(super) machine: StateMachine,
     producers: Vec<ProducerId>,
-    /// The number of sends to fail with `DiskFull` before accepting any.
+    /// The number of send commands to fail with `DiskFull` before accepting any.
     pub(super) disk_full_for: usize,
     /// The number of `Ack` commands received.
     pub(super) acks: usize,
@@ -37,8 +37,13 @@ impl Replica {
         command.put(&mut frames, content);
         let index = self.machine.applied() + 1;
         let origin = Origin { replica_id: 1, boot: 1 };
-        let header =
-            BatchHeader { scope: Default::default(), origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
+        let header = BatchHeader {
+            scope: Default::default(),
+            origin,
+            sequence: index,
+            bytes: frames.len() as u32,
+            commands: command.id_count(),
+        };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut replies = Vec::new();
         self.machine.apply_entry(index, &entry, &mut |effect| replies.extend(reply_for(effect))).unwrap();
@@ -48,8 +53,8 @@ impl Replica {
 
 fn reply_for(effect: Effect<'_>) -> Option<Reply> {
     Some(match effect {
-        Effect::Sent { producer, sequence, result: Ok(outcome), .. } => {
-            Reply::PublishAcks { producer, first: sequence, outcomes: vec![outcome] }
+        Effect::Sent { producer, sequence, count, result: Ok(first), .. } => {
+            Reply::PublishAcks { producer, first: sequence, outcomes: vec![OutcomeRun { first, count }] }
         }
         Effect::Sent { producer, sequence, result: Err(reason), .. } => {
             Reply::SendFailed { producer, sequence, reason }
@@ -75,7 +80,7 @@ fn reply_for(effect: Effect<'_>) -> Option<Reply> {
     })
 }
 
-fn content(message: &PendingMessage) -> &Bytes {
+fn content(message: &PendingRun) -> &Bytes {
     let Content::Memory(content) = &message.content else { panic!("nothing is checkpointed") };
     content
 }
@@ -85,7 +90,7 @@ fn content(message: &PendingMessage) -> &Bytes {
 pub(super) struct Faults {
     /// Processes nothing, but keeps its connections open.
     pub(super) mute: bool,
-    /// After this many sends, applies one more and drops the connection without acking it.
+    /// After this many messages, applies one more send command and drops the connection without acking it.
     pub(super) cut_after: Option<usize>,
     /// Redirects all clients.
     pub(super) redirect: bool,
@@ -173,8 +178,15 @@ impl Cluster {
         let machine = &self.replica.lock().machine;
         let backlog =
             machine.backlog(machine.registration(name).unwrap().registration, Offset(0), usize::MAX, usize::MAX);
-        let payload = |message| command::decode_content(content(message)).unwrap().1;
-        backlog.iter().map(|message| String::from_utf8(payload(message).to_vec()).unwrap()).collect()
+        let mut payloads = Vec::new();
+        for run in backlog.unwrap() {
+            let mut contents = content(&run).clone();
+            for size in run.deliveries.sizes() {
+                let (_, payload) = command::decode_content(&contents.split_to(size as usize)).unwrap();
+                payloads.push(String::from_utf8(payload.to_vec()).unwrap());
+            }
+        }
+        payloads
     }
 }
 
@@ -280,15 +292,18 @@ impl Handler {
         let replica = Arc::clone(&self.replica);
         let mut replica = replica.lock();
         match *command {
-            Command::Send { producer, sequence, .. } if replica.disk_full_for > 0 => {
+            Command::Send { producer, sequence, .. } | Command::SendBatch { producer, sequence, .. }
+                if replica.disk_full_for > 0 =>
+            {
                 replica.disk_full_for -= 1;
                 let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
                 return self.reply(&Reply::SendFailed { producer, sequence, reason });
             }
-            Command::Send { .. } => {
+            Command::Send { .. } | Command::SendBatch { .. } => {
                 let mut faults = self.faults.lock();
-                self.closed = faults.cut_after == Some(0);
-                faults.cut_after = faults.cut_after.and_then(|left| left.checked_sub(1));
+                let count = command.id_count() as usize;
+                self.closed = faults.cut_after.is_some_and(|left| left < count);
+                faults.cut_after = faults.cut_after.and_then(|left| left.checked_sub(count));
             }
             Command::Ack { .. } => replica.acks += 1,
             Command::Detach { registration, delivered, .. } => {
@@ -319,11 +334,15 @@ impl Handler {
                 return false;
             };
             let (mut deliveries, mut contents) = (Vec::new(), Vec::new());
-            for message in machine.backlog(registration, Offset(0), view.prefetch as usize, usize::MAX) {
-                if message.delivery.offset > *delivered {
-                    *delivered = message.delivery.offset;
-                    contents.extend_from_slice(content(&message));
-                    deliveries.push(message.delivery);
+            let backlog = |from, max| machine.backlog(registration, from, max, usize::MAX).unwrap();
+            let window = backlog(Offset(0), view.prefetch as usize);
+            let offsets = window.iter().flat_map(|run| run.deliveries.iter()).map(|delivery| delivery.offset);
+            let new = offsets.filter(|offset| *offset > *delivered).count();
+            if new > 0 {
+                for run in backlog(Offset(delivered.0 + 1), new) {
+                    *delivered = run.deliveries.last_offset();
+                    contents.extend_from_slice(content(&run));
+                    deliveries.push(run.deliveries);
                 }
             }
             if !deliveries.is_empty() {

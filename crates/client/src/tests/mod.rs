@@ -1,5 +1,6 @@
 //! End-to-end tests of the client against an in-memory cluster over loopback.
 
+mod batches;
 mod cluster;
 
 use std::sync::Arc;

@@ -15,6 +15,7 @@ enum Step {
     OpenProducer,
     CloseProducer(usize),
     Send(usize),
+    SendBatch(usize, usize),
     Attach,
     Detach(usize),
     Take(usize),
@@ -92,6 +93,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::OpenProducer),
         1 => (0usize..3).prop_map(Step::CloseProducer),
         10 => (0usize..3).prop_map(Step::Send),
+        2 => (0usize..3, 1usize..8).prop_map(|(i, n)| Step::SendBatch(i, n)),
         2 => Just(Step::Attach),
         1 => (0usize..3).prop_map(Step::Detach),
         3 => (0usize..3).prop_map(Step::Take),
@@ -201,7 +203,9 @@ impl Checker {
                         self.reported.insert((producer, sequence, offset.0));
                     }
                 }
-                Reply::PublishAcks { producer: Id(producer), first: Sequence(first), outcomes }
+                let mut runs = Vec::new();
+                outcomes.into_iter().for_each(|outcome| client::OutcomeRun::from(outcome).append_to(&mut runs));
+                Reply::PublishAcks { producer: Id(producer), first: Sequence(first), outcomes: runs }
             }
             ArbitraryReply::Failed(producer, sequence, reason) => {
                 if matches!(reason, SendFailure::ContentMismatch | SendFailure::AlreadyConfirmed) {
@@ -258,6 +262,14 @@ impl Checker {
                     && let SendAttempt::Sent(_) = harness.send(key, "x")
                 {
                     self.waiting.insert(harness.next_token);
+                }
+            }
+            Step::SendBatch(n, count) => {
+                let (token, messages) = (harness.token(), vec![Message::from("x"); count]);
+                if let Some(key) = pick(&self.producers, n)
+                    && harness.session.send_batch(now, key, &name("bob"), &messages, token).is_ok()
+                {
+                    self.waiting.insert(token);
                 }
             }
             Step::Attach => {

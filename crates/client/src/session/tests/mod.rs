@@ -4,6 +4,7 @@ mod arbitrary;
 mod flushes;
 mod link;
 mod rules;
+mod runs;
 
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ struct Harness {
     now: Duration,
     outputs: Vec<Output>,
     next_token: usize,
+    /// The number of messages in each `Send` or `SendBatch` frame so far.
+    runs: Vec<usize>,
 }
 
 /// A decoded frame that the session sent.
@@ -59,7 +62,13 @@ fn settings() -> ClientSettings {
 
 impl Harness {
     fn new(settings: ClientSettings) -> Self {
-        Self { session: Session::new(settings, [3; 32]), now: Duration::ZERO, outputs: Vec::new(), next_token: 0 }
+        Self {
+            session: Session::new(settings, [3; 32]),
+            now: Duration::ZERO,
+            outputs: Vec::new(),
+            next_token: 0,
+            runs: Vec::new(),
+        }
     }
 
     /// Creates a session that is connected to the first server.
@@ -170,7 +179,11 @@ impl Harness {
         }
         let mut sent = Vec::new();
         while let Some(frame) = frame::split(&mut out, limits::CLIENT_FRAME_BYTES_MAX).unwrap() {
-            sent.push(read(&frame));
+            let more = read_all(&frame);
+            if matches!(more[0], Sent::Send { .. }) {
+                self.runs.push(more.len());
+            }
+            sent.extend(more);
         }
         assert!(out.is_empty());
         sent
@@ -199,7 +212,8 @@ impl Harness {
     }
 
     fn publish_acks(&mut self, producer: u64, sequences: std::ops::RangeInclusive<u64>) {
-        let outcomes = sequences.clone().map(|n| SendOutcome::Accepted(Offset(100 + n))).collect();
+        let first = SendOutcome::Accepted(Offset(100 + sequences.start()));
+        let outcomes = vec![client::OutcomeRun { first, count: sequences.clone().count() as u32 }];
         self.reply(&Reply::PublishAcks { producer: Id(producer), first: Sequence(*sequences.start()), outcomes });
     }
 
@@ -231,7 +245,7 @@ impl Harness {
     }
 
     fn deliver(&mut self, epoch: u64, offsets: impl IntoIterator<Item = u64>) {
-        let deliveries: Vec<_> = offsets.into_iter().map(|offset| delivery(offset, 2)).collect();
+        let deliveries: Vec<_> = offsets.into_iter().map(|offset| delivery(offset, 2).into()).collect();
         let payload = b"\0x".repeat(deliveries.len());
         self.reply_with(&Reply::Deliver { registration: Id(2), epoch: Epoch(epoch), deliveries }, &payload);
     }
@@ -260,6 +274,26 @@ fn delivery(offset: u64, content_bytes: u32) -> client::Delivery {
         receipt: None,
         ttl_ms: None,
     }
+}
+
+/// Decodes a frame, and a `SendBatch` as the sends that it stands for.
+fn read_all(frame: &Frame) -> Vec<Sent> {
+    if frame.kind == command::KIND
+        && let (Command::SendBatch { producer, sequence, confirmed, to, sizes }, mut contents) =
+            Command::decode(&frame.payload).unwrap()
+    {
+        assert!(sizes.len() <= limits::RUN_MESSAGES_MAX && contents.len() <= limits::RUN_BYTES_MAX);
+        assert_eq!(sizes.iter().sum::<u32>() as usize, contents.len());
+        let send = |(sequence, size): (u64, u32)| Sent::Send {
+            producer: producer.0,
+            sequence,
+            confirmed: confirmed.0,
+            to: to.to_owned(),
+            content: contents.split_to(size as usize),
+        };
+        return (sequence.0..).zip(sizes).map(send).collect();
+    }
+    vec![read(frame)]
 }
 
 fn read(frame: &Frame) -> Sent {
@@ -298,6 +332,7 @@ fn read(frame: &Frame) -> Sent {
                 Command::Deregister { request_id, .. } => Sent::Other { request_id, what: "Deregister" },
                 Command::OpenProducer { request_id, .. } => Sent::Other { request_id, what: "OpenProducer" },
                 Command::CloseProducer { request_id, .. } => Sent::Other { request_id, what: "CloseProducer" },
+                Command::SendBatch { .. } => unreachable!("`read_all` decodes runs"),
                 Command::Join { .. }
                 | Command::SetQuotas(_)
                 | Command::DeclareFeatureLevel { .. }

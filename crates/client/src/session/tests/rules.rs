@@ -23,7 +23,13 @@ fn unanswered_sends_are_resent_in_order_unchanged() {
     harness.publish_acks(5, 1..=2);
     harness.session.disconnected(harness.now, "gone");
     harness.connect();
-    assert_eq!(harness.commands(), first[2..]);
+    let mut expected = first[2..].to_vec();
+    for sent in &mut expected {
+        if let Sent::Send { confirmed, .. } = sent {
+            *confirmed = 2;
+        }
+    }
+    assert_eq!(harness.commands(), expected, "only the confirmation is newer");
     harness.publish_acks(5, 1..=5);
     assert_eq!(harness.results(), [(1, Ok(101)), (2, Ok(102)), (3, Ok(103)), (4, Ok(104)), (5, Ok(105))]);
     assert_eq!(harness.session.pending_bytes(), 0);
@@ -100,7 +106,7 @@ fn max_in_flight_is_enforced_and_follows_the_quota() {
     harness.publish_acks(5, 1..=1);
     assert!(harness.take_outputs().iter().any(|o| matches!(o, Output::Capacity(Some(_)))));
     failed(&mut harness, 5, 4, SendFailure::TooManyInFlight { max_in_flight: 2 });
-    assert_eq!(harness.commands(), [Sent::Confirm { producer: 5, confirmed: 1 }]);
+    assert_eq!(harness.commands(), []);
     harness.advance(ms(50));
     assert_eq!(sequences(&harness.commands()), [2, 3]);
     harness.publish_acks(5, 2..=3);
@@ -108,8 +114,8 @@ fn max_in_flight_is_enforced_and_follows_the_quota() {
     assert!(matches!(harness.send(producer, "6"), SendAttempt::InFlightLimit));
 }
 
-/// After `max_in_flight` is lowered, queued sends are paced by publish acks and preceded by confirmations, so that the
-/// server does not reject them again.
+/// After `max_in_flight` is lowered, queued sends are paced by publish acks and confirm them, so that the server
+/// does not reject them again.
 #[test]
 fn sends_beyond_lowered_limit_go_out_as_acks_arrive() {
     let mut small = settings();
@@ -125,22 +131,23 @@ fn sends_beyond_lowered_limit_go_out_as_acks_arrive() {
     for behind in 4..=6 {
         failed(&mut harness, 5, behind, gap(3));
     }
-    assert_eq!(harness.commands(), [Sent::Confirm { producer: 5, confirmed: 2 }]);
+    let sends = |harness: &mut Harness| {
+        let sends = harness.commands().into_iter().map(|sent| match sent {
+            Sent::Send { sequence, confirmed, .. } => (sequence, confirmed),
+            other => panic!("{other:?}"),
+        });
+        sends.collect::<Vec<_>>()
+    };
+    assert_eq!(sends(&mut harness), []);
     harness.advance(ms(50));
-    let send = |sequence| move |sent: &Sent| matches!(sent, Sent::Send { sequence: n, .. } if *n == sequence);
-    let confirm = |up_to| move |sent: &Sent| matches!(sent, Sent::Confirm { confirmed, .. } if *confirmed == up_to);
-    let sent = harness.commands();
-    assert!(sent.len() == 3 && confirm(2)(&sent[0]) && send(3)(&sent[1]) && send(4)(&sent[2]), "{sent:?}");
+    assert_eq!(sends(&mut harness), [(3, 2), (4, 2)]);
     harness.publish_acks(5, 3..=3);
-    let sent = harness.commands();
-    assert!(sent.len() == 2 && confirm(3)(&sent[0]) && send(5)(&sent[1]), "{sent:?}");
+    assert_eq!(sends(&mut harness), [(5, 3)]);
     harness.session.disconnected(harness.now, "gone");
     harness.connect();
-    let sent = harness.commands();
-    assert!(sent.len() == 3 && confirm(3)(&sent[0]) && send(4)(&sent[1]) && send(5)(&sent[2]), "{sent:?}");
+    assert_eq!(sends(&mut harness), [(4, 3), (5, 3)]);
     harness.publish_acks(5, 4..=5);
-    let sent = harness.commands();
-    assert!(sent.len() == 2 && confirm(5)(&sent[0]) && send(6)(&sent[1]), "{sent:?}");
+    assert_eq!(sends(&mut harness), [(6, 5)]);
 }
 
 #[test]
@@ -431,8 +438,8 @@ fn receipt_future_fails_if_send_is_rejected_or_producer_closes() {
     let late = broadcast_with_receipt(&mut harness, producer).0;
     harness.commands();
     let acks =
-        vec![SendOutcome::Rejected(SendRejection::NoCapacityForReceipt), SendOutcome::Reached { inboxes: 2, full: 0 }];
-    harness.reply(&Reply::PublishAcks { producer: Id(1), first: Sequence(1), outcomes: acks });
+        [SendOutcome::Rejected(SendRejection::NoCapacityForReceipt), SendOutcome::Reached { inboxes: 2, full: 0 }];
+    harness.reply(&Reply::PublishAcks { producer: Id(1), first: Sequence(1), outcomes: acks.map(Into::into).into() });
     assert_eq!(outcomes(&mut harness), [(rejected, None)]);
     // Receipts are polled periodically, which reveals that the producer was closed.
     harness.advance(Duration::from_secs(5));
@@ -522,7 +529,7 @@ fn prefetched_message_is_not_handed_out_after_it_expires() {
     let mut harness = Harness::up(settings());
     let consumer = harness.consumer(10);
     let (registration, epoch) = (Id(2), Epoch(1));
-    let deliveries = vec![client::Delivery { ttl_ms: Some(50), ..delivery(1, 2) }, delivery(2, 2)];
+    let deliveries = vec![client::Delivery { ttl_ms: Some(50), ..delivery(1, 2) }.into(), delivery(2, 2).into()];
     harness.reply_with(&Reply::Deliver { registration, epoch, deliveries }, b"\0x\0x");
     harness.take_outputs();
     harness.now += Duration::from_millis(50);
