@@ -23,6 +23,9 @@ use crate::support::{Cluster, problems, row, run_briefly};
 /// Small sizes, so that the WAL soon has several segments and a checkpoint.
 const SIZES: [&str; 6] = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--memory-limit", "64MiB"];
 
+/// The payload of the message that waits while the damage is done.
+const WAITING_PAYLOAD: &[u8] = &[b'w'; 1000];
+
 /// The part of a data directory to damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
@@ -34,6 +37,8 @@ enum Class {
     SpareSegment,
     AllLaterSegments,
     Checkpoint,
+    /// All of them, because any single one may be a leftover that nothing refers to.
+    MessageSegments,
     Lock,
     LogDirectory,
     CheckpointDirectory,
@@ -43,9 +48,9 @@ enum Class {
 /// The kind of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// One bit is flipped in the middle of the written data, or in every page of a checkpoint.
+    /// One bit is flipped in the middle of the written data, or in every page of a checkpoint's files.
     Flipped,
-    /// The second half is removed.
+    /// The second half is removed, or nearly all of a message segment, whose end may be uncommitted.
     Truncated,
     Emptied,
     Removed,
@@ -68,12 +73,12 @@ enum Expected {
 
 use Class::{
     AllLaterSegments, Checkpoint, CheckpointDirectory, CurrentSegment, DataDirectory, Identity, Lock, LogDirectory,
-    Manifest, NewestMarker, OldSegment, SpareSegment,
+    Manifest, MessageSegments, NewestMarker, OldSegment, SpareSegment,
 };
 use Kind::{Emptied, Flipped, Garbage, Removed, Truncated};
 
-const FILES: [Class; 8] =
-    [Manifest, Identity, NewestMarker, OldSegment, CurrentSegment, SpareSegment, Checkpoint, Lock];
+const FILES: [Class; 9] =
+    [Manifest, Identity, NewestMarker, OldSegment, CurrentSegment, SpareSegment, Checkpoint, MessageSegments, Lock];
 const KINDS: [Kind; 5] = [Flipped, Truncated, Emptied, Removed, Garbage];
 
 fn expected(class: Class, kind: Kind) -> Expected {
@@ -114,6 +119,10 @@ fn paths(data: &Path, class: Class) -> Vec<PathBuf> {
         Identity => one("identity"),
         NewestMarker => one("log/newest"),
         Checkpoint => one("checkpoint/state.redb"),
+        MessageSegments => {
+            let entries = fs::read_dir(data.join("checkpoint")).expect("a checkpoint");
+            entries.map(|entry| entry.expect("an entry").path()).filter(|path| has_extension(path, "msg")).collect()
+        }
         Lock => one("lock"),
         LogDirectory => one("log"),
         CheckpointDirectory => one("checkpoint"),
@@ -128,6 +137,15 @@ fn paths(data: &Path, class: Class) -> Vec<PathBuf> {
     }
 }
 
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|found| found == extension)
+}
+
+/// Whether the damage is found by the running server rather than at startup, which reads no message contents.
+fn is_found_later(class: Class, kind: Kind) -> bool {
+    class == MessageSegments && matches!(kind, Flipped | Garbage)
+}
+
 fn do_damage(path: &Path, kind: Kind) {
     if path.is_dir() {
         fs::remove_dir_all(path).expect("remove");
@@ -140,13 +158,14 @@ fn do_damage(path: &Path, kind: Kind) {
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     match kind {
         Removed => return fs::remove_file(path).expect("remove"),
-        Flipped if path.extension().is_some_and(|e| e == "redb") => {
+        Flipped if has_extension(path, "redb") || has_extension(path, "msg") => {
             bytes.iter_mut().skip(100).step_by(4096).for_each(|byte| *byte ^= 4);
         }
         // In an empty segment, flip a bit after the header.
         Flipped if bytes.len() > 1 << 20 && used < 512 => bytes[5000] ^= 4,
         Flipped if bytes.is_empty() => bytes.push(4),
         Flipped => bytes[used / 2] ^= 4,
+        Truncated if has_extension(path, "msg") => bytes.truncate(100),
         Truncated => bytes.truncate(bytes.len() / 2),
         Emptied => bytes.clear(),
         Garbage => bytes.iter_mut().for_each(|byte| *byte = byte.wrapping_mul(3) ^ 0xa5),
@@ -200,7 +219,8 @@ fn wait_until_healthy(cluster: &Cluster) {
     });
 }
 
-/// Fills the WAL with large messages that are consumed immediately.
+/// Fills the WAL with large messages that are consumed immediately. One other message waits throughout, so that there
+/// is a message segment.
 struct Ballast {
     producer: restante_client::Producer,
     consumer: Consumer,
@@ -210,10 +230,12 @@ struct Ballast {
 impl Ballast {
     async fn new(cluster: &Cluster) -> Self {
         let client = client(&cluster.addresses(), None).await;
-        for who in ["heavy", "strong"] {
+        for who in ["heavy", "strong", "patient"] {
             client.register(&name(who)).await.expect("register");
         }
         let producer = client.open_producer(&name("heavy")).await.expect("open producer");
+        let ack = producer.send(&name("patient"), WAITING_PAYLOAD.to_vec()).await.expect("send");
+        within("a ack", ack).await.expect("a ack");
         let consumer = client.consume(&name("strong"), 100).await.expect("attach consumer");
         Self { producer, consumer, sent: 0 }
     }
@@ -249,6 +271,8 @@ struct Matrix {
     cluster: Cluster,
     traffic: Traffic,
     ballast: Ballast,
+    /// A log index by which the ballast's waiting message was sent.
+    waiting_index: u64,
     rows: Vec<String>,
 }
 
@@ -261,7 +285,10 @@ impl Matrix {
         let traffic = Traffic::start(cluster.addresses(), plan).await;
         traffic.wait_for_progress(50);
         let ballast = Ballast::new(&cluster).await;
-        Self { cluster, traffic, ballast, rows: Vec::new() }
+        let leader = cluster.name(cluster.wait_for_leader());
+        let status = cluster.wait_until("an applied index", |status| row(status, &leader)["applied_index"].is_u64());
+        let waiting_index = row(&status, &leader)["applied_index"].as_u64().expect("checked above");
+        Self { cluster, traffic, ballast, waiting_index, rows: Vec::new() }
     }
 
     /// Kills the victims, damages their data, restarts them and checks the outcome.
@@ -269,6 +296,13 @@ impl Matrix {
         let cell = format!("{who} · {class:?} · {kind:?}");
         for victim in victims {
             self.ballast.fill(&self.cluster.data(*victim)).await;
+        }
+        if class == MessageSegments {
+            for name in victims.iter().map(|victim| self.cluster.name(*victim)) {
+                self.cluster.wait_until("a checkpoint with the waiting message", |status| {
+                    row(status, &name)["checkpoint_index"].as_u64() >= Some(self.waiting_index)
+                });
+            }
         }
         let before: Vec<u64> = victims.iter().map(|victim| replica_id(&self.cluster, *victim)).collect();
         let mut kept = Vec::new();
@@ -282,7 +316,17 @@ impl Matrix {
             files.retain(|path, _| !path.starts_with(data.join("quarantine")) && !path.ends_with("lock"));
             kept.push((files, quarantine(&data).len()));
         }
+        if is_found_later(class, kind) {
+            self.cluster.set_arguments(&[&SIZES[..], &["--scrub-period", "4s"]].concat());
+            kept.iter_mut().for_each(|(files, _)| files.clear());
+        }
         victims.iter().for_each(|victim| self.cluster.start_server(*victim));
+        self.cluster.set_arguments(&SIZES);
+        for (victim, before) in victims.iter().zip(&before).filter(|_| is_found_later(class, kind)) {
+            let name = self.cluster.name(*victim);
+            self.cluster
+                .wait_until("a new replica id", |status| row(status, &name)["replica_id"].as_u64() > Some(*before));
+        }
         wait_until_healthy(&self.cluster);
         let mut outcomes = Vec::new();
         for ((victim, before), (files, quarantined_before)) in victims.iter().zip(before).zip(kept) {
@@ -331,7 +375,11 @@ impl Matrix {
             // The WAL is opened before the checkpoint, and opening it may truncate its tail.
             let changes = path.starts_with(data.join("log")) && class != OldSegment && class != CurrentSegment;
             let is_kept = fs::read(&kept).is_ok_and(|kept| changes || kept == *bytes || path.ends_with("state.redb"));
-            assert!(is_kept || path.extension().is_some_and(|e| e == "new"), "{cell}: {} is not kept", path.display());
+            // Opening an intact checkpoint removes what a flush or compaction left unfinished.
+            let is_opened = !matches!(class, OldSegment | CurrentSegment | Checkpoint | MessageSegments);
+            let may_be_left_over =
+                has_extension(path, "new") || has_extension(path, "tmp") || (is_opened && has_extension(path, "msg"));
+            assert!(is_kept || may_be_left_over, "{cell}: {} is not kept", path.display());
         }
         let reason = fs::read_to_string(directory.join("reason.txt")).expect("a reason");
         assert!(!reason.trim().is_empty(), "{cell}");
@@ -361,6 +409,8 @@ async fn damage_matrix_sample() {
     for (who, class, kind) in [
         (Role::Follower, OldSegment, Flipped),
         (Role::Leader, Checkpoint, Flipped),
+        (Role::Follower, MessageSegments, Flipped),
+        (Role::Leader, MessageSegments, Truncated),
         (Role::Follower, AllLaterSegments, Removed),
         (Role::Leader, Identity, Removed),
         (Role::Follower, LogDirectory, Removed),

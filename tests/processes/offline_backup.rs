@@ -92,8 +92,10 @@ async fn backup_from_one_survivor_restores_all_acked_messages() {
     let mut accepted = BTreeMap::new();
     send(&operator, 0..400, &mut accepted).await;
     // Wait for a checkpoint, so that later changes exist only in the WAL.
-    let checkpoint = old.data(2).join("checkpoint/state.redb");
-    wait_for("a checkpoint", || fs::metadata(&checkpoint).ok().filter(|file| file.len() > 4 << 20));
+    wait_for("a checkpoint", || {
+        let files = fs::read_dir(old.data(2).join("checkpoint")).ok()?.filter_map(|entry| entry.ok()?.metadata().ok());
+        (files.map(|file| file.len()).sum::<u64>() > 4 << 20).then_some(())
+    });
     let mut consumer = operator.consume(&name("bob"), 64).await.expect("attach consumer");
     take(&mut consumer, 30).await;
     consumer.ack_up_to(Offset(30));
@@ -204,6 +206,15 @@ fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
     fs::remove_file(at("checkpoint/lock")).expect("a file");
     fs::write(at("checkpoint/reason.txt"), "a test\n").expect("a file");
     let saved = rescue(&cluster, &at("without checkpoint"), &[&at("checkpoint")], &[]).json();
+    assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
+
+    // It also replaces contents that are corrupt in a message segment.
+    let mut corrupt = before.clone();
+    let segment = corrupt.iter_mut().find(|(name, _)| name.extension().is_some_and(|extension| extension == "msg"));
+    let (_, (_, bytes)) = segment.expect("a message segment");
+    bytes[0] ^= 4;
+    copy(&corrupt, &at("segment"));
+    let saved = rescue(&cluster, &at("without segment"), &[&at("segment")], &[]).json();
     assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
 
     assert!(!at("none").exists() && !at("none.part").exists(), "failed backups leave no file");

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use restante_runtime::{Disk, File, OpenMode};
 
@@ -51,9 +51,15 @@ impl CopyOnWriteDisk {
         if let Some(known) = files.get(path) {
             return Ok(known.clone());
         }
+        // A directory can have thousands of message segments, so close the files that can simply be opened again.
+        files.retain(|path, file| {
+            !file.as_ref().is_some_and(|file| Arc::strong_count(file) == 1 && file.is_same_as(path))
+        });
         match self.original.open(path, OpenMode::Existing) {
             Ok(original) => {
-                let file = Arc::new(OverlayFile::new(Some(original), self.scratch.clone())?);
+                let mut file = OverlayFile::new(Some(original), self.scratch.clone())?;
+                file.written.get_mut().same_as = Some(path.to_owned());
+                let file = Arc::new(file);
                 files.insert(path.to_owned(), Some(file.clone()));
                 Ok(Some(file))
             }
@@ -155,6 +161,8 @@ struct Overlay {
     original_bytes: u64,
     /// Maps each modified block's number to its offset in the scratch file.
     blocks: BTreeMap<u64, u64>,
+    /// The path of the original, until the file is modified.
+    same_as: Option<String>,
 }
 
 impl OverlayFile {
@@ -163,8 +171,20 @@ impl OverlayFile {
             Some(file) => file.len()?,
             None => 0,
         };
-        let written = Mutex::new(Overlay { bytes, original_bytes: bytes, blocks: BTreeMap::new() });
+        let written = Mutex::new(Overlay { bytes, original_bytes: bytes, blocks: BTreeMap::new(), same_as: None });
         Ok(Self { original, scratch, written })
+    }
+
+    /// Returns whether this is the unmodified original at `path`.
+    fn is_same_as(&self, path: &str) -> bool {
+        self.written.lock().same_as.as_deref() == Some(path)
+    }
+
+    /// Locks the overlay in order to change it.
+    fn modify(&self) -> MutexGuard<'_, Overlay> {
+        let mut written = self.written.lock();
+        written.same_as = None;
+        written
     }
 
     /// Reads a range, filling unwritten parts with zeros.
@@ -232,7 +252,7 @@ impl File for OverlayFile {
         if bytes.is_empty() {
             return Ok(());
         }
-        let mut written = self.written.lock();
+        let mut written = self.modify();
         let end = offset + bytes.len() as u64;
         for number in offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let start = number * BLOCK_BYTES;
@@ -256,13 +276,13 @@ impl File for OverlayFile {
 
     /// Only extends the length: unwritten zeros need no storage.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        let mut written = self.written.lock();
+        let mut written = self.modify();
         written.bytes = written.bytes.max(bytes);
         Ok(())
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let mut written = self.written.lock();
+        let mut written = self.modify();
         if bytes < written.bytes {
             // A truncated range must read as zeros if the file grows again.
             written.original_bytes = written.original_bytes.min(bytes);
@@ -339,6 +359,16 @@ mod tests {
         expected[8192..12_288].fill(1);
         overlay.read_at(0, &mut read).unwrap();
         assert!(read == expected);
+    }
+
+    #[test]
+    fn unmodified_files_do_not_stay_open() {
+        let files: BTreeMap<String, Vec<u8>> = (0..100).map(|number| (number.to_string(), vec![1])).collect();
+        let disk = CopyOnWriteDisk::new(Arc::new(FaultDisk::with(&files)), Arc::new(FaultDisk::new()), "s").unwrap();
+        for name in files.keys() {
+            disk.open(name, OpenMode::Existing).unwrap();
+        }
+        assert_eq!(disk.files.lock().len(), 1);
     }
 
     /// An operation's comparable result: bytes read and directory listings.

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -57,6 +58,9 @@ impl OfflineRecovery {
         let store =
             Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), UNFLUSHED_BYTES)?);
         replay_wal(&store, log).await?;
+        // Opening reads no contents. Find their damage now, while the caller can still fall back on the WAL alone.
+        let checkpoint = store.checkpoint.clone();
+        runtime::blocking(move || checkpoint.scan(&mut |_, _| ControlFlow::Continue(()))).await?;
         Ok(Self { store })
     }
 

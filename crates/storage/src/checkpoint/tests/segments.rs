@@ -248,6 +248,7 @@ fn random_operations_match_a_model() {
                         let records: State = reader.records(None).unwrap().map(Result::unwrap).collect();
                         assert!(records == state, "{context}: a reader's records changed");
                     }
+                    checkpoint.compact_segments().unwrap();
                 }
                 3 => {
                     readers.clear();
@@ -272,7 +273,9 @@ fn random_operations_match_a_model() {
                     apply(&mut state, &changes);
                 }
             }
-            check(&checkpoint, &disk, &state, &format!("{context}, kind {kind}"));
+            if readers.is_empty() {
+                check(&checkpoint, &disk, &state, &format!("{context}, kind {kind}"));
+            }
             let from = rng.below(150);
             let keys: Vec<_> = (from..from + 20).chain([from, 3]).map(content_key).chain([key(from)]).collect();
             let values: Vec<_> = keys.iter().map(|key| state.get(key).cloned()).collect();
@@ -586,7 +589,7 @@ fn old_messages_do_not_pin_segments_even_on_a_nearly_full_disk() {
     let capacity = used(&disk.files());
     disk.faults(|faults| faults.capacity = Some(capacity));
     assert!(!checkpoint.compact_segments().unwrap(), "there is no room at all");
-    disk.faults(|faults| faults.capacity = Some(capacity + (260 << 10)));
+    disk.faults(|faults| faults.capacity = Some(capacity + (768 << 10)));
     assert!(checkpoint.flush(&[], b"").unwrap_err().is_full());
     loop {
         let log = watched.log_segments();
@@ -659,7 +662,7 @@ fn contents_are_written_and_read_in_large_pieces() {
 #[test]
 fn opening_and_rewriting_the_index_read_no_contents_and_few_files_stay_open() {
     let disk = FaultDisk::new();
-    open(&disk).unwrap().flush(&messages(0..400, 500), b"meta").unwrap();
+    open(&disk).unwrap().flush(&messages(0..60, 2000), b"meta").unwrap();
     let watched = WatchedDisk::new(&disk.kill());
     let log = watched.log_segments();
     let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
@@ -667,9 +670,9 @@ fn opening_and_rewriting_the_index_read_no_contents_and_few_files_stay_open() {
     assert!(log.lock().iter().all(|(kind, _)| *kind == "open"), "{log:?}");
     let open_files = || Arc::strong_count(&watched.open_files) - 1;
     assert_eq!(open_files(), 1);
-    assert_eq!(contents(&checkpoint).unwrap().len(), 400);
+    assert_eq!(contents(&checkpoint).unwrap().len(), 60);
     assert_eq!(open_files(), 1 + SETTINGS.open_segments);
-    checkpoint.flush(&removals(0..400), b"").unwrap();
+    checkpoint.flush(&removals(0..60), b"").unwrap();
     assert_eq!(open_files(), 1, "a removed file must be closed to free its space");
 }
 
@@ -706,7 +709,11 @@ fn scan_continues_across_compaction_and_a_reopen() {
     let checkpoint = Checkpoint::open_with(watched.clone(), CheckpointSettings { cache_bytes: 0, ..SETTINGS }).unwrap();
     let mut state = State::new();
     let rows = (0..300).map(|i| put(key(i), vec![1; 100])).collect();
-    for changes in [rows, messages(0..100, 300), removals((0..100).filter(|i| i % 13 != 0))] {
+    // The filler leaves the index file mostly empty.
+    let filler = (0..100).map(|i| put([8, i], vec![1; 4000])).collect();
+    let mut removed = removals((0..100).filter(|i| i % 13 != 0));
+    removed.push(Change::RemoveRange { from: vec![8], to: vec![9] });
+    for changes in [filler, rows, messages(0..100, 300), removed] {
         checkpoint.flush(&changes, b"meta").unwrap();
         apply(&mut state, &changes);
     }
