@@ -54,8 +54,8 @@ pub const SNAPSHOT_KEEPALIVE: u8 = 36;
 /// Frame kind of an empty [`APPEND`] that only advances the commit index. Answered only on rejection, since a success
 /// would repeat the previous append's reply.
 pub const COMMITTED: u8 = 37;
-/// Frame kind of an empty request on a [`Purpose::Forward`] connection, and of its reply. The leader replies once it has
-/// queued all earlier batches.
+/// Frame kind of a request on a [`Purpose::Forward`] connection, and of its reply. The payload is empty or padding. The
+/// leader echoes it once it has queued all earlier batches.
 pub const PING: u8 = 48;
 /// Frame kind of a follower's request for a read index. It has no payload.
 pub const READ_INDEX: u8 = 49;
@@ -109,6 +109,11 @@ pub enum LeaderRequest {
     CanQuarantine {
         /// The server with the damaged data.
         server: Name,
+    },
+    /// Passes on the address that another server has announced to the sender.
+    TryAddress {
+        /// The server and its new address.
+        server: ServerAddress,
     },
 }
 

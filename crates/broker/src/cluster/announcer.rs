@@ -1,7 +1,7 @@
 //! Announces this server's address when it restarts at a new one.
 //!
 //! The change goes through the log, but a leader that dials the old address cannot replicate to this server. So the
-//! server first probes all peers that it knows, which tells the leader where to find it.
+//! server first probes all peers that it knows, and they tell the leader where to find it.
 //!
 //! This module also detects a data directory that was cloned or rolled back.
 
@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_proto::command::Command;
-use restante_proto::peer::Bootstrap;
+use restante_proto::peer::{Bootstrap, LeaderRequest};
 use restante_proto::{ErrorCode, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::cluster::bootstrap::call_peer;
+use crate::cluster::leader::ask_leader;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
@@ -109,6 +110,19 @@ async fn announce(replica: Arc<Replica>, others: Vec<ServerAddress>) {
         async move { call_peer(&replica.host, &replica.me.name, &other, probe, ANNOUNCE_INTERVAL).await }
     };
     futures::future::join_all(others.into_iter().map(send)).await;
+}
+
+/// Records the address in a peer's probe, and passes it on to the leader if the cluster lists another. The peer cannot
+/// reach a leader that has moved or joined in its absence.
+pub(crate) fn accept_announcement(replica: &Arc<Replica>, server: ServerAddress) {
+    replica.reachability.addresses.set_announced(&server);
+    let has_moved =
+        replica.store.state_machine.lock().server(&server.name).is_some_and(|listed| listed.address != server.address);
+    if has_moved {
+        let replica = replica.clone();
+        // A failure needs no retry, because the peer repeats its probe until it has a leader.
+        runtime::spawn(async move { ask_leader(&replica, LeaderRequest::TryAddress { server }).await });
+    }
 }
 
 /// All other known servers, both configured and listed. The configured ones may all have been replaced.

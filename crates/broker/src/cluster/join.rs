@@ -11,7 +11,7 @@ use restante_runtime::Probe;
 use restante_state::Response;
 
 use crate::cluster::admin::is_address;
-use crate::cluster::announcer::other_servers;
+use crate::cluster::announcer::{accept_announcement, other_servers};
 use crate::cluster::bootstrap::call_peer;
 use crate::cluster::leader::ask_leader;
 use crate::raft::link::LinkError;
@@ -27,7 +27,7 @@ const RETIREMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Answers a peer's bootstrap request as a member of a cluster.
 pub(crate) async fn answer_as_member(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     registry: &SessionRegistry,
     peer_name: &Name,
     request: Bootstrap,
@@ -35,8 +35,8 @@ pub(crate) async fn answer_as_member(
     match request {
         Bootstrap::Probe { servers, .. } => {
             // The peer may be a member that restarted at a new address.
-            if let Some(announced) = servers.iter().find(|server| server.name == *peer_name) {
-                replica.reachability.addresses.set_announced(announced);
+            if let Some(announced) = servers.into_iter().find(|server| server.name == *peer_name) {
+                accept_announcement(replica, announced);
             }
             BootstrapReply::Member { cluster: replica.me.cluster, bootstrap: replica.bootstrap_record.clone() }
         }

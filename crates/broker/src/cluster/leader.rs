@@ -44,6 +44,10 @@ pub(crate) async fn answer_as_leader(replica: &Replica, request: &LeaderRequest)
         LeaderRequest::IsDown { server } => is_down(replica, server).await,
         LeaderRequest::CanDrain { server } => check_drain(replica, server),
         LeaderRequest::CanQuarantine { server } => check_quarantine(replica, server),
+        LeaderRequest::TryAddress { server } => {
+            replica.reachability.addresses.set_announced(server);
+            Ok(())
+        }
     }
 }
 

@@ -116,7 +116,7 @@ mod hello_reply {
 mod leader_request {
     use super::*;
     use restante_proto::ErrorCode;
-    variants!(LeaderRequest: CanRemove, TransferLeadership, IsDown, CanDrain, CanQuarantine);
+    variants!(LeaderRequest: CanRemove, TransferLeadership, IsDown, CanDrain, CanQuarantine, TryAddress);
 
     #[test]
     fn leader_requests_and_replies() {
@@ -127,6 +127,7 @@ mod leader_request {
             LeaderRequest::IsDown { server: name("c") },
             LeaderRequest::CanDrain { server: name("c") },
             LeaderRequest::CanQuarantine { server: name("d") },
+            LeaderRequest::TryAddress { server: server("e", 8081) },
         ] {
             golden.frame(variant(&value), peer::LEADER_REQUEST, &value, b"");
         }
