@@ -56,6 +56,8 @@ pub struct LeaderEvidence {
     pub answer_due: Option<Instant>,
     /// Whether the address at which it last answered now refuses connections.
     pub refuses: bool,
+    /// When another server last asked for a pre-vote to replace it.
+    pub challenged_at: Option<Instant>,
     /// The failure detector's conclusion.
     pub suspicion: Option<Suspicion>,
 }
@@ -114,7 +116,7 @@ impl LeaderContact {
     }
 
     /// Returns whether this server has been failing to keep up with the commit index.
-    pub(super) fn is_late(&self) -> bool {
+    pub fn is_late(&self) -> bool {
         self.is_late.load(Ordering::Relaxed)
     }
 
@@ -152,6 +154,11 @@ impl LeaderContact {
                 self.changed.notify_one();
             }
         });
+    }
+
+    /// Records that another server wants to replace the leader.
+    pub(super) fn record_challenge(&self, term: u64) {
+        self.update(term, |evidence| evidence.challenged_at = Some(runtime::now()));
     }
 
     /// Publishes the failure detector's conclusion.

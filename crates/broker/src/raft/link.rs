@@ -138,6 +138,15 @@ impl FrameWriter {
         self.0.flush().await
     }
 
+    /// Like [`Self::send`], but cancel-safe: `buffer` keeps the bytes that are not written yet.
+    ///
+    /// # Errors
+    /// Returns the connection's I/O error.
+    pub async fn drain(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
+        self.0.write_all_buf(buffer).await?;
+        self.0.flush().await
+    }
+
     /// Writes as much of `buffer` as possible without waiting and leaves the rest. Errors surface on a later write.
     pub fn try_send(&mut self, buffer: &mut BytesMut) {
         let _ = futures::FutureExt::now_or_never(self.0.write_buf(buffer));

@@ -169,8 +169,12 @@ async fn pre_vote(
     let evidence = contact.evidence(vote.leader_id.term);
     let follows = vote.committed && !leads && evidence.heard_at.is_some();
     let has_restarted = request.vote.leader_id.voted_for == vote.leader_id.voted_for;
-    // A server that falls behind cannot tell whether the leader is at fault, so it does not campaign. But it has no use
-    // for that leader either, so it must not block the others.
+    // A candidate from an earlier term knows nothing about this leader.
+    if follows && request.vote.leader_id.term > vote.leader_id.term {
+        contact.record_challenge(vote.leader_id.term);
+    }
+    // Falling behind is no reason to campaign, because the leader may not be at fault. But such a server has no use for
+    // that leader either, so it must not block the others.
     let has_failed = evidence.suspicion.is_some() || has_restarted || contact.is_late();
     if follows && has_failed {
         end_lease(raft, vote).await?;

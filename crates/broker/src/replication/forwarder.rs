@@ -22,6 +22,8 @@ use crate::replication::proposer::Proposer;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Time between an answer to a ping and the next ping.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Makes a ping larger than a jumbo frame, so that it needs a packet of the maximum size.
+static PING_PADDING: [u8; 9 << 10] = [0; _];
 
 /// Runs the forwarder until Raft stops.
 pub(crate) async fn run_forwarder(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
@@ -153,7 +155,7 @@ impl Forwarder<'_> {
                 replica.leader_contact.expect_answer(self.term, now + allowance);
                 connection.ping = Ping::Sent(now + timeout);
                 let mut ping = BytesMut::new();
-                frame::put(&mut ping, peer::PING, &(), &[]);
+                frame::put(&mut ping, peer::PING, &(), if self.doubts_leader(now) { &PING_PADDING } else { &[] });
                 if connection.link.writer.send_with_timeout(&mut ping, self.resend_timeout()).await.is_err() {
                     return Interruption::Failed;
                 }
@@ -206,6 +208,15 @@ impl Forwarder<'_> {
                 return Interruption::Timeout;
             }
         }
+    }
+
+    /// Whether there is a sign that large packets to or from the leader are lost: this server is behind, or another one
+    /// wants a new leader. Only then are pings padded. If every link loses large packets, padding all pings would
+    /// depose one leader after another, although small messages get through.
+    fn doubts_leader(&self, now: Instant) -> bool {
+        let Replica { leader_contact, settings, .. } = self.replica;
+        let challenged_at = leader_contact.evidence(self.term).challenged_at;
+        leader_contact.is_late() || challenged_at.is_some_and(|at| now <= at + settings.progress_timeout())
     }
 
     /// Returns whether the batch was handed over. If not, it stays in the batcher and is sent again.

@@ -252,15 +252,21 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
     // An entry larger than a peer frame could never be replicated, and would block the log.
     link.reader.set_max(limits::ENTRY_BYTES_MAX);
     let mut lost = proposer.lost();
+    // The unsent part of a ping's echo. The peer does not read while it writes a batch, so reading must continue.
+    let mut out = BytesMut::new();
     loop {
         let rejection = tokio::select! {
             biased;
             _ = lost.changed() => Some("leadership was lost with entries in flight"),
             () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),
+            sent = link.writer.drain(&mut out), if !out.is_empty() => sent.map(|()| None)?,
             frame = link.reader.next() => {
                 let Some(frame) = frame? else { return Ok(()) };
                 if frame.kind == peer::PING {
-                    link.writer.put(peer::PING, &()).await?;
+                    // A peer sends one ping at a time.
+                    if out.is_empty() {
+                        frame::put(&mut out, peer::PING, &(), &frame.payload);
+                    }
                     continue;
                 }
                 if frame.kind != peer::FORWARD {
@@ -279,9 +285,8 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
             }
         };
         if let Some(reason) = rejection {
-            let mut buffer = BytesMut::new();
-            frame::put(&mut buffer, peer::FORWARD_REJECTED, &reason, &[]);
-            return link.writer.send(&mut buffer).await;
+            frame::put(&mut out, peer::FORWARD_REJECTED, &reason, &[]);
+            return link.writer.send(&mut out).await;
         }
     }
 }
