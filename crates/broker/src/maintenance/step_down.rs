@@ -12,6 +12,9 @@ use crate::replica::disk::StallDetector;
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// Maximum delay between those transfers.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// How long a drained server keeps the leadership after it replaced a leader that was alive but of no use. That server
+/// looks healthy as a follower, and would otherwise get the leadership back at once.
+const TAKEOVER_HOLD: Duration = Duration::from_secs(30);
 
 /// Detects a stalled disk and gives up leadership.
 #[derive(Debug, Default)]
@@ -83,6 +86,8 @@ pub(crate) struct Drain {
     backoff: Backoff,
     /// Whether this server leads despite being drained.
     last_resort: bool,
+    /// When this server, as a drained follower, last had a leader that was of no use.
+    leader_failed_at: Option<Instant>,
 }
 
 impl Drain {
@@ -93,13 +98,19 @@ impl Drain {
         let drained = replica.is_drained_or_damaged();
         if !drained || !replica.raft.is_leader() {
             self.last_resort = false;
+            if !drained {
+                self.leader_failed_at = None;
+            } else if replica.leader_problem().is_some() {
+                self.leader_failed_at = Some(runtime::now());
+            }
             return drained;
         }
         // Give a pending transfer time to complete before trying again.
         let transfer_pending = self.last_transfer.is_some_and(|at| replica.is_recent(at));
+        let is_holding = self.leader_failed_at.is_some_and(|at| runtime::now() < at + TAKEOVER_HOLD);
         if !transfer_pending
             && replica.ready_voters_except(&replica.me.name) > 0
-            && (!damaged || self.backoff.should_retry(true, runtime::now()))
+            && if damaged { self.backoff.should_retry(true, runtime::now()) } else { !is_holding }
         {
             self.last_transfer = Some(runtime::now());
             tracing::info!("this server is drained or damaged; transferring leadership");
