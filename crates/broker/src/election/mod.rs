@@ -109,7 +109,8 @@ impl<'a> Elections<'a> {
     async fn lead(&mut self, view: &RaftView, elapsed: Duration) -> Result<(), Fatal<TypeConfig>> {
         let replica = self.replica;
         self.campaign = None;
-        let is_stalled = self.progress.is_stalled(self.sample_progress(view), elapsed);
+        let sample = self.sample_progress(view);
+        let is_stalled = self.progress.is_stalled(sample, elapsed);
         if replica.reachability.set_leader_stalled(is_stalled) != is_stalled {
             if is_stalled {
                 runtime::probe(Probe::LeaderStalled);
@@ -127,14 +128,15 @@ impl<'a> Elections<'a> {
         replica.raft.trigger().heartbeat().await
     }
 
-    fn sample_progress(&self, view: &RaftView) -> ProgressSample {
+    fn sample_progress(&mut self, view: &RaftView) -> ProgressSample {
         let replica = self.replica;
         let metrics = replica.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = metrics.last_applied.map(|id| id.index);
         let has_quorum = view.voters == [replica.me.replica_id]
             || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() <= replica.settings.election_timeout.1);
-        let matched = |voter| metrics.replication.as_ref()?.get(voter)?.map(|id| id.index);
+        let target = self.progress.target(view.vote.leader_id.term, applied, metrics.last_log_index);
+        let matched = |voter| metrics.replication.as_ref()?.get(voter)?.map(|id| id.index).min(target);
         ProgressSample {
             term: view.vote.leader_id.term,
             applied,

@@ -8,7 +8,8 @@ pub(super) struct ProgressSample {
     pub term: u64,
     /// The index of the last applied entry.
     pub applied: Option<u64>,
-    /// The sum of the voters' last replicated indexes. It grows while a voter that the quorum needs catches up.
+    /// The sum of the voters' last replicated indexes, each capped at [`ProgressMonitor::target`]. It grows while a voter
+    /// that the quorum needs catches up.
     pub replicated: u64,
     /// Entries are not yet applied, or a quorum has not answered recently.
     pub is_waiting: bool,
@@ -22,11 +23,21 @@ pub(super) struct ProgressMonitor {
     timeout: Duration,
     seen: ProgressSample,
     waited: Duration,
+    target: Option<u64>,
 }
 
 impl ProgressMonitor {
     pub fn new(timeout: Duration) -> Self {
-        Self { timeout, seen: ProgressSample::default(), waited: Duration::ZERO }
+        Self { timeout, seen: ProgressSample::default(), waited: Duration::ZERO, target: None }
+    }
+
+    /// Returns the index up to which replication counts as progress: the end of the log when the wait began. The leader
+    /// and a minority can go on storing later entries although none commits. Call this before [`Self::is_stalled`].
+    pub fn target(&mut self, term: u64, applied: Option<u64>, last_index: Option<u64>) -> Option<u64> {
+        if term != self.seen.term || applied != self.seen.applied || self.target <= applied {
+            self.target = last_index;
+        }
+        self.target
     }
 
     /// Returns whether the leader is stalled. `elapsed` is the time since the previous call.
@@ -67,5 +78,23 @@ mod tests {
         assert_eq!(stalled_ticks(|_| ProgressSample { is_waiting: false, ..WAITING }), none);
         assert_eq!(stalled_ticks(|_| ProgressSample { is_busy: true, ..WAITING }), none);
         assert_eq!(stalled_ticks(|tick| ProgressSample { replicated: tick / 2, ..WAITING }), none);
+    }
+
+    #[test]
+    fn entries_appended_during_the_wait_do_not_move_the_target() {
+        let mut monitor = ProgressMonitor::new(Duration::from_secs(3));
+        let mut target = |term, applied, last_index| {
+            let target = monitor.target(term, Some(applied), Some(last_index));
+            monitor.is_stalled(
+                ProgressSample { term, applied: Some(applied), ..ProgressSample::default() },
+                Duration::ZERO,
+            );
+            target
+        };
+        assert_eq!(target(1, 5, 5), Some(5));
+        assert_eq!(target(1, 5, 7), Some(7), "the wait begins");
+        assert_eq!(target(1, 5, 8), Some(7));
+        assert_eq!(target(1, 6, 8), Some(8), "an entry was applied");
+        assert_eq!(target(2, 6, 9), Some(9), "a new term");
     }
 }
