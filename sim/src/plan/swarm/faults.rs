@@ -280,6 +280,8 @@ impl Plan {
             4 => HostFault::Pause(server).into_fault(),
             6.. if !others.is_empty() => {
                 let victim = if rng.random_bool(0.7) { LEADER.to_owned() } else { server };
+                // Replacing a leader that still sends heartbeats takes up to 5 s, and clients must then find the new one.
+                self.stall_timeout = self.stall_timeout.max(Millis(7000));
                 partial_failure(rng, self, victim).into_fault()
             }
             _ => NetworkFault::Isolate(server).into_fault(),
