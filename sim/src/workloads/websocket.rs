@@ -5,11 +5,13 @@
 
 use std::io::{self, Cursor};
 
+use futures::future::select;
 use restante_runtime as runtime;
 use restante_runtime::Connection;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
@@ -23,6 +25,9 @@ pub(super) struct WebSocket {
     connection: Connection,
     buffer: Vec<u8>,
     outgoing: UnboundedSender<Vec<u8>>,
+    /// Dropping this ends the writing task, and thus closes the connection, even if a write is blocked. The server may
+    /// itself be blocked on writing, and would keep an abandoned connection until its write timeout.
+    _is_open: oneshot::Sender<()>,
 }
 
 /// A frame from the server.
@@ -52,7 +57,7 @@ impl WebSocket {
         }
         let (outgoing, mut message) = unbounded_channel::<Vec<u8>>();
         let mut writer = std::mem::replace(&mut connection.writer, Box::new(tokio::io::sink()));
-        runtime::spawn(async move {
+        let writing = Box::pin(async move {
             while let Some(frame) = message.recv().await {
                 // `receive` sees the same connection failure and reports it.
                 if writer.write_all(&frame).await.is_err() || writer.flush().await.is_err() {
@@ -60,7 +65,9 @@ impl WebSocket {
                 }
             }
         });
-        Ok(Ok(Self { connection, buffer, outgoing }))
+        let (is_open, dropped) = oneshot::channel();
+        runtime::spawn(async move { drop(select(writing, dropped).await) });
+        Ok(Ok(Self { connection, buffer, outgoing, _is_open: is_open }))
     }
 
     pub fn send_json(&self, value: &Value) -> Result<(), String> {
