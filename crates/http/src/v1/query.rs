@@ -11,6 +11,7 @@ use restante_proto::{BadName, Epoch, Id, Name, Offset, RegistrationId};
 
 /// The largest integer accepted. Many languages have no unsigned 64-bit type.
 pub(super) const INTEGER_MAX: u64 = i64::MAX as u64;
+const INTEGER_DIGITS_MAX: usize = INTEGER_MAX.ilog10() as usize + 1;
 
 /// The default for `limit`.
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -144,7 +145,8 @@ impl Query {
     pub fn consumer(&self) -> Result<Option<(RegistrationId, Epoch)>, QueryError> {
         let invalid = QueryError::Value { name: "consumer", what: "`REGISTRATION:EPOCH`, such as `65536:1`" };
         let Some(text) = self.text("consumer")? else { return Ok(None) };
-        let integer = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+        let is_digits = |text: &str| text.len() <= INTEGER_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit());
+        let integer = |text: &str| text.parse().ok().filter(|_| is_digits(text));
         let (registration, epoch) = text.split_once(':').ok_or(invalid.clone())?;
         match (integer(registration), integer(epoch)) {
             (Some(registration), Some(epoch)) => Ok(Some((Id(registration), Epoch(epoch)))),
@@ -175,7 +177,7 @@ mod tests {
             assert!(query(invalid).wait().is_err(), "{invalid}");
         }
         assert_eq!(query("wait=0.5").wait(), Ok(Duration::from_millis(500)));
-        for invalid in ["consumer=2", "consumer=2:", "consumer=a:1", "consumer=%2B2:1"] {
+        for invalid in ["consumer=2", "consumer=2:", "consumer=a:1", "consumer=%2B2:1", "consumer=2:00000000000000000001"] {
             assert!(query(invalid).consumer().is_err(), "{invalid}");
         }
         assert_eq!(query("consumer=2:1").consumer(), Ok(Some((Id(2), Epoch(1)))));

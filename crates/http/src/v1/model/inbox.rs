@@ -10,7 +10,7 @@ use restante_proto::{Name, Offset};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{DeliveryReceipt, integer, optional_integer};
+use super::{DeliveryReceipt, integer, objects, optional_integer};
 
 /// A request to register a client.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -197,7 +197,7 @@ pub struct AckRequest {
     #[serde(deserialize_with = "integer")]
     pub up_to: u64,
     /// Further ranges to ack, above `up_to`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "objects", skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 128)]
     pub ranges: Vec<Range>,
 }
@@ -237,7 +237,7 @@ pub struct AttachRequest {
     pub prefetch: Option<u64>,
     /// A hexadecimal id that makes retries idempotent. Also set `epoch`, or a delayed duplicate could fence a newer
     /// consumer.
-    #[schema(min_length = 1, max_length = 32, pattern = "^[0-9a-f]{1,32}$")]
+    #[schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$")]
     pub request_id: Option<String>,
 }
 

@@ -6,8 +6,12 @@ mod settings;
 pub(super) mod status;
 mod topics;
 
+use std::fmt;
+use std::marker::PhantomData;
+
 use restante_proto::Name;
-use serde::de::Error;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 pub use self::inbox::*;
@@ -15,6 +19,7 @@ pub use self::sending::*;
 pub use self::settings::*;
 pub use self::topics::*;
 use super::problem::Problem;
+use super::query::INTEGER_MAX;
 use crate::transport::F64_EXACT_MAX;
 
 /// The message header that holds the payload's content type.
@@ -25,7 +30,7 @@ pub(super) fn name(field: &str, text: &str) -> Result<Name, Problem> {
     Name::new(text).map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")))
 }
 
-/// Deserializes an integer. Accepts `7.0`, because JSON has only one number type.
+/// Deserializes a non-negative `int64`. Accepts `7.0`, because JSON has only one number type.
 fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     as_integer(&serde_json::Number::deserialize(deserializer)?)
 }
@@ -39,5 +44,58 @@ fn optional_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option
 fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
     let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..F64_EXACT_MAX).contains(n));
     let integer = number.as_u64().or_else(|| written_with_fraction().map(|n| n as u64));
-    integer.ok_or_else(|| E::custom(format!("{number} is not a non-negative integer")))
+    let integer = integer.filter(|integer| *integer <= INTEGER_MAX);
+    integer.ok_or_else(|| E::custom(format!("{number} is not an integer between 0 and {INTEGER_MAX}")))
+}
+
+/// Deserializes an array of objects. serde alone would also accept an array for an object, taking its elements as the
+/// fields in order.
+fn objects<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    Ok(Vec::<Object<T>>::deserialize(deserializer)?.into_iter().map(|object| object.0).collect())
+}
+
+/// A `T` that was written as a JSON object.
+struct Object<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(ObjectVisitor(PhantomData)).map(Self)
+    }
+}
+
+struct ObjectVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
+        T::deserialize(MapAccessDeserializer::new(map))
+    }
+}
+
+/// Deserializes a field that may be omitted but not `null`.
+fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    String::deserialize(deserializer).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bodies_outside_the_schema_are_rejected() {
+        let accepts = |range: &str| {
+            let json = format!(r#"{{"registration": 1, "epoch": 1, "up_to": 0, "ranges": [{range}]}}"#);
+            serde_json::from_str::<AckRequest>(&json).is_ok()
+        };
+        assert!(accepts(r#"{"from": 1.0, "to": 9223372036854775807}"#));
+        assert!(!accepts(r#"{"from": 1, "to": 9223372036854775808}"#));
+        assert!(!accepts("[1, 2]"));
+        let both = r#"{"to": "bob", "payload": "x", "payload_base64": null}"#;
+        assert!(serde_json::from_str::<SendRequest>(both).is_err());
+    }
 }

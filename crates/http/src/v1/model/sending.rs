@@ -13,7 +13,7 @@ use restante_proto::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{CONTENT_TYPE, Destination, name, optional_integer};
+use super::{CONTENT_TYPE, Destination, name, not_null, objects, optional_integer};
 use crate::v1::problem::Problem;
 use crate::v1::query::INTEGER_MAX;
 
@@ -155,9 +155,12 @@ pub struct Base64Part {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SendRequest {
+    #[serde(default, deserialize_with = "not_null")]
     pub from: Option<String>,
     pub to: Destination,
+    #[serde(default, deserialize_with = "not_null")]
     pub payload: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
     pub payload_base64: Option<String>,
     pub content_type: Option<String>,
     pub headers: Option<BTreeMap<String, String>>,
@@ -287,6 +290,7 @@ pub struct Batch {
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
     pub from: String,
     /// The messages.
+    #[serde(deserialize_with = "objects")]
     #[schema(value_type = Vec<PartSchema>, min_items = 1, max_items = 1000)]
     pub(crate) messages: Vec<SendRequest>,
 }
@@ -329,7 +333,7 @@ pub struct OpenProducerRequest {
     #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
     pub client: String,
     /// A hexadecimal id that makes retries idempotent: it returns the same producer while that is open.
-    #[schema(min_length = 1, max_length = 32, pattern = "^[0-9a-f]{1,32}$")]
+    #[schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$")]
     pub request_id: Option<String>,
 }
 

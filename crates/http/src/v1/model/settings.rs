@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 
 use super::{Client, Message, optional_integer};
 use crate::v1::problem::Problem;
-use crate::v1::query::INTEGER_MAX;
 
 /// What a full inbox does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -110,9 +109,6 @@ impl InboxSettingsRequest {
             Problem::invalid(format!("`retain_messages` must be between 0 and {RETAINED_MESSAGES_MAX}"))
         })?;
         let retain_ms = self.retain_ms.unwrap_or(0);
-        if retain_ms > INTEGER_MAX {
-            return Err(Problem::invalid(format!("`retain_ms` must be between 0 and {INTEGER_MAX}")));
-        }
         let overflow = match self.overflow {
             None | Some(Overflow::Reject) => sharing::Overflow::Reject,
             Some(Overflow::DropOldest) => sharing::Overflow::DropOldest,

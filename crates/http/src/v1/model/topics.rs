@@ -40,7 +40,7 @@ pub struct ToTopic {
     #[schema(
         min_length = 1,
         max_length = 64,
-        pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+)*$",
+        pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+){0,11}$",
         example = "orders.new"
     )]
     topic: String,
@@ -86,11 +86,11 @@ impl Destination {
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicRequest {
-    /// The topic's name: levels separated by `.`.
+    /// The topic's name: up to 12 levels separated by `.`.
     #[schema(
         min_length = 1,
         max_length = 64,
-        pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+)*$",
+        pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+){0,11}$",
         example = "orders.new"
     )]
     pub name: String,

@@ -136,7 +136,7 @@ impl ClusterWatcher {
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
         ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration` or `consumer`.", minimum = 0),
         ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Fails with 409 after a restore or a new registration.", minimum = 0),
-        ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
+        ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),
         ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
     ),
     responses(

@@ -28,8 +28,8 @@ use crate::v1::reply::Reply;
         ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Offsets are reused after a restore or a new \
              registration; the request then fails with 409 instead of skipping messages.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Maximum number of messages. A response holds at most 1 MiB of payloads, or a single message.", minimum = 1, maximum = 1000),
-        ("wait" = Option<u32>, Query, description = "Seconds to wait for a message if there is none.", minimum = 0, maximum = 60),
-        ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
+        ("wait" = Option<f64>, Query, description = "Seconds to wait for a message if there is none.", minimum = 0, maximum = 60),
+        ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),
     ),
     responses(
         (status = 200, description = "The inbox and a page of its backlog.", body = Inbox),
@@ -144,7 +144,7 @@ pub(super) async fn attach(
     delete, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "detachConsumer",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("consumer" = String, Query, description = "The consumer to detach, given as `registration:epoch`.", pattern = "^[0-9]{1,18}:[0-9]{1,18}$"),
+        ("consumer" = String, Query, description = "The consumer to detach, given as `registration:epoch`.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),
         ("delivered" = Option<u64>, Query, description = "The last offset that the consumer received.", minimum = 0),
     ),
     responses(

@@ -87,6 +87,8 @@ mod tests {
 
     use axum::body::Body;
     use axum::http::Request;
+    use restante_proto::limits;
+    use serde_json::json;
     use tower_service::Service as _;
 
     use super::*;
@@ -109,5 +111,25 @@ mod tests {
             operations += documented.len();
         }
         assert_eq!(operations, 41, "the number of documented operations changed");
+    }
+
+    /// The schema attributes take only literals, so a changed limit does not reach the document by itself.
+    #[test]
+    fn document_states_the_limits() {
+        let document = serde_json::to_value(Document::openapi()).unwrap();
+        let topic = format!("^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+){{0,{}}}$", limits::TOPIC_LEVELS_MAX - 1);
+        for (keyword, expected) in [
+            ("CreateTopicRequest/properties/name/pattern", json!(topic)),
+            ("ToTopic/properties/topic/pattern", json!(topic)),
+            ("ClientName/maxLength", json!(limits::NAME_BYTES_MAX)),
+            ("ClientNames/maxItems", json!(limits::RECIPIENTS_MAX)),
+            ("TextMessage/properties/payload/maxLength", json!(limits::PAYLOAD_BYTES_MAX)),
+            ("Batch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),
+            ("AckRequest/properties/ranges/maxItems", json!(limits::ACK_RANGES_MAX)),
+            ("AttachRequest/properties/prefetch/maximum", json!(limits::PREFETCH_MAX)),
+            ("InboxSettingsRequest/properties/retain_messages/maximum", json!(limits::RETAINED_MESSAGES_MAX)),
+        ] {
+            assert_eq!(document.pointer(&format!("/components/schemas/{keyword}")), Some(&expected), "{keyword}");
+        }
     }
 }

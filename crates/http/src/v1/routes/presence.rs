@@ -22,7 +22,7 @@ use crate::v1::reply::Reply;
     get, path = "/v1/presence", tag = "clients", operation_id = "getPresence",
     params(
         ("since" = Option<u64>, Query, description = "Return only changes after this cursor, the `up_to` of the previous response.", minimum = 0),
-        ("wait" = Option<u32>, Query, description = "Seconds to wait for a change. The server responds after 30 seconds at the latest; continue \
+        ("wait" = Option<f64>, Query, description = "Seconds to wait for a change. The server responds after 30 seconds at the latest; continue \
              from `up_to`.", minimum = 0, maximum = 60),
     ),
     responses(
