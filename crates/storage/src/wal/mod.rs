@@ -265,10 +265,10 @@ impl Wal {
     }
 
     /// Returns the number of batches written since opening, and whether writes are pending. Pending writes with an
-    /// unchanged count mean that the disk is stalled.
+    /// unchanged count mean that the disk is stalled. A poisoned WAL has none.
     pub fn progress(&self) -> (u64, bool) {
         let state = self.handle.shared.state.lock();
-        (state.batches, state.writing || !state.queue.is_empty())
+        (state.batches, state.poisoned.is_none() && (state.writing || !state.queue.is_empty()))
     }
 
     /// Returns the number of segments that await removal.
