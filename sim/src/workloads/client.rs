@@ -282,6 +282,10 @@ pub(super) async fn connect(ctx: &mut ClientContext) -> Result<Client, String> {
     if chance(&mut ctx.rng, ctx.plan.mix.odd_settings) {
         tune(&mut settings, &mut ctx.rng);
     }
+    // A call that times out may still open its producer, and a quota without spare producers has no room for that one.
+    if ctx.plan.mix.producers_per_client <= ctx.plan.mix.producers {
+        settings.timeout = Duration::MAX;
+    }
     loop {
         // All servers that the client knows may have been replaced. It gets the full list, as if from an operator, when
         // connecting fails or the faults end.

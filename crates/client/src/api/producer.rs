@@ -61,7 +61,8 @@ impl Client {
     /// Opens a producer that sends as `name`. Reuse it: opening costs a replicated write.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the name is not registered or has too many open producers, or a timeout.
+    /// [`Error::Rejected`] if the name is not registered or has too many open producers, or a timeout. After a timeout
+    /// the cluster may have opened the producer, which then counts towards the quota until its idle timeout.
     pub async fn open_producer(&self, name: &str) -> Result<Producer, Error> {
         let name = Name::new(name)?;
         match self.request(|session, now, token| session.open_producer(now, &name, token)).await? {

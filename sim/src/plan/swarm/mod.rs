@@ -189,7 +189,7 @@ impl Plan {
             self.mix.max_connections = peers + (all + more) * times + 2;
         }
         // Use a tight producer limit only if no client can leak producers by crashing, dropping them or timing out
-        // while one opens.
+        // while one opens. Native clients then have no timeout.
         let others = self.mix.reconnect
             + self.mix.odd_settings
             + self.mix.drop_producer
