@@ -42,7 +42,7 @@ fn optional_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option
 }
 
 fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
-    let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..F64_EXACT_MAX).contains(n));
+    let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..=F64_EXACT_MAX).contains(n));
     let integer = number.as_u64().or_else(|| written_with_fraction().map(|n| n as u64));
     let integer = integer.filter(|integer| *integer <= INTEGER_MAX);
     integer.ok_or_else(|| E::custom(format!("{number} is not an integer between 0 and {INTEGER_MAX}")))
@@ -95,6 +95,10 @@ mod tests {
         assert!(accepts(r#"{"from": 1.0, "to": 9223372036854775807}"#));
         assert!(!accepts(r#"{"from": 1, "to": 9223372036854775808}"#));
         assert!(!accepts("[1, 2]"));
+        for integer in (0..100).map(|n| (1_u64 << 53) - n) {
+            let range: Range = serde_json::from_str(&format!(r#"{{"from": {integer}.0, "to": 0}}"#)).unwrap();
+            assert_eq!(range.from, integer);
+        }
         let both = r#"{"to": "bob", "payload": "x", "payload_base64": null}"#;
         assert!(serde_json::from_str::<SendRequest>(both).is_err());
     }
