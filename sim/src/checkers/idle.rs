@@ -1,6 +1,8 @@
 //! Checks an idle, fault-free cluster: connections stay open, the leader is stable, and nothing is written although
 //! clients keep reading.
 
+use std::time::Duration;
+
 use restante_runtime::Event;
 
 /// An idle leader may find old disk damage or hand over to a healthier server, but only a minority of servers can.
@@ -9,6 +11,9 @@ const MAX_ELECTIONS: u32 = 5;
 const RESPONSE_TIME_MS: u64 = 10_000;
 /// Limit on all entries of an idle period, so that a timer that is always due does not excuse them.
 const MAX_ENTRIES: u32 = 16;
+/// For this long into the checked period, a server may report the consumer of a half-open connection as lost. It
+/// notices such a connection after 30 s, and the period starts at least 20 s after the last fault.
+const HALF_OPEN_TIME: Duration = Duration::from_secs(12);
 
 /// Tracks what may cause an entry while the cluster is idle.
 #[derive(Debug, Default)]
@@ -18,6 +23,8 @@ pub(crate) struct IdleChecker {
     is_disturbed: bool,
     /// Elapsed time until which entries have a cause.
     excused_until_ms: u64,
+    /// Simulated time of the last event before the idle period.
+    idle_since: Duration,
     entries: u32,
     elections: u32,
 }
@@ -27,7 +34,10 @@ impl IdleChecker {
     ///
     /// # Errors
     /// Fails if a client loses its connection, an entry has no cause, or there are too many entries or elections.
-    pub fn read(&mut self, host: &str, event: &Event, is_idle: bool) -> Result<(), String> {
+    pub fn read(&mut self, host: &str, event: &Event, now: Duration, is_idle: bool) -> Result<(), String> {
+        if !is_idle {
+            self.idle_since = now;
+        }
         match event {
             Event::EntryEffects(entry) => {
                 let timer = std::mem::replace(&mut self.next_timer_ms, entry.next_timer_ms);
@@ -35,7 +45,10 @@ impl IdleChecker {
                     self.excused_until_ms = entry.time_ms + RESPONSE_TIME_MS;
                 }
                 self.entries += u32::from(is_idle);
-                if is_idle && (entry.time_ms >= self.excused_until_ms || self.entries > MAX_ENTRIES) {
+                let ends_half_open = now < self.idle_since + HALF_OPEN_TIME
+                    && entry.effects.iter().any(|effect| effect.starts_with("ConsumerLost"));
+                let has_cause = ends_half_open || entry.time_ms < self.excused_until_ms;
+                if is_idle && (!has_cause || self.entries > MAX_ENTRIES) {
                     let (index, effects) = (entry.index, &entry.effects);
                     return Err(format!("an idle cluster wrote entry {index}, with the effects {effects:?}"));
                 }
@@ -70,8 +83,8 @@ mod tests {
     /// Whether `events` may happen in an idle period that starts with a timer pending for 60 s.
     fn accepts(events: &[Event]) -> bool {
         let mut checker = IdleChecker::default();
-        assert_eq!(checker.read("a", &entry(1000, Some(60_000)), false), Ok(()));
-        events.iter().all(|event| checker.read("a", event, true).is_ok())
+        assert_eq!(checker.read("a", &entry(1000, Some(60_000)), Duration::ZERO, false), Ok(()));
+        events.iter().all(|event| checker.read("a", event, Duration::ZERO, true).is_ok())
     }
 
     #[test]
@@ -81,6 +94,14 @@ mod tests {
         assert!(!accepts(&[entry(60_000, None), entry(75_000, None)]));
         assert!(accepts(&[Event::Role { term: 2, is_leader: true }, entry(30_000, None)]));
         assert!(!accepts(&vec![entry(60_000, Some(0)); 17]), "a timer that is always due");
+    }
+
+    #[test]
+    fn consumers_are_lost_only_until_half_open_connections_time_out() {
+        let effects = vec!["ConsumerLost { .. }".to_owned()];
+        let lost = Event::EntryEffects(Box::new(EntryEffects { effects, ..EntryEffects::default() }));
+        let accepts_at = |seconds| IdleChecker::default().read("a", &lost, Duration::from_secs(seconds), true).is_ok();
+        assert!(accepts_at(10) && !accepts_at(12));
     }
 
     #[test]

@@ -87,7 +87,7 @@ impl Oracle for Checkers {
                 .read(event, context.now.as_millis() as u64, self.tolerance)
                 .map_err(|text| violation(Guarantee::OnTime, text))?;
         }
-        self.idle.read(host, event, context.is_idle).map_err(unavailable)?;
+        self.idle.read(host, event, context.now, context.is_idle).map_err(unavailable)?;
         available::read(observed).map_err(unavailable)?;
         bounded::read(observed).map_err(|text| violation(Guarantee::Bounded, text))
     }
