@@ -177,7 +177,9 @@ mod tests {
             assert!(query(invalid).wait().is_err(), "{invalid}");
         }
         assert_eq!(query("wait=0.5").wait(), Ok(Duration::from_millis(500)));
-        for invalid in ["consumer=2", "consumer=2:", "consumer=a:1", "consumer=%2B2:1", "consumer=2:00000000000000000001"] {
+        for invalid in
+            ["consumer=2", "consumer=2:", "consumer=a:1", "consumer=%2B2:1", "consumer=2:00000000000000000001"]
+        {
             assert!(query(invalid).consumer().is_err(), "{invalid}");
         }
         assert_eq!(query("consumer=2:1").consumer(), Ok(Some((Id(2), Epoch(1)))));
