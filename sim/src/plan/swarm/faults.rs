@@ -319,6 +319,18 @@ impl Plan {
         self.faults.iter().any(|interval| matches!(interval.fault, Fault::Disk(DiskFault::FullDisk(..))))
     }
 
+    /// Allows for an MTU black hole that first shows when the core is asked to serve. The leader outside the core is then
+    /// replaced, and keeps its clients until it has fallen behind as a follower.
+    pub(super) fn extend_bounds_for_black_holes(&mut self) {
+        let is_black_hole = |interval: &Interval| matches!(interval.fault, Fault::Network(NetworkFault::Mtu(..)));
+        if !self.core.is_empty() && self.faults.iter().any(is_black_hole) {
+            self.service_timeout.0 += 3000;
+            // A stage must outlast an unanswered request, which waits for two service timeouts.
+            self.core_liveness.0 += 6000;
+            self.liveness.0 += 6000;
+        }
+    }
+
     /// Whether the stall timeout is at least the default.
     fn has_default_stall_timeout(&self) -> bool {
         self.stall_timeout >= Self::default().stall_timeout

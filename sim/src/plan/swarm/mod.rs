@@ -74,6 +74,7 @@ impl Plan {
             plan.core_liveness.0 += 2 * DEFAULT_TIMEOUTS_EXTENSION_MS;
             plan.liveness.0 += 2 * DEFAULT_TIMEOUTS_EXTENSION_MS;
         }
+        plan.extend_bounds_for_black_holes();
         plan.draw_slow_clients(&mut seeded_rng(seed, "plan: slow clients"));
         if plan.mix.client_bandwidth.min(plan.mix.peer_bandwidth) < u64::MAX || plan.latency.end().0 >= 50 {
             // On slow links, a short idle timeout would close the producer during every send, so none would complete.
