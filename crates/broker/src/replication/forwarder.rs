@@ -155,7 +155,7 @@ impl Forwarder<'_> {
                 replica.leader_contact.expect_answer(self.term, now + allowance);
                 connection.ping = Ping::Sent(now + timeout);
                 let mut ping = BytesMut::new();
-                frame::put(&mut ping, peer::PING, &(), if self.doubts_leader(now) { &PING_PADDING } else { &[] });
+                frame::put(&mut ping, peer::PING, &(), if self.should_pad_ping(now) { &PING_PADDING } else { &[] });
                 if connection.link.writer.send_with_timeout(&mut ping, self.resend_timeout()).await.is_err() {
                     return Interruption::Failed;
                 }
@@ -210,13 +210,14 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Whether there is a sign that large packets to or from the leader are lost: this server is behind, or another one
-    /// wants a new leader. Only then are pings padded. If every link loses large packets, padding all pings would
-    /// depose one leader after another, although small messages get through.
-    fn doubts_leader(&self, now: Instant) -> bool {
+    /// Whether to test that large packets get to and from the leader: this server is behind, another one wants a new
+    /// leader, or it is drained and so has no batches that would tell. If every link loses large packets, padding all
+    /// pings would depose one leader after another, although small messages get through.
+    fn should_pad_ping(&self, now: Instant) -> bool {
         let Replica { leader_contact, settings, .. } = self.replica;
         let challenged_at = leader_contact.evidence(self.term).challenged_at;
-        leader_contact.is_late() || challenged_at.is_some_and(|at| now <= at + settings.progress_timeout())
+        let is_challenged = challenged_at.is_some_and(|at| now <= at + settings.progress_timeout());
+        leader_contact.is_late() || is_challenged || self.replica.is_drained_or_damaged()
     }
 
     /// Returns whether the batch was handed over. If not, it stays in the batcher and is sent again.
