@@ -280,6 +280,8 @@ impl Plan {
             4 => HostFault::Pause(server).into_fault(),
             6.. if !others.is_empty() => {
                 let victim = if rng.random_bool(0.7) { LEADER.to_owned() } else { server };
+                // Replacing a leader that still sends heartbeats takes up to 5 s, and clients must then find the new one.
+                self.stall_timeout = self.stall_timeout.max(Millis(7000));
                 partial_failure(rng, self, victim).into_fault()
             }
             _ => NetworkFault::Isolate(server).into_fault(),
@@ -315,6 +317,18 @@ impl Plan {
     /// Whether the plan has a `full-disk` fault, which requires large WAL segments.
     pub(super) fn fills_disks(&self) -> bool {
         self.faults.iter().any(|interval| matches!(interval.fault, Fault::Disk(DiskFault::FullDisk(..))))
+    }
+
+    /// Allows for an MTU black hole that first shows when the core is asked to serve. The leader outside the core is then
+    /// replaced, and keeps its clients until it has fallen behind as a follower.
+    pub(super) fn extend_bounds_for_black_holes(&mut self) {
+        let is_black_hole = |interval: &Interval| matches!(interval.fault, Fault::Network(NetworkFault::Mtu(..)));
+        if !self.core.is_empty() && self.faults.iter().any(is_black_hole) {
+            self.service_timeout.0 += 3000;
+            // A stage must outlast an unanswered request, which waits for two service timeouts.
+            self.core_liveness.0 += 6000;
+            self.liveness.0 += 6000;
+        }
     }
 
     /// Whether the stall timeout is at least the default.
