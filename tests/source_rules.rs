@@ -182,8 +182,7 @@ fn limits_reference_states_the_real_values() {
     };
     let seconds = |value: std::time::Duration| format!("{} s", value.as_secs());
     let expected = [
-        ("`--inbox-messages`", count(limits::INBOX_MESSAGES_DEFAULT)),
-        ("`--inbox-bytes`", bytes(limits::INBOX_BYTES_DEFAULT)),
+        ("`--inbox-bytes`", format!("{} bytes", limits::MESSAGE_OVERHEAD_BYTES)),
         ("`--clients`", count(limits::CLIENTS_DEFAULT)),
         ("`--producers-per-client`", count(limits::PRODUCERS_PER_CLIENT_DEFAULT.into())),
         ("`--producer-max-in-flight`", count(limits::PRODUCER_IN_FLIGHT_DEFAULT.into())),

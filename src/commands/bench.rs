@@ -141,7 +141,7 @@ pub struct Bench {
 }
 
 /// Upper bound on a message's size in an inbox beyond its payload. Used to size the quotas of `--local` servers.
-const MESSAGE_OVERHEAD_BYTES: u64 = 64;
+const MESSAGE_OVERHEAD_BYTES: u64 = limits::MESSAGE_OVERHEAD_BYTES + 64;
 
 impl Bench {
     /// Runs the workloads and prints the results. Fails if any message was lost, duplicated, reordered or corrupted.
@@ -220,7 +220,6 @@ impl Bench {
         let backlog = self.plan().deep_backlog;
         let bytes = backlog.saturating_mul(self.payload.0 + MESSAGE_OVERHEAD_BYTES);
         let mut arguments = vec![
-            format!("--inbox-messages={}", limits::INBOX_MESSAGES_DEFAULT.max(backlog + 1)),
             format!("--inbox-bytes={}", limits::INBOX_BYTES_DEFAULT.max(bytes)),
             format!(
                 "--clients={}",

@@ -1,4 +1,4 @@
-//! `restante inbox` (overflow and retention settings) and `restante replay`.
+//! `restante inbox` (limits, overflow policy and retention) and `restante replay`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use serde::Serialize;
 
 use crate::commands::consume;
 use crate::common::connection::ConnectArgs;
-use crate::common::failure::{Context as _, Failure};
-use crate::common::output::{self, Output, grouped, human_duration};
-use crate::common::values;
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::output::{self, Output, counted, grouped, human_duration, human_size};
+use crate::common::values::{self, Size};
 
 /// Retained messages fetched per request.
 const PAGE_SIZE: u32 = 1000;
 
-/// Show or change an inbox's overflow policy and retention.
+/// Show or change an inbox's size limit, overflow policy and retention.
 ///
 /// By default a full inbox rejects new messages, so senders get backpressure and nothing is lost. It can drop its
 /// oldest messages instead. An inbox can also retain acked messages for `restante replay`.
@@ -27,7 +27,9 @@ Examples:
   restante inbox show bob
   restante inbox set bob --retain 1000 --retain-for 24h
   restante inbox set prices --overflow drop-oldest
-  restante inbox set bob --retain 0")]
+  restante inbox set bob --retain 0
+  restante inbox set archive --max-bytes 50GiB
+  restante inbox quota --max-bytes 10GiB")]
 pub struct Inbox {
     #[command(subcommand)]
     command: Command,
@@ -47,7 +49,7 @@ enum Command {
         /// Client name
         name: Name,
         /// What to do when a message arrives at a full inbox
-        #[arg(long, value_name = "POLICY", required_unless_present_any = ["retain", "retain_for"])]
+        #[arg(long, value_name = "POLICY", required_unless_present_any = ["retain", "retain_for", "max_bytes"])]
         overflow: Option<OverflowPolicy>,
         /// Number of acked messages to retain; 0 disables retention
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(limits::RETAINED_MESSAGES_MAX)))]
@@ -55,9 +57,37 @@ enum Command {
         /// How long to retain a message after its ack, e.g. 24h, or `forever` for no age limit
         #[arg(long, value_name = "DURATION", value_parser = retain_for)]
         retain_for: Option<Duration>,
+        /// Maximum size of the pending messages, e.g. 10GiB, or `default` for the cluster's quota
+        #[arg(long, value_name = "SIZE", value_parser = max_bytes)]
+        max_bytes: Option<Limit>,
         #[command(flatten)]
         output: Output,
     },
+    /// Show or change the cluster's limits for inboxes. Omitted limits keep their values
+    ///
+    /// Each message counts 256 bytes more than its content. Lowering a limit removes no pending message by itself.
+    Quota {
+        /// Maximum size of the pending messages of an inbox that has no limit of its own
+        #[arg(long, value_name = "SIZE")]
+        max_bytes: Option<Size>,
+        /// Maximum number of pending messages per inbox, or `none`
+        #[arg(long, value_name = "N", value_parser = max_messages)]
+        max_messages: Option<Limit>,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+/// The value of a flag that either sets or removes a limit.
+#[derive(Debug, Clone, Copy)]
+struct Limit(Option<u64>);
+
+fn max_bytes(text: &str) -> Result<Limit, String> {
+    Ok(Limit(if text == "default" { None } else { Some(text.parse::<Size>().map_err(|e| e.to_string())?.0) }))
+}
+
+fn max_messages(text: &str) -> Result<Limit, &'static str> {
+    Ok(Limit(if text == "none" { None } else { Some(text.parse().map_err(|_| "expected a number or `none`")?) }))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -75,6 +105,8 @@ struct Settings<'a> {
     overflow: &'static str,
     retain_messages: u32,
     retain_ms: u64,
+    /// `None` if the cluster's quota applies.
+    max_bytes: Option<u64>,
     /// Number of messages currently retained.
     retained: u64,
 }
@@ -95,13 +127,18 @@ impl Inbox {
 
 impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
-        let (Self::Show { name, output } | Self::Set { name, output, .. }) = self;
+        let (name, output) = match self {
+            Self::Show { name, output } | Self::Set { name, output, .. } => (name, output),
+            Self::Quota { max_bytes, max_messages, output } => {
+                return quota(client, *max_bytes, *max_messages, *output).await;
+            }
+        };
         let fetch = async || {
             let result = client.inbox_settings(name).await;
             result.context(format_args!("cannot read the inbox settings of {name}"))
         };
         let (mut settings, mut retained) = fetch().await?;
-        if let Self::Set { overflow, retain, retain_for, .. } = self {
+        if let Self::Set { overflow, retain, retain_for, max_bytes, .. } = self {
             match overflow {
                 Some(OverflowPolicy::Reject) => settings.overflow = Overflow::Reject,
                 Some(OverflowPolicy::DropOldest) => settings.overflow = Overflow::DropOldest,
@@ -111,14 +148,31 @@ impl Command {
             if let Some(time) = retain_for {
                 settings.retain_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             }
+            settings.max_bytes = max_bytes.map_or(settings.max_bytes, |limit| limit.0);
             let set = client.set_inbox(name, settings).await;
             set.context(format_args!("cannot change the inbox settings of {name}"))?;
             (settings, retained) = fetch().await?;
         }
-        let InboxSettings { overflow, retain_messages, retain_ms } = settings;
-        let shown = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, retained };
+        let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
+        let shown = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, max_bytes, retained };
         output.print(&shown, text)
     }
+}
+
+async fn quota(client: &Client, bytes: Option<Size>, messages: Option<Limit>, output: Output) -> Result<(), Failure> {
+    let status = client.admin().status().await.context(format_args!("cannot read the inbox quota"))?;
+    let mut quota = status
+        .inbox_quota
+        .ok_or_else(|| Failure::new(Exit::Failed, format!("server {} has not joined a cluster yet", status.server)))?;
+    if bytes.is_some() || messages.is_some() {
+        quota.max_bytes = bytes.map_or(quota.max_bytes, |bytes| bytes.0);
+        quota.max_messages = messages.map_or(quota.max_messages, |limit| limit.0);
+        client.admin().set_inbox_quota(quota).await.context(format_args!("cannot change the inbox quota"))?;
+    }
+    output.print(&quota, |quota| {
+        let messages = quota.max_messages.map_or("any number of messages".to_owned(), |max| counted(max, "message"));
+        format!("an inbox holds {messages}, and {} unless it has a limit of its own", human_size(quota.max_bytes))
+    })
 }
 
 fn text(settings: &Settings<'_>) -> String {
@@ -143,7 +197,8 @@ fn text(settings: &Settings<'_>) -> String {
     } else {
         String::new()
     };
-    format!("{}'s inbox {full}, and {retention}{now}", settings.name)
+    let limit = settings.max_bytes.map_or(String::new(), |bytes| format!("holds {}, ", human_size(bytes)));
+    format!("{}'s inbox {limit}{full}, and {retention}{now}", settings.name)
 }
 
 /// Print the acked messages that an inbox has retained.
@@ -231,7 +286,14 @@ mod tests {
 
     #[test]
     fn settings_are_described_in_one_sentence() {
-        let settings = Settings { name: "bob", overflow: "reject", retain_messages: 0, retain_ms: 5, retained: 0 };
+        let settings = Settings {
+            name: "bob",
+            overflow: "reject",
+            retain_messages: 0,
+            retain_ms: 5,
+            max_bytes: None,
+            retained: 0,
+        };
         assert_eq!(text(&settings), "bob's inbox rejects new messages when full, and retains no acked messages");
         let settings =
             Settings { overflow: "drop-oldest", retain_messages: 1000, retain_ms: 3_600_000, retained: 7, ..settings };

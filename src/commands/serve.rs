@@ -9,7 +9,7 @@ use clap::Args;
 use restante_broker::{ServerError, Settings};
 use restante_proto::limits;
 use restante_proto::{Name, Quotas};
-use restante_runtime::{Host, RealDisk, RealNetwork};
+use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_storage::OpenError;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -102,31 +102,30 @@ pub struct Serve {
           help_heading = "Server limits")]
     backups: usize,
 
-    /// Maximum number of pending messages per inbox
-    #[arg(long, value_name = "N", env = "RESTANTE_INBOX_MESSAGES", default_value_t = limits::INBOX_MESSAGES_DEFAULT,
-          help_heading = "Cluster quotas (fixed at bootstrap)")]
-    inbox_messages: u64,
-    /// Maximum size of pending messages per inbox
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_INBOX_BYTES",
-          default_value_t = Size(limits::INBOX_BYTES_DEFAULT), help_heading = "Cluster quotas (fixed at bootstrap)")]
-    inbox_bytes: Size,
+    /// Maximum number of pending messages per inbox; `restante inbox quota` changes it later [default: no limit]
+    #[arg(long, value_name = "N", env = "RESTANTE_INBOX_MESSAGES", help_heading = "Cluster quotas (set at bootstrap)")]
+    inbox_messages: Option<u64>,
+    /// Maximum size of the pending messages of an inbox that has no limit of its own; `restante inbox quota` changes it
+    /// later [default: a quarter of the free disk space]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_INBOX_BYTES", help_heading = "Cluster quotas (set at bootstrap)")]
+    inbox_bytes: Option<Size>,
     /// Maximum number of open producers per client
     #[arg(long, value_name = "N", env = "RESTANTE_PRODUCERS_PER_CLIENT",
           default_value_t = limits::PRODUCERS_PER_CLIENT_DEFAULT,
-          help_heading = "Cluster quotas (fixed at bootstrap)")]
+          help_heading = "Cluster quotas (set at bootstrap)")]
     producers_per_client: u32,
     /// Maximum number of sends awaiting a publish ack, per producer
     #[arg(long, value_name = "N", env = "RESTANTE_PRODUCER_MAX_IN_FLIGHT", default_value_t = limits::PRODUCER_IN_FLIGHT_DEFAULT,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PRODUCER_IN_FLIGHT_MAX)),
-          help_heading = "Cluster quotas (fixed at bootstrap)")]
+          help_heading = "Cluster quotas (set at bootstrap)")]
     producer_max_in_flight: u32,
     /// Maximum number of registered clients
     #[arg(long, value_name = "N", env = "RESTANTE_CLIENTS", default_value_t = limits::CLIENTS_DEFAULT,
-          help_heading = "Cluster quotas (fixed at bootstrap)")]
+          help_heading = "Cluster quotas (set at bootstrap)")]
     clients: u64,
     /// Close a producer after it has been idle for this long
     #[arg(long, value_name = "DURATION", env = "RESTANTE_PRODUCER_IDLE_TIMEOUT", default_value = "1h",
-          value_parser = values::duration, help_heading = "Cluster quotas (fixed at bootstrap)")]
+          value_parser = values::duration, help_heading = "Cluster quotas (set at bootstrap)")]
     producer_idle_timeout: Duration,
 
     /// Exit when the parent process PID dies
@@ -149,6 +148,11 @@ impl Serve {
         settings.connections = raise_open_file_limit(settings.connections);
         let mut interrupt = Interrupt::new()?;
         let disk = RealDisk::new(&self.data).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        if self.inbox_bytes.is_none()
+            && let Ok(free) = disk.free_bytes()
+        {
+            settings.quotas.inbox_bytes = (free / limits::INBOX_DISK_DIVISOR).max(1);
+        }
         let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(disk)) };
         let shutdown = async move {
             let signal = interrupt.next().await;
@@ -185,8 +189,8 @@ impl Serve {
         settings.scrub_period = self.scrub_period;
         settings.backups = self.backups;
         settings.quotas = Quotas {
-            inbox_messages: self.inbox_messages,
-            inbox_bytes: self.inbox_bytes.0,
+            inbox_messages: self.inbox_messages.unwrap_or(limits::INBOX_MESSAGES_DEFAULT),
+            inbox_bytes: self.inbox_bytes.map_or(limits::INBOX_BYTES_DEFAULT, |bytes| bytes.0),
             producers_per_client: self.producers_per_client,
             producer_max_in_flight: self.producer_max_in_flight,
             clients: self.clients,

@@ -141,6 +141,8 @@ pub mod fixtures {
         Status {
             feature_level: Some(Default::default()),
             supported_feature_level: Default::default(),
+            inbox_quota: None,
+            memory: None,
             server: name(server),
             cluster: Some(ClusterId(7)),
             replica_id: Some(1),

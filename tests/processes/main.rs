@@ -30,5 +30,6 @@ mod observability;
 mod offline_backup;
 mod retention;
 mod runs;
+mod space;
 mod support;
 mod topics;

@@ -27,11 +27,11 @@ mod settings;
 mod tests;
 
 pub use restante_proto::client::{
-    ClientInfo, DiskCondition, DiskStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail, Subscriber,
-    TopicInfo,
+    ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
+    Subscriber, TopicInfo,
 };
 pub use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients};
-pub use restante_proto::{ErrorCode, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress};
+pub use restante_proto::{ErrorCode, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress};
 pub use restante_runtime::WatchReceiver;
 
 pub use self::api::{

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::frame;
 use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
-pub use super::status::{DiskCondition, DiskStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
+pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
 use super::types::{
-    ClusterId, Epoch, ErrorCode, Id, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome,
-    Sequence, ServerAddress, Time,
+    ClusterId, Epoch, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId,
+    SendOutcome, Sequence, ServerAddress, Time,
 };
 use super::version::{VersionRange, has_variant};
 
@@ -164,6 +164,13 @@ pub enum Request {
         after: Offset,
         /// Maximum number of results.
         limit: u32,
+    },
+    /// Changes the cluster's limits for inboxes. Answered with [`Reply::Done`].
+    SetInboxQuota {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The new limits.
+        quota: InboxQuota,
     },
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame;
 use super::sharing::{ClientUpdate, SendOptions, Target};
-use super::types::{Epoch, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
+use super::types::{Epoch, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
 use super::version::FeatureLevel;
 
 /// Frame kind of a command.
@@ -310,6 +310,13 @@ pub enum Command<'a> {
         /// The new level.
         level: FeatureLevel,
     },
+    /// Changes the cluster's limits for inboxes. Proposed by a server for an administrator.
+    SetInboxQuota {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The new limits.
+        quota: InboxQuota,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -352,6 +359,7 @@ impl<'a> Command<'a> {
             | Command::UpdateClient { .. }
             | Command::StreamOpened { .. }
             | Command::ReadClock { .. }
+            | Command::SetInboxQuota { .. }
             | Command::SendBatch { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
@@ -387,6 +395,7 @@ impl<'a> Command<'a> {
             | Command::AttachSessionless { request_id, .. }
             | Command::AckSessionless { request_id, .. }
             | Command::SetDrained { request_id, .. }
+            | Command::SetInboxQuota { request_id, .. }
             | Command::ReadClock { request_id }
             | Command::CreateTopic { request_id, .. }
             | Command::DeleteTopic { request_id, .. }

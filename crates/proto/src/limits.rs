@@ -78,10 +78,15 @@ pub const RETAINED_MESSAGES_MAX: u32 = 100_000;
 /// Maximum number of servers in a cluster, and of addresses that a client remembers.
 pub const SERVERS_MAX: usize = 64;
 
-/// Default quota of pending messages per inbox.
-pub const INBOX_MESSAGES_DEFAULT: u64 = 1_000_000;
-/// Default quota of pending bytes per inbox.
+/// Bytes that each message counts against its inbox's limit in addition to its content. This is roughly the size of
+/// its index records, so that tiny messages cannot fill the disk.
+pub const MESSAGE_OVERHEAD_BYTES: u64 = 256;
+/// Default quota of pending messages per inbox: none.
+pub const INBOX_MESSAGES_DEFAULT: u64 = u64::MAX;
+/// Default quota of pending bytes per inbox if the size of the disk is unknown.
 pub const INBOX_BYTES_DEFAULT: u64 = 1 << 30;
+/// `restante serve` bootstraps a cluster with a quota of pending bytes per inbox of the free disk space divided by this.
+pub const INBOX_DISK_DIVISOR: u64 = 4;
 /// Default quota of open producers per client.
 pub const PRODUCERS_PER_CLIENT_DEFAULT: u32 = 1024;
 /// Default quota of in-flight sends per producer. The cluster stores each outcome until the client confirms it.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::types::{ClusterId, Name, ServerAddress, Time};
+use super::types::{ClusterId, InboxQuota, Name, ServerAddress, Time};
 use super::version::FeatureLevel;
 
 /// Selects the expensive parts of a [`Status`].
@@ -62,6 +62,21 @@ pub struct Status {
     pub feature_level: Option<FeatureLevel>,
     /// The highest feature level that this server supports.
     pub supported_feature_level: FeatureLevel,
+    /// The cluster's limits for inboxes; `None` before the server has loaded its state.
+    pub inbox_quota: Option<InboxQuota>,
+    /// The server's memory; `None` before it has loaded its state.
+    pub memory: Option<MemoryStatus>,
+}
+
+/// What a server keeps in memory, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryStatus {
+    /// The budget for caches and buffers.
+    pub limit_bytes: u64,
+    /// The changes since the last checkpoint, which are part of the budget.
+    pub unflushed_bytes: u64,
+    /// An estimate for the clients, producers and topics, which are not part of the budget.
+    pub catalog_bytes: u64,
 }
 
 /// The responding server's disk.
@@ -71,8 +86,12 @@ pub struct DiskStatus {
     pub path: String,
     /// Free space in bytes, if known.
     pub free_bytes: Option<u64>,
-    /// Size of the checkpoint, in bytes.
+    /// Size of the checkpoint, including its message segments, in bytes.
     pub checkpoint_bytes: u64,
+    /// Size of the message segments, in bytes.
+    pub segment_bytes: u64,
+    /// How much of the message segments is in use, in bytes. Compaction frees the rest.
+    pub segment_live_bytes: u64,
     /// The disk's health.
     pub condition: DiskCondition,
     /// Quarantined data, oldest first.

@@ -337,9 +337,10 @@ pub struct ServerAddress {
 /// Limits that are part of the replicated state, because every server must enforce them identically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quotas {
-    /// Maximum number of pending messages per inbox.
+    /// Maximum number of pending messages per inbox; `u64::MAX` for no limit.
     pub inbox_messages: u64,
-    /// Maximum pending content bytes per inbox.
+    /// Maximum size of the pending messages of an inbox that has no limit of its own, in bytes. Each message counts its
+    /// content plus [`limits::MESSAGE_OVERHEAD_BYTES`].
     pub inbox_bytes: u64,
     /// Maximum number of open producers per client.
     pub producers_per_client: u32,
@@ -349,6 +350,28 @@ pub struct Quotas {
     pub clients: u64,
     /// Time after which an idle producer is closed, in milliseconds.
     pub producer_idle_ms: u64,
+}
+
+/// The part of the [`Quotas`] that can be changed while the cluster runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxQuota {
+    /// See [`Quotas::inbox_bytes`]. At least 1.
+    pub max_bytes: u64,
+    /// Maximum number of pending messages per inbox, if there is one. At least 1.
+    pub max_messages: Option<u64>,
+}
+
+impl Quotas {
+    /// The limits that apply to inboxes.
+    pub fn inbox(&self) -> InboxQuota {
+        let max_messages = Some(self.inbox_messages).filter(|count| *count < u64::MAX);
+        InboxQuota { max_bytes: self.inbox_bytes, max_messages }
+    }
+
+    /// Replaces the limits that apply to inboxes.
+    pub fn set_inbox(&mut self, quota: InboxQuota) {
+        (self.inbox_bytes, self.inbox_messages) = (quota.max_bytes, quota.max_messages.unwrap_or(u64::MAX));
+    }
 }
 
 impl Default for Quotas {
@@ -390,7 +413,7 @@ pub enum SendRejection {
     #[error("no client of that name is registered")]
     NoSuchClient,
     /// The recipient's inbox has reached its message or byte quota.
-    #[error("the recipient's inbox is full")]
+    #[error("the recipient's inbox is full: consume its messages, or raise its limit with `restante inbox set`")]
     InboxFull,
     /// At least one of several recipients could not receive the message, so none did.
     #[error("sent to none of the recipients: {0}")]
@@ -463,7 +486,9 @@ pub enum ErrorCode {
     #[error("this server has no recent contact with a leader; use another one")]
     NoLeader,
     /// The server has no disk space for new messages. Reads still work.
-    #[error("the disk is full: sends are rejected until space is freed; accepted messages are safe")]
+    #[error(
+        "the disk is full: sends are rejected until messages are consumed or space is added; accepted messages are safe"
+    )]
     DiskFull,
     /// The server's connection limit is reached.
     #[error("the server has reached its limit of {limit} connections")]

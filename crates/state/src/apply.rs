@@ -114,7 +114,7 @@ impl StateMachine {
             }
             first = first.saturating_add(header.commands);
         }
-        (self.entry_fanout, self.entry_lookups, self.entry_receipts_resent) = (0, 0, 0);
+        (self.entry_fanout, self.entry_lookups, self.entry_receipts_resent, self.entry_dropped) = (0, 0, 0, 0);
         Ok(())
     }
 

@@ -116,11 +116,8 @@ impl StateMachine {
     ) -> Result<u32, NotSent> {
         let bytes = send.content.len() as u32;
         let receipt_to = send.options.receipt.then_some(sender);
-        if send.options.receipt {
-            let inbox = &self.registry.get(sender).inbox;
-            if inbox.used_slots() >= self.quotas.inbox_messages {
-                return Err(NotSent::Rejected(SendRejection::NoCapacityForReceipt));
-            }
+        if send.options.receipt && self.lacks_capacity(sender, 0, 0) {
+            return Err(NotSent::Rejected(SendRejection::NoCapacityForReceipt));
         }
         match &send.to {
             Target::Client(name) => {

@@ -95,6 +95,8 @@ pub struct StateMachine {
     entry_lookups: usize,
     /// Delivery receipts resent in the current entry.
     entry_receipts_resent: usize,
+    /// Messages that the current entry has dropped from full inboxes.
+    entry_dropped: usize,
     /// Receipts that the current command has yet to issue.
     due_receipts: Vec<receipts::DueReceipt>,
     /// The recipients of the message being fanned out.

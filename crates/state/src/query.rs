@@ -559,6 +559,16 @@ impl StateMachine {
         self.servers.changes
     }
 
+    /// Estimated memory of the catalog, in bytes. It does not count subscriptions or unconfirmed publish acks.
+    pub fn catalog_bytes(&self) -> u64 {
+        // An object also has a name and entries in several maps.
+        const INDEX_BYTES: usize = 160;
+        let of = |count: u64, bytes: usize| count.saturating_mul((bytes + INDEX_BYTES) as u64);
+        of(self.totals().clients, size_of::<Client>())
+            + of(self.producers.len(), size_of::<super::producers::Producer>())
+            + of(self.topics.len(), size_of::<Topic>())
+    }
+
     /// Estimated size of the state on disk, in bytes.
     pub fn stored_bytes(&self) -> u64 {
         self.messages.counts.content_bytes.saturating_add(self.index_bytes())

@@ -69,6 +69,10 @@ impl StateMachine {
             Command::SetDrained { request_id, server, drained } => {
                 self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)?
             }
+            Command::SetInboxQuota { quota, .. } => {
+                self.quotas.set_inbox(quota);
+                Response::Done
+            }
             Command::ReadClock { .. } => Response::Clock(self.time),
             Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic)?,
             Command::DeleteTopic { topic, .. } => self.delete_topic(topic)?,

@@ -9,6 +9,7 @@ use std::io;
 use restante_proto::Time;
 
 use super::StateMachine;
+use super::capacity::counted_bytes;
 use super::deadline::Deadline;
 use super::log::{Located, LogId};
 use super::messages::RetainedMessage;
@@ -56,7 +57,9 @@ impl StateMachine {
         loop {
             let inbox = &self.registry.get(key).inbox;
             let (log, retained) = (inbox.log.id(), inbox.retained);
-            if retained.messages <= max_messages && retained.bytes <= self.quotas.inbox_bytes {
+            if retained.messages <= max_messages
+                && counted_bytes(retained.messages, retained.bytes) <= self.max_bytes(key)
+            {
                 return Ok(());
             }
             let oldest = self.messages.retained.first([log.0, retained.from], [log.0, u64::MAX])?;

@@ -1,9 +1,9 @@
-//! Command validation, quota checks and per-entry work limits.
+//! Command validation and per-entry work limits.
 
 use restante_proto::command::{self, Command};
+use restante_proto::frame;
 use restante_proto::limits;
 use restante_proto::sharing::Target;
-use restante_proto::{Quotas, frame};
 
 /// Maximum number of producers that one tick checks for idleness. If more are due, another tick follows immediately.
 pub(super) const TICK_PRODUCERS_MAX: usize = 1024;
@@ -77,11 +77,6 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
     if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("trailing bytes after the command")) }
 }
 
-/// Whether an inbox with the given backlog lacks capacity for another message of `bytes` bytes.
-pub(super) fn inbox_is_full(quotas: &Quotas, backlog: u64, backlog_bytes: u64, bytes: u32) -> bool {
-    backlog >= quotas.inbox_messages || backlog_bytes.saturating_add(u64::from(bytes)) > quotas.inbox_bytes
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
@@ -141,13 +136,5 @@ mod tests {
             [0, 1, limits::RECIPIENTS_MAX, limits::RECIPIENTS_MAX + 1].map(is_valid),
             [false, true, true, false]
         );
-    }
-
-    #[test]
-    fn an_inbox_is_full_by_messages_or_bytes() {
-        let quotas = Quotas { inbox_messages: 2, inbox_bytes: 10, ..Quotas::default() };
-        assert!(!inbox_is_full(&quotas, 1, 5, 5));
-        assert!(inbox_is_full(&quotas, 2, 2, 0));
-        assert!(inbox_is_full(&quotas, 1, 5, 6));
     }
 }

@@ -54,7 +54,8 @@ fn small_delta(u: &mut Unstructured<'_>) -> Result<i64> {
 fn quotas(u: &mut Unstructured<'_>) -> Result<Quotas> {
     Ok(Quotas {
         inbox_messages: u.int_in_range(1..=7)?,
-        inbox_bytes: u.int_in_range(5..=39)?,
+        inbox_bytes: u.int_in_range(1..=8)? * restante_proto::limits::MESSAGE_OVERHEAD_BYTES
+            + u.int_in_range(0..=39)?,
         producers_per_client: u.int_in_range(1..=3)?,
         producer_max_in_flight: u.int_in_range(1..=5)?,
         clients: u.int_in_range(1..=4)?,

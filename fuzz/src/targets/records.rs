@@ -191,7 +191,8 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     let (registration, epoch) = (Id::at(index, 1), Epoch(1));
     let attach = Command::Attach { request_id, name: "b", server: "s", expected: Epoch(0), resumes: None, prefetch: 3 };
     let ack = Command::Ack { registration, epoch, up_to: Offset(1), ranges: vec![(Offset(3), Offset(3))] };
-    let retention = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000 };
+    let retention =
+        InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000, max_bytes: Some(1 << 20) };
     vec![
         (Command::Register { request_id, name: "a", server: "s" }, b""),
         (Command::Register { request_id, name: "b", server: "s" }, b""),

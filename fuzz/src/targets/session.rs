@@ -386,6 +386,7 @@ impl Run {
             }
             Command::Join { .. }
             | Command::SetQuotas(_)
+            | Command::SetInboxQuota { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
@@ -411,6 +412,7 @@ impl Run {
             | Request::RemoveServer { request_id, .. }
             | Request::TransferLeadership { request_id, .. }
             | Request::SetDrained { request_id, .. }
+            | Request::SetInboxQuota { request_id, .. }
             | Request::Backup { request_id }
             | Request::ListTopics { request_id, .. }
             | Request::ListSubscribers { request_id, .. }

@@ -271,7 +271,7 @@ impl Run {
             Step::SetQuotas { messages, bytes, producers, max_in_flight, clients, idle } => put(
                 Command::SetQuotas(Quotas {
                     inbox_messages: messages.into(),
-                    inbox_bytes: bytes.into(),
+                    inbox_bytes: u64::from(bytes) * 16,
                     producers_per_client: producers.into(),
                     producer_max_in_flight: max_in_flight.into(),
                     clients: clients.into(),
@@ -321,6 +321,7 @@ impl Run {
                 let topic = TOPICS[usize::from(what) % TOPICS.len()];
                 let filter = FILTERS[usize::from(what) % FILTERS.len()];
                 let settings = InboxSettings {
+                    max_bytes: None,
                     overflow: if what % 2 == 0 { Overflow::DropOldest } else { Overflow::Reject },
                     retain_messages: u32::from(what / 2 % 8),
                     retain_ms: u64::from(what / 16),

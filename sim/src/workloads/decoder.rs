@@ -161,6 +161,7 @@ impl FrameInterpreter {
                 self.record_requester(request_id, name);
                 format!("{change:?} for {name}, after {expected} changes")
             }
+            Command::SetInboxQuota { quota, .. } => format!("Set {quota:?}"),
             Command::SetQuotas(_) => "Set quotas".to_owned(),
             Command::Tick => "Tick".to_owned(),
         })
@@ -201,6 +202,7 @@ impl FrameInterpreter {
                 let what = if drained { "Drain" } else { "Undrain" };
                 FrameSummary::new(Traffic::Client, format!("{what} server {server}"))
             }
+            Request::SetInboxQuota { quota, .. } => FrameSummary::new(Traffic::Client, format!("Set {quota:?}")),
             Request::TransferLeadership { server, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
             }

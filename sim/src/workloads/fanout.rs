@@ -389,7 +389,7 @@ fn recipients(to: &Target) -> Result<Recipients, String> {
 
 fn settings(drops: bool, retains: u32) -> InboxSettings {
     let overflow = if drops { Overflow::DropOldest } else { Overflow::Reject };
-    InboxSettings { overflow, retain_messages: retains, retain_ms: 0 }
+    InboxSettings { overflow, retain_messages: retains, ..InboxSettings::default() }
 }
 
 /// Returns the number of acked and of discarded copies. An outcome that claims full delivery counts as all acked, so

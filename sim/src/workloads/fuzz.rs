@@ -324,6 +324,7 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
                     overflow: if random.random_bool(0.5) { Overflow::Reject } else { Overflow::DropOldest },
                     retain_messages: random.random_range(0..5),
                     retain_ms: random.random_range(0..3) * 700,
+                    max_bytes: random.random_bool(0.3).then(|| random.random_range(0..2000)),
                 }),
             };
             Command::UpdateClient {

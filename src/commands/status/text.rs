@@ -26,6 +26,10 @@ fn headline(view: &View) -> String {
         (None, None) => "not bootstrapped yet: every server in --cluster must be running".to_owned(),
     };
     text.push_str(&format!("; {}, {}", counted(view.clients, "client"), counted(view.backlog, "pending message")));
+    if let Some(quota) = view.inbox_quota {
+        text.push_str(&format!("; inbox quota {}", human_size(quota.max_bytes)));
+        text.extend(quota.max_messages.map(|count| format!(" or {}", counted(count, "message"))));
+    }
     if let Some(level) = view.feature_level {
         text.push_str(&format!("; feature level {level}"));
     }
@@ -46,6 +50,8 @@ fn table(view: &View) -> String {
         ("SERVING", Align::Left),
         ("APPLIED", Align::Right),
         ("LAG", Align::Right),
+        ("UNFLUSHED", Align::Right),
+        ("CATALOG", Align::Right),
         ("LOG", Align::Right),
         ("CHECKPOINT", Align::Right),
         ("FREE", Align::Right),
@@ -62,6 +68,8 @@ fn table(view: &View) -> String {
             serving(server),
             number(server.applied_index),
             number(server.lag),
+            bytes(server.memory.map(|memory| memory.unflushed_bytes)),
+            bytes(server.memory.map(|memory| memory.catalog_bytes)),
             bytes(server.log_bytes),
             bytes(disk.map(|disk| disk.checkpoint_bytes)),
             bytes(disk.and_then(|disk| disk.free_bytes)),
@@ -138,6 +146,8 @@ mod tests {
             damage: None,
             free_bytes: Some(3 << 30),
             checkpoint_bytes: 1536,
+            segment_bytes: 0,
+            segment_live_bytes: 0,
             quarantine,
         };
         let server = Server { disk: Some(disk), ..server() };
@@ -148,6 +158,7 @@ mod tests {
             clients: 0,
             backlog: 0,
             feature_level: Some(1),
+            inbox_quota: None,
             servers: vec![server],
             problems: vec![],
         };

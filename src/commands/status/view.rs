@@ -1,6 +1,6 @@
 //! Merges the statuses of individual servers into one view of the cluster.
 
-use restante_client::{DiskCondition, DiskStatus, Status as Answer};
+use restante_client::{DiskCondition, DiskStatus, InboxQuota, MemoryStatus, Status as Answer};
 use serde::Serialize;
 
 use crate::common::status_query::StatusResult;
@@ -15,6 +15,7 @@ pub struct View {
     pub backlog: u64,
     /// The highest feature level that a server reports for the cluster.
     pub feature_level: Option<u16>,
+    pub inbox_quota: Option<InboxQuota>,
     pub servers: Vec<Server>,
     pub problems: Vec<String>,
 }
@@ -44,6 +45,7 @@ pub struct Server {
     pub ready: Option<bool>,
     /// Number of connected clients.
     pub sessions: Option<u64>,
+    pub memory: Option<MemoryStatus>,
     pub disk: Option<Disk>,
     /// The highest feature level that the server's version supports.
     pub supported_feature_level: Option<u16>,
@@ -57,6 +59,8 @@ pub struct Disk {
     pub damage: Option<String>,
     pub free_bytes: Option<u64>,
     pub checkpoint_bytes: u64,
+    pub segment_bytes: u64,
+    pub segment_live_bytes: u64,
     pub quarantine: Vec<Quarantined>,
 }
 
@@ -140,6 +144,7 @@ pub fn view(results: &[StatusResult]) -> View {
         clients: newest.map_or(0, |a| a.clients),
         backlog: newest.map_or(0, |a| a.backlog),
         feature_level: statuses.iter().filter_map(|a| a.feature_level).max().map(|level| level.0),
+        inbox_quota: newest.and_then(|a| a.inbox_quota),
         servers,
         problems,
     }
@@ -176,6 +181,7 @@ impl Server {
             ready: Some(answer.ready),
             sessions: Some(answer.sessions),
             supported_feature_level: Some(answer.supported_feature_level.0),
+            memory: answer.memory,
             disk: answer.disk.as_ref().map(Disk::new),
         }
     }
@@ -198,6 +204,8 @@ impl Disk {
             damage,
             free_bytes: disk.free_bytes,
             checkpoint_bytes: disk.checkpoint_bytes,
+            segment_bytes: disk.segment_bytes,
+            segment_live_bytes: disk.segment_live_bytes,
             quarantine: quarantined.collect(),
         }
     }

@@ -54,6 +54,7 @@ impl<'a> Operation<'a> {
                 AdminRequest::AddServer { .. }
                 | AdminRequest::RemoveServer { .. }
                 | AdminRequest::SetDrained { .. }
+                | AdminRequest::SetInboxQuota { .. }
                 | AdminRequest::TransferLeadership { .. },
             )
             | Self::Backup => (Action::Administer, Resource::Cluster),
@@ -94,6 +95,7 @@ fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
         | Command::SetDrained { .. }
         | Command::Join { .. }
         | Command::SetQuotas(_)
+        | Command::SetInboxQuota { .. }
         | Command::Tick
         | Command::ConsumerLost { .. }
         | Command::StreamOpened { .. }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
 use restante_proto::peer::LeaderRequest;
-use restante_proto::{ErrorCode, Name, NameKind, ReplicaId, RequestId, ServerAddress, limits};
+use restante_proto::{ErrorCode, InboxQuota, Name, NameKind, ReplicaId, RequestId, ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_state::Response;
 
@@ -23,7 +23,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 const FORCED_REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A change to the cluster's servers.
+/// A change to the cluster's servers or quotas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdminRequest {
     /// Adds a server to the list. It joins when it is started.
@@ -49,6 +49,11 @@ pub enum AdminRequest {
     TransferLeadership {
         /// The server that should lead.
         server: Name,
+    },
+    /// Changes the limits for inboxes.
+    SetInboxQuota {
+        /// The new limits.
+        quota: InboxQuota,
     },
 }
 
@@ -86,6 +91,12 @@ pub(crate) async fn execute_admin(
             propose(registry, request_id, &Command::SetDrained { request_id, server: &server, drained }).await?;
             let has_stepped_down = || leader_name(replica).is_some_and(|leader| leader != server);
             if drained { wait_until(COMMAND_TIMEOUT, has_stepped_down).await } else { Ok(()) }
+        }
+        AdminRequest::SetInboxQuota { quota } => {
+            if quota.max_bytes == 0 || quota.max_messages == Some(0) {
+                return Err(ErrorCode::Malformed("an inbox quota must be at least 1".to_owned()));
+            }
+            propose(registry, request_id, &Command::SetInboxQuota { request_id, quota }).await
         }
         AdminRequest::TransferLeadership { server } => {
             ask_leader(replica, LeaderRequest::TransferLeadership { server: server.clone() }).await?;

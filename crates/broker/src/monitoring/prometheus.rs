@@ -103,6 +103,10 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     page.gauge("wal_size", "Size of the WAL on disk.", Some(Unit::Bytes), status.log_bytes);
     if let Some(disk) = &status.disk {
         page.gauge("checkpoint_size", "Size of the checkpoint on disk.", Some(Unit::Bytes), disk.checkpoint_bytes);
+        let help = "Size of the checkpoint's message segments.";
+        page.gauge("message_segments_size", help, Some(Unit::Bytes), disk.segment_bytes);
+        let help = "Part of the message segments that is in use.";
+        page.gauge("message_segments_live", help, Some(Unit::Bytes), disk.segment_live_bytes);
         if let Some(free) = disk.free_bytes {
             page.gauge("disk_free", "Free disk space.", Some(Unit::Bytes), free);
         }
@@ -143,8 +147,13 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
         usage.totals.backlog_bytes,
     );
     page.gauge("delayed_messages", "Messages waiting for their delay to end.", None, usage.totals.scheduled);
-    let help = "Size of the log entries kept in memory for their payloads.";
-    page.gauge("payload_cache", help, Some(Unit::Bytes), usage.totals.unflushed_bytes);
+    if let Some(memory) = &status.memory {
+        page.gauge("memory_limit", "Budget for caches and buffers.", Some(Unit::Bytes), memory.limit_bytes);
+        let help = "Memory of the changes since the last checkpoint, including new messages.";
+        page.gauge("unflushed", help, Some(Unit::Bytes), memory.unflushed_bytes);
+        let help = "Estimated memory of the clients, producers and topics, which the memory limit does not cover.";
+        page.gauge("catalog", help, Some(Unit::Bytes), memory.catalog_bytes);
+    }
     let help = "Size of this server's commands that are not yet applied.";
     page.gauge("pending", help, Some(Unit::Bytes), usage.pending_bytes as u64);
     page.gauge(

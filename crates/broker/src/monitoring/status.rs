@@ -7,12 +7,12 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use restante_proto::client::{DiskCondition, DiskStatus, ServerInfo, Status, StatusDetail};
+use restante_proto::client::{DiskCondition, DiskStatus, MemoryStatus, ServerInfo, Status, StatusDetail};
 use restante_proto::{ErrorCode, FeatureLevel, ReplicaId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::DigestProgress;
-use restante_storage::DataDirectory;
+use restante_storage::{CheckpointUsage, DataDirectory};
 
 use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
@@ -59,7 +59,11 @@ pub(crate) async fn startup_status(
         Some(state) => ("bootstrapping", state.problems),
     };
     let rows = settings.servers().into_iter().map(|server| unstarted_server(server, false));
-    let disk = if detail.disk { StatusProbe::default().probe(disk, DiskCondition::Healthy, || 0).await } else { None };
+    let disk = if detail.disk {
+        StatusProbe::default().probe(disk, DiskCondition::Healthy, CheckpointUsage::default).await
+    } else {
+        None
+    };
     Status {
         server: settings.name.clone(),
         cluster: None,
@@ -82,6 +86,8 @@ pub(crate) async fn startup_status(
         ready: false,
         feature_level: None,
         supported_feature_level: FeatureLevel::SUPPORTED,
+        inbox_quota: None,
+        memory: None,
         disk,
     }
 }
@@ -134,8 +140,7 @@ async fn probe_disk(replica: &Replica, probe: &StatusProbe) -> Option<DiskStatus
         (None, false, false) => DiskCondition::Healthy,
     };
     let (disk, checkpoint) = (replica.disk.files.clone(), replica.store.checkpoint.clone());
-    let checkpoint_bytes = move || checkpoint.bytes_on_disk().unwrap_or(0);
-    probe.probe(disk, condition, checkpoint_bytes).await
+    probe.probe(disk, condition, move || checkpoint.usage().unwrap_or_default()).await
 }
 
 /// Caches the last disk probe and serialises digests.
@@ -154,15 +159,18 @@ impl StatusProbe {
         &self,
         disk: Arc<dyn Disk>,
         condition: DiskCondition,
-        checkpoint_bytes: impl FnOnce() -> u64 + Send + 'static,
+        usage: impl FnOnce() -> CheckpointUsage + Send + 'static,
     ) -> Option<DiskStatus> {
         if condition != DiskCondition::Stalled && !self.probing.swap(true, Ordering::Relaxed) {
             let (last, guard) = (self.last.clone(), ProbeGuard(self.probing.clone()));
             let probe = runtime::blocking(move || {
+                let usage = usage();
                 let seen = DiskStatus {
                     path: disk.describe(),
                     free_bytes: disk.free_bytes().ok(),
-                    checkpoint_bytes: checkpoint_bytes(),
+                    checkpoint_bytes: usage.index_bytes + usage.segment_bytes,
+                    segment_bytes: usage.segment_bytes,
+                    segment_live_bytes: usage.segment_live_bytes,
                     condition: DiskCondition::Healthy,
                     quarantine: DataDirectory::list_quarantined(&*disk).unwrap_or_default(),
                 };
@@ -244,10 +252,21 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     }
     problems.extend(servers.iter().filter_map(describe_skew));
     let time = replica.estimated_time();
-    let (totals, applied_index, feature_level) = {
+    let (totals, applied_index, feature_level, inbox_quota, memory) = {
         let state = replica.store.state_machine.lock();
         let (applied, _) = replica.store.applied();
-        (state.visible_totals(), applied.map_or(0, |id| id.index), state.feature_level())
+        let memory = MemoryStatus {
+            limit_bytes: replica.settings.memory_limit,
+            unflushed_bytes: state.unflushed_bytes(),
+            catalog_bytes: state.catalog_bytes(),
+        };
+        (
+            state.visible_totals(),
+            applied.map_or(0, |id| id.index),
+            state.feature_level(),
+            state.quotas().inbox(),
+            memory,
+        )
     };
     Status {
         server: replica.me.name.clone(),
@@ -272,6 +291,8 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         disk: None,
         feature_level: Some(feature_level),
         supported_feature_level: FeatureLevel::SUPPORTED,
+        inbox_quota: Some(inbox_quota),
+        memory: Some(memory),
     }
 }
 

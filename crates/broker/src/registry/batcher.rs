@@ -312,6 +312,7 @@ pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
             | Command::AddServer { .. }
             | Command::RemoveServer { .. }
             | Command::SetDrained { .. }
+            | Command::SetInboxQuota { .. }
     )
 }
 

@@ -1,7 +1,7 @@
 //! Cluster administration.
 
 use restante_proto::client::{Status, StatusDetail};
-use restante_proto::{Name, ServerAddress};
+use restante_proto::{InboxQuota, Name, ServerAddress};
 
 use super::client::{Client, unexpected};
 use crate::error::Error;
@@ -112,6 +112,15 @@ impl Admin {
     pub async fn undrain_server(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
         self.execute(AdminRequest::Drain { server: name, drained: false }).await
+    }
+
+    /// Changes the cluster's limits for inboxes, which [`Status::inbox_quota`] shows. An inbox with a byte limit of its
+    /// own keeps it. Lowering a limit removes no pending message by itself. Idempotent.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if a limit is 0, or a timeout.
+    pub async fn set_inbox_quota(&self, quota: InboxQuota) -> Result<(), Error> {
+        self.execute(AdminRequest::SetInboxQuota(quota)).await
     }
 
     async fn execute(&self, operation: AdminRequest) -> Result<(), Error> {

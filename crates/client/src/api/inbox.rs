@@ -9,7 +9,7 @@ use restante_proto::sharing::InboxSettings;
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId};
 
 impl Client {
-    /// Sets an inbox's overflow policy and its retention of acked messages. The settings last as long as the
+    /// Sets an inbox's size limit, overflow policy and retention of acked messages. The settings last as long as the
     /// registration. Idempotent.
     ///
     /// # Errors

@@ -9,7 +9,9 @@ use super::{Error, RETRY_DELAY, Response, Session, Token, is_transient};
 use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, InboxSettings};
-use restante_proto::{ErrorCode, Id, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, frame};
+use restante_proto::{
+    ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, frame,
+};
 
 /// The operation that a request performs.
 #[derive(Debug, Clone)]
@@ -74,6 +76,7 @@ pub enum AdminRequest {
     Remove { server: Name, force: bool },
     Transfer(Name),
     Drain { server: Name, drained: bool },
+    SetInboxQuota(InboxQuota),
 }
 
 /// A read-only request.
@@ -150,6 +153,7 @@ impl RequestKind {
             RequestKind::ReadBackup { .. } => "reading a backup",
             RequestKind::Admin(AdminRequest::Add(_)) => "adding a server",
             RequestKind::Admin(AdminRequest::Remove { .. }) => "removing a server",
+            RequestKind::Admin(AdminRequest::SetInboxQuota(_)) => "changing the inbox quota",
             RequestKind::Admin(AdminRequest::Transfer(_)) => "transferring leadership",
             RequestKind::Admin(AdminRequest::Drain { drained: true, .. }) => "draining a server",
             RequestKind::Admin(AdminRequest::Drain { drained: false, .. }) => "undraining a server",
@@ -396,6 +400,7 @@ impl Session {
                 let request = match operation.clone() {
                     AdminRequest::Add(server) => Request::AddServer { request_id, server },
                     AdminRequest::Remove { server, force } => Request::RemoveServer { request_id, server, force },
+                    AdminRequest::SetInboxQuota(quota) => Request::SetInboxQuota { request_id, quota },
                     AdminRequest::Transfer(server) => Request::TransferLeadership { request_id, server },
                     AdminRequest::Drain { server, drained } => Request::SetDrained { request_id, server, drained },
                 };

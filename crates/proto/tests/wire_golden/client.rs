@@ -1,24 +1,26 @@
 //! Goldens of client requests, replies, send outcomes and error codes.
 
 use restante_proto::client::{
-    ClientInfo, Delivery, DeliveryRun, DiskCondition, DiskStatus, OutcomeRun, PresenceChange, PresenceEvent,
-    QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
-    Subscriber, TopicInfo,
+    ClientInfo, Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, PresenceChange,
+    PresenceEvent, QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status,
+    StatusDetail, Subscriber, TopicInfo,
 };
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, FeatureLevel, Offset, SendOutcome, SendRejection, Sequence, Time, Timestamp,
-    VersionRange, frame, limits,
+    ClusterId, Epoch, ErrorCode, FeatureLevel, InboxQuota, Offset, SendOutcome, SendRejection, Sequence, Time,
+    Timestamp, VersionRange, frame, limits,
 };
 
 use crate::{Golden, ID, REQUEST_ID, VERSIONS, name, server, variants};
+
+const QUOTA: InboxQuota = InboxQuota { max_bytes: 1 << 40, max_messages: Some(300) };
 
 mod requests {
     use super::*;
     variants!(Request:
         Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
-        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek,
+        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota,
     );
 
     #[test]
@@ -40,6 +42,7 @@ mod requests {
             ("", Request::AddServer { request_id: REQUEST_ID, server: server("d", 8083) }),
             ("", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: false }),
             (".force", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: true }),
+            ("", Request::SetInboxQuota { request_id: REQUEST_ID, quota: QUOTA }),
             ("", Request::TransferLeadership { request_id: REQUEST_ID, server: name("b") }),
             ("", Request::Backup { request_id: REQUEST_ID }),
             ("", Request::ReadBackup { request_id: REQUEST_ID, backup: 1, offset: 300 }),
@@ -131,6 +134,8 @@ mod replies {
             disk: Some(disk()),
             feature_level: Some(FeatureLevel(1)),
             supported_feature_level: FeatureLevel(2),
+            inbox_quota: Some(QUOTA),
+            memory: Some(MemoryStatus { limit_bytes: 96 << 20, unflushed_bytes: 11, catalog_bytes: 12 }),
         }
     }
 
@@ -142,6 +147,8 @@ mod replies {
             path: "/data/a".to_owned(),
             free_bytes: Some(1 << 40),
             checkpoint_bytes: 1 << 20,
+            segment_bytes: 2000,
+            segment_live_bytes: 1000,
             condition: DiskCondition::Damaged("a value is damaged".to_owned()),
             quarantine: vec![quarantine],
         }
@@ -182,7 +189,12 @@ mod replies {
             SendOutcome::Reached { inboxes: 300, full: 1 }.into(),
         ];
         let dropped = DeliveryOutcome { dropped: 300, ..DeliveryOutcome::default() };
-        let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
+        let settings = InboxSettings {
+            overflow: Overflow::DropOldest,
+            retain_messages: 300,
+            retain_ms: 5000,
+            max_bytes: Some(1 << 40),
+        };
         let event = |change| PresenceEvent { index: 300, change, client: client() };
         let events = [
             PresenceChange::Registered,

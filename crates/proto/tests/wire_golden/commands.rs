@@ -11,7 +11,7 @@ variants!(Command:
     Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
         SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
-        DeclareFeatureLevel, RaiseFeatureLevel,
+        DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -51,7 +51,12 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     let send_to = |to, receipt| send_with(to, SendOptions { receipt, ttl_ms: 300, ..SendOptions::default() });
     let delayed = SendOptions { receipt: true, delay_ms: 300, ..SendOptions::default() };
     let scheduled = SendOptions { deliver_at: Some(Timestamp(1_700_000_000_000)), ..SendOptions::default() };
-    let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 300, retain_ms: 5000 };
+    let settings = InboxSettings {
+        overflow: Overflow::DropOldest,
+        retain_messages: 300,
+        retain_ms: 5000,
+        max_bytes: Some(1 << 40),
+    };
     let update =
         |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, writer: 7, change };
     vec![
@@ -120,6 +125,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("set-inbox", update(ClientUpdate::SetInbox(settings)), b""),
         ("unsubscribe-filter", update(ClientUpdate::UnsubscribeFilter("orders.>")), b""),
         ("", Command::StreamOpened { registration: ID, epoch: Epoch(3), server: "a" }, b""),
+        ("", Command::SetInboxQuota { request_id: REQUEST_ID, quota: quotas.inbox() }, b""),
         ("", Command::ReadClock { request_id: REQUEST_ID }, b""),
         (
             "deadline",

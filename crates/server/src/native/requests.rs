@@ -111,6 +111,9 @@ impl<'a> RequestHandler<'a> {
             Request::SetDrained { request_id, server, drained } => {
                 self.administer(request_id, AdminRequest::SetDrained { server, drained }).await
             }
+            Request::SetInboxQuota { request_id, quota } => {
+                self.administer(request_id, AdminRequest::SetInboxQuota { quota }).await
+            }
             Request::TransferLeadership { request_id, server } => {
                 self.administer(request_id, AdminRequest::TransferLeadership { server }).await
             }

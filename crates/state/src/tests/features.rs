@@ -121,7 +121,7 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
     fixture.run(&[(Command::SetQuotas(Quotas { inbox_messages: INBOX_MESSAGES, ..Quotas::default() }), b"")]);
     let [a, b, reply_inbox] = ["a", "b", REPLY_INBOX].map(|name| fixture.register(name));
     fixture.request(Command::CreateTopic { request_id: 1, topic: "x.y" });
-    let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 9, retain_ms: 0 };
+    let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 9, ..InboxSettings::default() };
     fixture.update("b", ClientUpdate::SetInbox(settings));
     let subscription =
         if route == Route::Filter { ClientUpdate::SubscribeFilter("x.*") } else { ClientUpdate::Subscribe("x.y") };

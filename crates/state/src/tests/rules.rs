@@ -192,7 +192,13 @@ fn resend_with_other_payload_or_recipient_is_a_mismatch() {
 #[test]
 fn rejected_send_consumes_its_sequence() {
     let (mut fixture, producer, b) = two_clients();
-    fixture.run(&[(Command::SetQuotas(Quotas { inbox_bytes: 3, ..Quotas::default() }), b"")]);
+    fixture.run(&[(
+        Command::SetQuotas(Quotas {
+            inbox_bytes: restante_proto::limits::MESSAGE_OVERHEAD_BYTES + 3,
+            ..Quotas::default()
+        }),
+        b"",
+    )]);
     let none = rejected(SendRejection::NoSuchClient);
     let full = rejected(SendRejection::InboxFull);
     assert_eq!(fixture.send(producer, 1, "unknown", b"x"), [sent(producer, 1, none.clone())]);
@@ -214,6 +220,19 @@ fn an_inbox_takes_as_many_messages_as_its_quota() {
     assert_eq!(fixture.send(producer, 2, "b", b"x"), [sent(producer, 2, rejected(SendRejection::InboxFull))]);
     fixture.run(&[(attach(1, "b", 0, 1), b""), (ack(b, 1, 1, &[]), b"")]);
     assert_eq!(fixture.send(producer, 3, "b", b"x")[0], sent(producer, 3, accepted(2)));
+}
+
+#[test]
+fn each_message_counts_an_overhead_against_the_byte_limit() {
+    let (mut fixture, producer, _) = two_clients();
+    let max_bytes = 2 * restante_proto::limits::MESSAGE_OVERHEAD_BYTES + 3;
+    let quota = restante_proto::InboxQuota { max_bytes, max_messages: None };
+    assert_eq!(fixture.request(Command::SetInboxQuota { request_id: 9, quota }), Response::Done);
+    let full = rejected(SendRejection::InboxFull);
+    fixture.send(producer, 1, "b", b"x");
+    assert_eq!(fixture.send(producer, 2, "b", b"xyz"), [sent(producer, 2, full.clone())]);
+    assert_eq!(fixture.send(producer, 3, "b", b"xy")[0], sent(producer, 3, accepted(2)));
+    assert_eq!(fixture.send(producer, 4, "b", b""), [sent(producer, 4, full)]);
 }
 
 #[test]

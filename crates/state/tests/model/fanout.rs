@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::sharing::{
     DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, SendOptions, Target, Unreached, matches_filter,
 };
@@ -65,8 +66,9 @@ impl Client {
     }
 
     pub fn trim(&mut self, bytes_max: u64) {
-        let bytes =
-            |client: &Self| client.retained.iter().map(|(_, message, _)| message.content.len() as u64).sum::<u64>();
+        let bytes_max = self.settings.max_bytes.unwrap_or(bytes_max);
+        let size = |message: &Message| message.content.len() as u64 + MESSAGE_OVERHEAD_BYTES;
+        let bytes = |client: &Self| client.retained.iter().map(|(_, message, _)| size(message)).sum::<u64>();
         while self.retained.len() > self.settings.retain_messages as usize || bytes(self) > bytes_max {
             self.retained.remove(0);
         }
@@ -127,8 +129,10 @@ impl Model {
     fn lacks_capacity(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
         let known = self.clients.iter().find(|known| known.id == client).expect("a client");
         let (slots, reserved_bytes) = self.reserved(client);
-        known.backlog().len() as u64 + slots + extra_slots >= self.quotas.inbox_messages
-            || known.backlog_bytes() + reserved_bytes + bytes as u64 > self.quotas.inbox_bytes
+        let slots = known.backlog().len() as u64 + slots + extra_slots;
+        slots >= self.quotas.inbox_messages
+            || known.backlog_bytes() + reserved_bytes + bytes as u64 + (slots + 1) * MESSAGE_OVERHEAD_BYTES
+                > known.settings.max_bytes.unwrap_or(self.quotas.inbox_bytes)
     }
 
     /// Whether an inbox cannot take the message even by dropping older ones.
@@ -137,7 +141,8 @@ impl Model {
         let (slots, reserved_bytes) = self.reserved(client);
         let drops = known.settings.overflow == Overflow::DropOldest
             && slots + extra_slots < self.quotas.inbox_messages
-            && reserved_bytes + bytes as u64 <= self.quotas.inbox_bytes;
+            && reserved_bytes + bytes as u64 + (slots + extra_slots + 1) * MESSAGE_OVERHEAD_BYTES
+                <= known.settings.max_bytes.unwrap_or(self.quotas.inbox_bytes);
         self.lacks_capacity(client, bytes, extra_slots) && !drops
     }
 
@@ -210,11 +215,8 @@ impl Model {
             },
             Target::Broadcast => reached = self.broadcast_recipients(),
         }
-        if options.receipt {
-            let known = self.clients.iter().find(|client| client.id == sender).expect("the owner");
-            if known.backlog().len() as u64 + self.reserved(sender).0 >= self.quotas.inbox_messages {
-                rejected = Some(SendRejection::NoCapacityForReceipt);
-            }
+        if options.receipt && self.lacks_capacity(sender, 0, 0) {
+            rejected = Some(SendRejection::NoCapacityForReceipt);
         }
         reached.sort_unstable();
         reached.dedup();

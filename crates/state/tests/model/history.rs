@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use restante_proto::Quotas;
+use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 
 use super::operation::{Batch, Delay, Destination, Operation, Step, opening};
 
@@ -35,7 +36,9 @@ fn time() -> impl Strategy<Value = u64> {
 }
 
 fn quotas() -> impl Strategy<Value = Quotas> {
-    (1u64..12, 5u64..40, 1u32..4, 1u32..9, 1u64..5, 20u64..200).prop_map(
+    // The contents decide whether the last message fits.
+    let inbox_bytes = (1u64..14, 0u64..40).prop_map(|(messages, bytes)| messages * MESSAGE_OVERHEAD_BYTES + bytes);
+    (1u64..12, inbox_bytes, 1u32..4, 1u32..9, 1u64..5, 20u64..200).prop_map(
         |(inbox_messages, inbox_bytes, producers_per_client, producer_prefetch, clients, producer_idle_ms)| Quotas {
             inbox_messages,
             inbox_bytes,

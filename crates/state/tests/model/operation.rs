@@ -4,6 +4,7 @@
 use restante_proto::command::Command;
 use restante_proto::idempotency::key_request_id;
 use restante_proto::internal::internal_request_id;
+use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time, Timestamp};
 
@@ -14,11 +15,21 @@ pub const NAMES: [&str; 5] = ["a", "b", "ab", "a.replies-0123456789abcdef", "not
 pub const TOPICS: [&str; 4] = ["x", "x.y", "z.y", "x."];
 const FILTERS: [&str; 5] = ["x.*", ">", "*.y", "x", "x.>.y"];
 const SETTINGS: [InboxSettings; 5] = [
-    InboxSettings { overflow: Overflow::DropOldest, retain_messages: 0, retain_ms: 0 },
-    InboxSettings { overflow: Overflow::Reject, retain_messages: 9, retain_ms: 0 },
-    InboxSettings { overflow: Overflow::DropOldest, retain_messages: 3, retain_ms: 50 },
-    InboxSettings { overflow: Overflow::Reject, retain_messages: 9, retain_ms: 200 },
-    InboxSettings { overflow: Overflow::Reject, retain_messages: u32::MAX, retain_ms: 9 },
+    InboxSettings { overflow: Overflow::DropOldest, retain_messages: 0, retain_ms: 0, max_bytes: None },
+    InboxSettings {
+        overflow: Overflow::Reject,
+        retain_messages: 9,
+        retain_ms: 0,
+        max_bytes: Some(4 * MESSAGE_OVERHEAD_BYTES + 13),
+    },
+    InboxSettings {
+        overflow: Overflow::DropOldest,
+        retain_messages: 3,
+        retain_ms: 50,
+        max_bytes: Some(3 * MESSAGE_OVERHEAD_BYTES + 2),
+    },
+    InboxSettings { overflow: Overflow::Reject, retain_messages: 9, retain_ms: 200, max_bytes: None },
+    InboxSettings { overflow: Overflow::Reject, retain_messages: u32::MAX, retain_ms: 9, max_bytes: None },
 ];
 const CONTENTS: [&[u8]; 4] = [b"", b"x", b"bx", b"a longer one"];
 /// Runs of `CONTENTS`, as sizes and concatenated contents. Some start like the end of others, so that resends overlap.

@@ -195,6 +195,11 @@ impl Model {
                 self.settle(&acked, true, effects);
                 Ok(Response::Acked { registration, epoch, up_to })
             }
+            Command::SetInboxQuota { quota, .. } => {
+                self.quotas.inbox_bytes = quota.max_bytes;
+                self.quotas.inbox_messages = quota.max_messages.unwrap_or(u64::MAX);
+                Ok(Response::Done)
+            }
             Command::ReadClock { .. } => Ok(Response::Clock(restante_proto::Time(time))),
             Command::CreateTopic { request_id, topic } => {
                 NameKind::Topic.check(topic).map_err(|error| ErrorCode::Malformed(error.to_string()))?;

@@ -54,6 +54,7 @@ const SCRIPTS: &[Script] = &[
     ("inbox streams", |episode| Box::pin(reading::streams(episode))),
     ("consumers", |episode| Box::pin(reading::consumers(episode))),
     ("retention", |episode| Box::pin(reading::retention(episode))),
+    ("byte limit", |episode| Box::pin(reading::byte_limit(episode))),
     ("overflow", |episode| Box::pin(reading::overflow(episode))),
     ("legacy routes", |episode| Box::pin(reading::legacy_routes(episode))),
     ("clients", |episode| Box::pin(catalog::clients(episode))),
@@ -69,6 +70,7 @@ const SCRIPTS: &[Script] = &[
 const FINAL_SCRIPTS: &[Script] = &[
     ("broadcasts", |episode| Box::pin(sending::broadcasts(episode))),
     ("membership", |episode| Box::pin(operations::membership(episode))),
+    ("inbox quota", |episode| Box::pin(operations::inbox_quota(episode))),
     ("drain and transfer", |episode| Box::pin(operations::drain_and_transfer(episode))),
 ];
 

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use restante_proto::client::{Reply, Request, StatusDetail};
-use restante_proto::{ErrorCode, ServerAddress};
+use restante_proto::{ErrorCode, InboxQuota, ServerAddress};
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, delete, get, name, post, put, verify, within};
@@ -20,6 +20,7 @@ const INTERNAL_COMMANDS: &[&str] = &[
     "ReassignClients",
     "RemoveServer",
     "SetDrained",
+    "SetInboxQuota",
     "SetQuotas",
     "StreamOpened",
     "Tick",
@@ -170,6 +171,19 @@ pub(super) async fn drain_and_transfer(episode: &mut Episode) -> Step {
         episode.poll(get("/v1/status"), |status| status["leader"] == server).await?;
     }
     Ok(())
+}
+
+/// A new inbox quota shows in the status. All episodes set the same one, which the others cannot tell from the plan's.
+pub(super) async fn inbox_quota(episode: &mut Episode) -> Step {
+    let planned = episode.http.ctx.plan.quotas().inbox();
+    let quota = InboxQuota { max_bytes: planned.max_bytes + 1, ..planned };
+    episode.expect(put("/v1/quotas/inbox", json!(quota)), 204, json!({})).await?;
+    episode.poll(get("/v1/status"), |status| status["inbox_quota"] == json!(quota)).await?;
+    episode.expect_done(|request_id| Request::SetInboxQuota { request_id, quota }).await?;
+    episode.expect(put("/v1/quotas/inbox", json!({ "max_bytes": 0 })), 400, json!({})).await?;
+    let quota = InboxQuota { max_bytes: 0, max_messages: None };
+    let request = |request_id| Request::SetInboxQuota { request_id, quota };
+    episode.expect_native(request, json!({ "Rejected": {} })).await.map(drop)
 }
 
 impl Episode {

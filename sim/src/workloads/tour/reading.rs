@@ -156,6 +156,19 @@ pub(super) async fn overflow(episode: &mut Episode) -> Step {
     Ok(())
 }
 
+/// An inbox's own byte limit counts an overhead per message, and can be removed again.
+pub(super) async fn byte_limit(episode: &mut Episode) -> Step {
+    let (a, _) = episode.register("a").await?;
+    let settings = format!("/v1/clients/{a}/inbox/settings");
+    let limit = json!({ "max_bytes": restante_proto::limits::MESSAGE_OVERHEAD_BYTES * 5 / 2 });
+    episode.expect(put(&settings, limit.clone()), 200, limit).await?;
+    episode.fill(&a, &["text"; 2]).await?;
+    let send = post("/v1/messages", json!({ "from": a, "to": a, "payload": "more" }));
+    episode.expect(send.clone(), 409, json!({ "code": "inbox_full" })).await?;
+    episode.expect(put(&settings, json!({})), 200, json!({ "max_bytes": null })).await?;
+    episode.expect(send, 201, json!({})).await.map(drop)
+}
+
 /// The unversioned routes.
 pub(super) async fn legacy_routes(episode: &mut Episode) -> Step {
     let (a, server) = (episode.name("a"), episode.listed_server().await?);

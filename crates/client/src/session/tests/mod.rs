@@ -335,6 +335,7 @@ fn read(frame: &Frame) -> Sent {
                 Command::SendBatch { .. } => unreachable!("`read_all` decodes runs"),
                 Command::Join { .. }
                 | Command::SetQuotas(_)
+                | Command::SetInboxQuota { .. }
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
@@ -362,6 +363,7 @@ fn read(frame: &Frame) -> Sent {
             Request::TransferLeadership { request_id, .. } => Sent::Other { request_id, what: "TransferLeadership" },
             Request::Backup { request_id } => Sent::Other { request_id, what: "Backup" },
             Request::ReadBackup { request_id, .. } => Sent::Other { request_id, what: "ReadBackup" },
+            Request::SetInboxQuota { request_id, .. } => Sent::Other { request_id, what: "SetInboxQuota" },
             Request::SetDrained { request_id, .. } => Sent::Other { request_id, what: "SetDrained" },
             Request::Flush => Sent::Flush,
             Request::ListTopics { request_id, .. } => Sent::Other { request_id, what: "Topics" },

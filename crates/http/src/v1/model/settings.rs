@@ -6,7 +6,7 @@ use restante_proto::sharing::{self, InboxSettings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Client, Message, optional_integer};
+use super::{Client, Message, integer, optional_integer};
 use crate::v1::problem::Problem;
 
 /// What a full inbox does with a new message.
@@ -19,7 +19,8 @@ pub enum Overflow {
     DropOldest,
 }
 
-/// New settings for an inbox. Omitted fields are reset to their defaults: reject, and retain nothing.
+/// New settings for an inbox. Omitted fields are reset to their defaults: the cluster's quota, reject, and
+/// retain nothing.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InboxSettingsRequest {
@@ -33,6 +34,10 @@ pub struct InboxSettingsRequest {
     #[serde(default, deserialize_with = "optional_integer")]
     #[schema(minimum = 0)]
     pub retain_ms: Option<u64>,
+    /// Maximum size of the pending messages in bytes. Each message counts 256 bytes more than its content.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 0)]
+    pub max_bytes: Option<u64>,
 }
 
 /// An inbox's settings.
@@ -44,8 +49,36 @@ pub struct InboxSettingsResponse {
     pub retain_messages: u32,
     /// How long a message is retained after its ack, in milliseconds. 0 means no time limit.
     pub retain_ms: u64,
+    /// Maximum size of the pending messages in bytes, or null if the cluster's quota applies.
+    pub max_bytes: Option<u64>,
     /// Number of messages currently retained.
     pub retained: u64,
+}
+
+/// The cluster's limits for inboxes.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InboxQuota {
+    /// Maximum size in bytes of the pending messages of an inbox that has no limit of its own. Each message counts 256
+    /// bytes more than its content.
+    #[serde(deserialize_with = "integer")]
+    #[schema(minimum = 1)]
+    pub max_bytes: u64,
+    /// Maximum number of pending messages per inbox. Null or omitted for no limit.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1)]
+    pub max_messages: Option<u64>,
+}
+
+impl InboxQuota {
+    /// Validates the limits.
+    pub fn quota(&self) -> Result<restante_proto::InboxQuota, Problem> {
+        let Self { max_bytes, max_messages } = *self;
+        if max_bytes == 0 || max_messages == Some(0) {
+            return Err(Problem::invalid("`max_bytes` and `max_messages` must be at least 1"));
+        }
+        Ok(restante_proto::InboxQuota { max_bytes, max_messages })
+    }
 }
 
 /// A page of retained messages.
@@ -113,18 +146,18 @@ impl InboxSettingsRequest {
             None | Some(Overflow::Reject) => sharing::Overflow::Reject,
             Some(Overflow::DropOldest) => sharing::Overflow::DropOldest,
         };
-        Ok(InboxSettings { overflow, retain_messages, retain_ms })
+        Ok(InboxSettings { overflow, retain_messages, retain_ms, max_bytes: self.max_bytes })
     }
 }
 
 impl InboxSettingsResponse {
     pub fn new(settings: InboxSettings, retained: u64) -> Self {
-        let InboxSettings { overflow, retain_messages, retain_ms } = settings;
+        let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
         let overflow = match overflow {
             sharing::Overflow::Reject => Overflow::Reject,
             sharing::Overflow::DropOldest => Overflow::DropOldest,
         };
-        Self { overflow, retain_messages, retain_ms, retained }
+        Self { overflow, retain_messages, retain_ms, max_bytes, retained }
     }
 }
 

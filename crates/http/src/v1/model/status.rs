@@ -6,6 +6,8 @@ use restante_proto::client;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::InboxQuota;
+
 /// The responding server's view of the cluster, and its counters.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Status {
@@ -48,6 +50,10 @@ pub struct Status {
     pub sessions: u64,
     /// Size of the WAL in bytes.
     pub log_bytes: u64,
+    /// The cluster's limits for inboxes, or null before the server has loaded its state.
+    pub inbox_quota: Option<InboxQuota>,
+    /// What it keeps in memory, or null before it has loaded its state.
+    pub memory: Option<Memory>,
     /// The state of its disk, if it was checked.
     pub disk: Option<Disk>,
     /// The cluster's servers, in name order.
@@ -58,6 +64,17 @@ pub struct Status {
     pub counts: Counters,
 }
 
+/// What a server keeps in memory.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Memory {
+    /// The budget for caches and buffers in bytes.
+    pub limit_bytes: u64,
+    /// Size of the changes since the last checkpoint in bytes. They are part of the budget.
+    pub unflushed_bytes: u64,
+    /// Estimated size of the clients, producers and topics in bytes. They are not part of the budget.
+    pub catalog_bytes: u64,
+}
+
 /// The state of a server's disk.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Disk {
@@ -66,8 +83,12 @@ pub struct Disk {
     pub condition: &'static str,
     /// Free space in bytes.
     pub free_bytes: Option<u64>,
-    /// Size of the checkpoint in bytes.
+    /// Size of the checkpoint in bytes, including its message segments.
     pub checkpoint_bytes: u64,
+    /// Size of the message segments in bytes.
+    pub segment_bytes: u64,
+    /// Bytes of the message segments that are in use.
+    pub segment_live_bytes: u64,
     /// Number of quarantined copies of damaged data on the disk.
     pub quarantined: usize,
 }
@@ -142,6 +163,8 @@ impl Status {
             condition: disk.condition.name(),
             free_bytes: disk.free_bytes,
             checkpoint_bytes: disk.checkpoint_bytes,
+            segment_bytes: disk.segment_bytes,
+            segment_live_bytes: disk.segment_live_bytes,
             quarantined: disk.quarantine.len(),
         });
         Self {
@@ -164,6 +187,14 @@ impl Status {
             backlog_bytes: counts.totals.backlog_bytes,
             sessions: status.sessions,
             log_bytes: status.log_bytes,
+            inbox_quota: status
+                .inbox_quota
+                .map(|quota| InboxQuota { max_bytes: quota.max_bytes, max_messages: quota.max_messages }),
+            memory: status.memory.map(|client::MemoryStatus { limit_bytes, unflushed_bytes, catalog_bytes }| Memory {
+                limit_bytes,
+                unflushed_bytes,
+                catalog_bytes,
+            }),
             disk,
             servers: status.servers.into_iter().map(server).collect(),
             problems: status.problems,

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use crate::v1::extract::{Json, ServerPath};
-use crate::v1::model::name;
+use crate::v1::model::{InboxQuota, name};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -141,6 +141,24 @@ pub(super) async fn transfer_leadership(
     Json(body, _permit): Json<TransferRequest>,
 ) -> Result<Reply, Problem> {
     administer(&broker, AdminRequest::TransferLeadership { server: name("server", &body.server)? }).await
+}
+
+/// Changes the cluster's limits for inboxes. Lowering a limit removes no pending message by itself.
+#[utoipa::path(
+    put, path = "/v1/quotas/inbox", tag = "cluster", operation_id = "setInboxQuota",
+    request_body(content = InboxQuota, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The limits are in force."),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn set_inbox_quota(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<InboxQuota>,
+) -> Result<Reply, Problem> {
+    administer(&broker, AdminRequest::SetInboxQuota { quota: body.quota()? }).await
 }
 
 async fn administer(broker: &Broker, request: AdminRequest) -> Result<Reply, Problem> {

@@ -28,6 +28,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/servers/{server}", delete(admin::remove_server))
         .route("/v1/servers/{server}/drain", put(admin::drain).delete(admin::undrain))
         .route("/v1/leader", put(admin::transfer_leadership))
+        .route("/v1/quotas/inbox", put(admin::set_inbox_quota))
         .route("/v1/backups", post(admin::backup))
         .route("/v1/presence", get(presence::get))
         .route("/v1/presence/events", get(presence::watch))

@@ -52,7 +52,8 @@ use crate::v1::reply::Reply;
         presence::watch,
         clients::status,
         events::watch,
-        admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership, admin::backup,
+        admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
+        admin::set_inbox_quota, admin::backup,
     ),
     components(schemas(ServerEvent, model::status::TrafficSample, model::Message, websocket::ClientFrame)),
     tags(
