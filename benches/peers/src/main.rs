@@ -1,0 +1,68 @@
+//! Runs one workload against new servers of one broker and prints the result as a line of JSON.
+//!
+//! `compare.sh` calls this program for each target and workload, and `table.py` summarizes the results.
+
+mod cluster;
+mod floor;
+mod ledger;
+mod meter;
+mod options;
+mod target;
+mod targets;
+mod workloads;
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+
+use crate::options::{Options, USAGE};
+
+/// A workload fails if it takes this much longer than its sending time.
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let options = match Options::parse(std::env::args().skip(1)) {
+        Ok(options) => options,
+        Err(error) => {
+            eprintln!("error: {error:#}\n\n{USAGE}");
+            return ExitCode::from(2);
+        }
+    };
+    if !targets::runs(&options.target, options.workload) {
+        return ExitCode::SUCCESS;
+    }
+    cluster::raise_open_file_limit();
+    let start = Instant::now();
+    let (mut result, exit) = match measure(&options).await {
+        Ok(result) => (result, ExitCode::SUCCESS),
+        Err(error) => {
+            eprintln!("error: {} failed on {}: {error:#}", options.target, options.workload.name());
+            (json!({ "failed": format!("{error:#}") }), ExitCode::FAILURE)
+        }
+    };
+    result["target"] = options.target.as_str().into();
+    result["workload"] = options.workload.name().into();
+    result["payload_bytes"] = options.payload_bytes.into();
+    result["total_s"] = start.elapsed().as_secs_f64().into();
+    println!("{result}");
+    exit
+}
+
+async fn measure(options: &Options) -> Result<Value> {
+    if options.target == "floor" {
+        return floor::run(options);
+    }
+    let target = targets::start(options).await.context("cannot start the servers")?;
+    let limit = options.duration + GRACE_PERIOD;
+    let result = tokio::time::timeout(limit, workloads::run(&target, options)).await;
+    target.cluster().stop();
+    let mut result = result.with_context(|| format!("timed out after {limit:?}"))??;
+    let description = target.describe();
+    result["version"] = description.version.into();
+    result["publish_ack_means"] = description.publish_ack_means.into();
+    result["settings"] = description.settings.into();
+    Ok(result)
+}

@@ -1,0 +1,78 @@
+//! The brokers. To add one, implement [`Target`] and name it in [`start`].
+
+#[cfg(feature = "etcd")]
+mod etcd;
+#[cfg(feature = "mosquitto")]
+mod mosquitto;
+mod nats;
+#[cfg(feature = "rabbitmq")]
+mod rabbitmq;
+#[cfg(feature = "rabbitmq")]
+mod rabbitmq_stream;
+mod redis;
+mod restante;
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use anyhow::{Result, bail};
+use futures::{Stream, StreamExt as _};
+use tokio::time::sleep;
+
+use crate::options::{Options, Workload};
+use crate::target::{ACK_DELAY, Target};
+
+/// Whether this program implements `workload` for `target`.
+pub fn runs(target: &str, workload: Workload) -> bool {
+    match (target.trim_end_matches("-tuned"), workload) {
+        ("floor", _) => matches!(workload, Workload::Throughput | Workload::Latency | Workload::Batch),
+        (name, Workload::Batch) => name == "restante",
+        ("restante" | "rabbitmq-stream" | "etcd" | "mosquitto", Workload::WorkQueue) => false,
+        _ => true,
+    }
+}
+
+/// Starts new servers, and waits until they accept sends.
+pub async fn start(options: &Options) -> Result<Arc<dyn Target>> {
+    let workload = options.workload;
+    let name = options.target.trim_end_matches("-tuned");
+    let tuned = name != options.target;
+    Ok(match name {
+        "restante" if !tuned => Arc::new(restante::Restante::start(options).await?),
+        "nats" | "nats-always" => Arc::new(nats::Nats::start(name == "nats-always", tuned, workload).await?),
+        "redis-always" => Arc::new(redis::Redis::start("always", tuned, workload).await?),
+        "redis-everysec" => Arc::new(redis::Redis::start("everysec", tuned, workload).await?),
+        #[cfg(feature = "rabbitmq")]
+        "rabbitmq" => Arc::new(rabbitmq::QuorumQueues::start(tuned, workload).await?),
+        #[cfg(feature = "rabbitmq")]
+        "rabbitmq-stream" => Arc::new(rabbitmq_stream::Streams::start(tuned).await?),
+        #[cfg(feature = "etcd")]
+        "etcd" if !tuned => Arc::new(etcd::Etcd::start().await?),
+        #[cfg(feature = "mosquitto")]
+        "mosquitto" if !tuned => Arc::new(mosquitto::Mosquitto::start().await?),
+        _ => bail!("unknown target {:?}: RabbitMQ, etcd and Mosquitto need `setup.sh build all`", options.target),
+    })
+}
+
+/// Passes up to `count` messages to `receive`, for at most [`ACK_DELAY`] after the first, and returns the last one for
+/// the caller to ack. Returns `None` when the stream fails or ends.
+async fn next_to_ack<M, E>(
+    messages: &mut (impl Stream<Item = Result<M, E>> + Unpin),
+    count: usize,
+    receive: impl Fn(&M),
+) -> Option<M> {
+    let mut last = messages.next().await?.ok()?;
+    receive(&last);
+    if count > 1 {
+        let mut delay = pin!(sleep(ACK_DELAY));
+        for _ in 1..count {
+            last = tokio::select! {
+                biased;
+                () = &mut delay => break,
+                message = messages.next() => message?.ok()?,
+            };
+            receive(&last);
+        }
+    }
+    Some(last)
+}

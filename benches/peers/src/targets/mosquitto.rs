@@ -1,0 +1,172 @@
+//! Mosquitto as a reference for a broker without replication: one server, QoS 1, and a persistent session for each
+//! inbox.
+
+use std::collections::HashMap;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use async_trait::async_trait;
+use bytes::Bytes;
+use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Outgoing, Packet, QoS};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Cluster, home, version};
+use crate::ledger::Sink;
+use crate::target::{Consumer, Description, Producer, PublishAck, RECONNECT_DELAY, Target};
+use crate::workloads::MAX_IN_FLIGHT;
+
+const PORT: u16 = 11_883;
+const PACKET_BYTES_MAX: usize = 16 << 20;
+
+pub struct Mosquitto {
+    cluster: Cluster,
+}
+
+fn program() -> String {
+    format!("{}/bin/mosquitto", home())
+}
+
+fn client(id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
+    let mut options = MqttOptions::new(id, "127.0.0.1", PORT);
+    options.set_clean_session(clean_session).set_keep_alive(Duration::from_secs(30));
+    options.set_inflight(MAX_IN_FLIGHT as u16).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
+    let (client, mut events) = AsyncClient::new(options, 2 * MAX_IN_FLIGHT);
+    events.network_options.set_tcp_nodelay(true);
+    (client, events)
+}
+
+/// Polls `events` until a packet arrives for which `is_expected` holds.
+async fn wait_for(events: &mut EventLoop, is_expected: fn(&Packet) -> bool) -> Result<()> {
+    loop {
+        if let Event::Incoming(packet) = timeout(Duration::from_secs(5), events.poll()).await??
+            && is_expected(&packet)
+        {
+            return Ok(());
+        }
+    }
+}
+
+impl Mosquitto {
+    pub async fn start() -> Result<Self> {
+        let cluster = Cluster::new("mosquitto")?;
+        std::fs::create_dir(format!("{}/data", cluster.directory))?;
+        let config = [
+            &format!("listener {PORT} 127.0.0.1"),
+            "allow_anonymous true",
+            // Has an effect only when run as root, where Mosquitto would switch to a user that cannot write its data.
+            "user root",
+            "persistence true",
+            &format!("persistence_location {}/data/", cluster.directory),
+            "max_queued_messages 0",
+            "max_inflight_messages 512",
+            "set_tcp_nodelay true",
+            "log_type error",
+            "log_type warning\n",
+        ];
+        let mut command = Command::new(program());
+        command.arg("-c").arg(cluster.write("mosquitto.conf", &config.join("\n"))?);
+        cluster.add(command, PORT)?;
+        cluster.start().await?;
+        Ok(Self { cluster })
+    }
+}
+
+#[async_trait]
+impl Target for Mosquitto {
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    fn describe(&self) -> Description {
+        Description {
+            version: version(&program(), "-h"),
+            publish_ack_means: "in the memory of one server, saved every 30 minutes",
+            settings: "MQTT 3.1.1, QoS 1, unlimited queues, 512 deliveries in flight".into(),
+        }
+    }
+
+    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
+        for inbox in inboxes {
+            let (client, mut events) = client(inbox, false);
+            client.subscribe(inbox, QoS::AtLeastOnce).await?;
+            wait_for(&mut events, |packet| matches!(packet, Packet::SubAck(_))).await?;
+            client.disconnect().await?;
+            while events.poll().await.is_ok() {}
+        }
+        Ok(())
+    }
+
+    async fn producer(&self, _index: usize) -> Result<Box<dyn Producer>> {
+        // The server assigns a unique client id in place of the empty one.
+        let (client, mut events) = client("", true);
+        wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
+        let (acks, queue) = mpsc::unbounded_channel();
+        tokio::spawn(complete_sends(events, queue));
+        Ok(Box::new(MqttProducer { client, acks }))
+    }
+
+    async fn consumer(&self, _index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+        let topic = inbox.to_owned();
+        let (client, mut events) = client(inbox, false);
+        wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
+        Ok(Consumer::spawn(async move {
+            loop {
+                match events.poll().await {
+                    // The event loop sends the PUBACK.
+                    Ok(Event::Incoming(Packet::Publish(message))) => sink.receive(&message.payload),
+                    Ok(Event::Incoming(Packet::ConnAck(ack))) if !ack.session_present => {
+                        client.try_subscribe(&topic, QoS::AtLeastOnce).ok();
+                    }
+                    Ok(_) => {}
+                    Err(_) => sleep(RECONNECT_DELAY).await,
+                }
+            }
+        }))
+    }
+
+    async fn backlog(&self, _inboxes: &[String]) -> Result<u64> {
+        Ok(0)
+    }
+
+    async fn leader(&self, _inboxes: &[String]) -> Result<usize> {
+        Ok(0)
+    }
+}
+
+struct MqttProducer {
+    client: AsyncClient,
+    /// One entry for each publish, in order.
+    acks: mpsc::UnboundedSender<oneshot::Sender<()>>,
+}
+
+#[async_trait]
+impl Producer for MqttProducer {
+    async fn send(&mut self, inbox: &str, _id: u64, payload: Bytes) -> Result<PublishAck> {
+        let (ack, acked) = oneshot::channel();
+        self.acks.send(ack).map_err(|_| anyhow!("connection lost"))?;
+        self.client.publish_bytes(inbox, QoS::AtLeastOnce, false, payload).await?;
+        Ok(Box::pin(async move { acked.await.context("connection lost") }))
+    }
+}
+
+/// Runs a producer's event loop and matches PUBACKs to sends, until the connection fails or the producer is dropped.
+async fn complete_sends(mut events: EventLoop, mut queue: mpsc::UnboundedReceiver<oneshot::Sender<()>>) -> Result<()> {
+    let mut pending = HashMap::new();
+    while !queue.is_closed() {
+        match events.poll().await? {
+            Event::Outgoing(Outgoing::Publish(packet_id)) => {
+                pending.insert(packet_id, queue.try_recv()?);
+            }
+            Event::Incoming(Packet::PubAck(ack)) => {
+                if let Some(send) = pending.remove(&ack.pkid) {
+                    send.send(()).ok();
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
