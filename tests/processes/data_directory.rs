@@ -254,9 +254,9 @@ fn newer_data_format_is_rejected_and_untouched() {
     cluster.run(&["register", "alice"]).ok();
     cluster.kill_all();
     // The format version is at byte 8. Each file type has its own checksum layout.
-    let newer_small = |bytes: &mut [u8]| {
-        bytes[8..12].copy_from_slice(&99u32.to_le_bytes());
-        let crc = crc32c_append(crc32c(&99u32.to_le_bytes()), &bytes[16..]);
+    let set_format = |bytes: &mut [u8], format: u32| {
+        bytes[8..12].copy_from_slice(&format.to_le_bytes());
+        let crc = crc32c_append(crc32c(&format.to_le_bytes()), &bytes[16..]);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     };
     let newer_segment = |bytes: &mut [u8]| {
@@ -271,7 +271,7 @@ fn newer_data_format_is_rejected_and_untouched() {
         if path.extension().is_some() {
             newer_segment(&mut bytes)
         } else {
-            newer_small(&mut bytes)
+            set_format(&mut bytes, 99)
         }
         fs::write(&path, &bytes).unwrap();
         let before = contents(&data);
@@ -280,6 +280,14 @@ fn newer_data_format_is_rejected_and_untouched() {
         assert!(!data.join("quarantine").exists(), "valid data was quarantined because of {}", path.display());
         fs::write(&path, good).unwrap();
     }
+    let (path, good) = (data.join("manifest"), fs::read(data.join("manifest")).unwrap());
+    let mut older = good.clone();
+    set_format(&mut older, 2);
+    fs::write(&path, older).unwrap();
+    let before = contents(&data);
+    run_briefly(&mut cluster.serve(0)).fails(7, "older version");
+    assert!(contents(&data) == before, "an older directory was changed");
+    fs::write(&path, good).unwrap();
     cluster.start_all();
     assert_eq!(cluster.wait_until_equal()["clients"], 1);
 }

@@ -18,6 +18,7 @@ mod disk_faults;
 mod examples;
 mod failover;
 mod features;
+mod formats;
 mod full_disk;
 mod http_api;
 mod http_inbox;

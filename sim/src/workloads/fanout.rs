@@ -21,8 +21,10 @@ use crate::history::{ClientChange, FanoutRejection, Observation, Recipients as T
 use crate::plan::Mix;
 use crate::scenario::{ClientContext, Stage};
 
-const TOPICS: [&str; 3] = ["news", "news.eu", "talk"];
-const FILTERS: [&str; 6] = ["news.*", "news.>", ">", "talk", "*.eu", "*"];
+/// A topic with an escape, a space and characters outside ASCII.
+const WIDE_TOPIC: &str = "café%2Etalk / 東京";
+const TOPICS: [&str; 3] = ["news", "news.eu", WIDE_TOPIC];
+const FILTERS: [&str; 6] = ["news.*", "news.>", ">", WIDE_TOPIC, "*.eu", "*"];
 /// Number of actions during the fault stage.
 const STEP_COUNT: u32 = 40;
 /// A delayed message arrives within this time after it is due, unless clocks are wrong.

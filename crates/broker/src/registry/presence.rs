@@ -6,11 +6,17 @@
 
 use std::collections::VecDeque;
 
-use restante_proto::client::PresenceEvent;
-use restante_proto::limits::PRESENCE_EVENTS_MAX;
+use restante_proto::client::{PresenceChange, PresenceEvent};
+use restante_proto::limits::{PAYLOAD_BYTES_MAX, PRESENCE_EVENTS_MAX};
 
 /// Soft limit on events per response. The events of one entry are never split.
 const EVENTS_PER_RESPONSE: usize = 1000;
+
+/// Upper bound on the encoded size of an event, in bytes.
+fn encoded_bytes(event: &PresenceEvent) -> usize {
+    let moved_from = if let PresenceChange::Moved { from } = &event.change { from.len() } else { 0 };
+    event.client.name.len() + event.client.server.len() + moved_from + 64
+}
 
 /// A bounded journal of recent presence changes.
 #[derive(Debug, Default)]
@@ -65,11 +71,19 @@ impl PresenceJournal {
         };
         let first = self.events.partition_point(|event| event.index <= since);
         let mut events: Vec<PresenceEvent> = Vec::new();
+        let mut bytes = 0;
         // Hold back the events of an entry that is still being applied.
         for event in self.events.range(first..).take_while(|event| event.index <= up_to) {
             if events.len() >= EVENTS_PER_RESPONSE && events.last().is_some_and(|last| last.index != event.index) {
                 let up_to = events.last().map_or(up_to, |last| last.index);
                 return Some(PresenceChanges { up_to, events: Some(events) });
+            }
+            bytes += encoded_bytes(event);
+            if bytes > PAYLOAD_BYTES_MAX {
+                // The response must fit a frame. If this entry's events do not fit alone, the watcher must resync.
+                events.retain(|earlier| earlier.index != event.index);
+                let last = events.last().map(|last| last.index);
+                return Some(PresenceChanges { up_to: last.unwrap_or(up_to), events: last.map(|_| events) });
             }
             events.push(event.clone());
         }
@@ -80,7 +94,7 @@ impl PresenceJournal {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::client::{ClientInfo, PresenceChange};
+    use restante_proto::client::ClientInfo;
     use restante_proto::{Id, Name, Time};
 
     use super::*;
@@ -142,6 +156,18 @@ mod tests {
         journal.applied(4);
         let (up_to, events) = indexes(&journal, 2).expect("events");
         assert_eq!((up_to, events.map(|events| events.len())), (3, Some(2 * EVENTS_PER_RESPONSE)));
+    }
+
+    #[test]
+    fn entry_whose_events_exceed_a_frame_causes_a_resync() {
+        let mut journal = PresenceJournal::default();
+        let mut wide = event(4);
+        wide.client.name = Name::new(&"x".repeat(255)).expect("a name");
+        journal.record(&event(3));
+        (0..4096).for_each(|_| journal.record(&wide));
+        journal.applied(4);
+        assert_eq!(indexes(&journal, 2), Some((3, Some(vec![3]))));
+        assert_eq!(indexes(&journal, 3), Some((4, None)));
     }
 
     #[test]

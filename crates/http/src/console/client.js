@@ -25,12 +25,22 @@ addEventListener("beforeunload", (event) => {
   if (flies) event.preventDefault();
 });
 
+/** Writes a name for `destination`, as a JSON string if it could be misread. */
+function quoted(name) {
+  return /^[#*"\s]|,|\s$/.test(name) ? JSON.stringify(name) : name;
+}
+
+/** The inverse of `quoted`. */
+function unquoted(text) {
+  try { return text.startsWith('"') ? JSON.parse(text) : text; } catch { return text; }
+}
+
 /** Parses a destination: a client, a comma-separated list, `#topic`, or `*` for a broadcast. */
 export function destination(line) {
   const text = line.trim();
   if (text === "*") return { all: "clients" };
-  if (text.startsWith("#")) return { topic: text.slice(1) };
-  const names = text.split(",").map((name) => name.trim()).filter(Boolean);
+  if (text.startsWith("#")) return { topic: unquoted(text.slice(1)) };
+  const names = (text.match(/\s*"(?:[^"\\]|\\.)*"\s*(?=,|$)|[^,]+/g) ?? []).map((name) => unquoted(name.trim())).filter(Boolean);
   return names.length === 1 ? names[0] : names;
 }
 
@@ -224,7 +234,7 @@ export function clientView(name) {
         rows.set(message.offset, row);
         add(row);
         // Prefill the reply address unless the user is editing it.
-        if (!to.value && !message.receipt && document.activeElement !== to) to.value = message.topic ? `#${message.topic}` : message.from;
+        if (!to.value && !message.receipt && document.activeElement !== to) to.value = message.topic ? `#${quoted(message.topic)}` : quoted(message.from);
         ack.disabled = !(inbox && inbox.consumer === "none");
         behind = Math.max(0, behind - 1);
         pause();

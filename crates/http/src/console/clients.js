@@ -3,16 +3,17 @@ import { request, element, number, size } from "./store.js";
 
 const ROWS = 50;
 const REFRESH_INTERVAL_MS = 2000;
+const NAME_BYTES_MAX = 255;
+/** The character before each gap in those that names may contain, by the code point after the gap. */
+const BEFORE_GAP = new Map([[0xa0, 0x7e], [0xe000, 0xd7ff]]);
 
-/** The characters allowed in names, in sort order. */
-const LETTERS = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
-
-/** Returns the name that sorts just before the prefix `start`, or "" if there is none. */
+/** Returns a name that sorts just before the prefix `start`, or "" if there is none. */
 export function before(start) {
-  if (!start) return "";
-  const last = LETTERS.indexOf(start.at(-1));
-  const front = start.slice(0, -1);
-  return last <= 0 ? front : (front + LETTERS[last - 1]).padEnd(64, "z");
+  const characters = [...start], last = characters.pop()?.codePointAt(0) ?? 0;
+  if (last <= 0x20) return characters.join("");
+  const front = characters.join("") + String.fromCodePoint(BEFORE_GAP.get(last) ?? last - 1);
+  const room = NAME_BYTES_MAX - new TextEncoder().encode(front).length;
+  return front + "\u{10ffff}".repeat(Math.max(0, Math.floor(room / 4)));
 }
 
 function seen(client) {

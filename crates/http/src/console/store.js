@@ -248,6 +248,8 @@ export class Rejected extends Error {
  * retried after an unknown outcome. An error has `doubt` set if an attempt may have taken effect.
  */
 export async function request(method, path, body, safe = method === "GET") {
+  // The browser would resolve such a segment, and the request would reach another resource.
+  if (/\/\.\.?(\/|\?|$)/.test(path)) throw new Error('A browser cannot put the names "." and ".." in a URL. Use the command line.');
   const tried = new Set();
   let doubt = false, why = "no server is available";
   for (;;) {

@@ -1,8 +1,9 @@
 //! Episodes about clients, presence and topics.
 
+use rand::RngExt as _;
 use rand::seq::IndexedRandom;
-use restante_proto::Id;
 use restante_proto::client::Request;
+use restante_proto::{Id, Offset, limits};
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, delete, get, name, next_event, post, put, text};
@@ -134,4 +135,29 @@ pub(super) async fn topics(episode: &mut Episode) -> Step {
     episode.expect(publish(&y), 201, json!({ "inboxes": 1 })).await?;
     episode.expect(delete(format!("/v1/topics/{y}")), 204, json!({})).await?;
     episode.expect(publish(&y), 404, json!({ "code": "no_such_topic" })).await.map(drop)
+}
+
+/// The longest names, drawn from characters that URLs, JSON and topics reserve, on both protocols.
+pub(super) async fn wide_names(episode: &mut Episode) -> Step {
+    const PIECES: [&str; 12] = [" ", "/", "%", "%2E", "?", "#", "+", "\"", "\\", "é", "東", "🦀"];
+    let mut draw = |prefix: &str| {
+        let mut suffix = prefix.to_owned();
+        while episode.name(&suffix).len() + 4 <= limits::NAME_BYTES_MAX {
+            suffix.push_str(PIECES[episode.http.ctx.rng.random_range(0..PIECES.len())]);
+        }
+        suffix
+    };
+    let (client, topic) = (draw("*>"), draw("."));
+    let (topic, (client, _)) = (episode.name(&topic), episode.register(&client).await?);
+    let encoded = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+    let path = format!("/v1/clients/{}", encoded(&client));
+    episode.expect(post("/v1/topics", json!({ "name": topic })), 201, json!({ "name": topic })).await?;
+    let filter = encoded(&episode.name(".*"));
+    episode.expect(put(format!("{path}/subscriptions/{filter}"), Value::Null), 204, json!({})).await?;
+    let publish = post("/v1/messages", json!({ "from": client, "to": { "topic": topic }, "payload": "news" }));
+    episode.expect(publish, 201, json!({ "inboxes": 1 })).await?;
+    let page = json!({ "messages": [{ "from": client, "topic": topic }] });
+    episode.expect(get(format!("{path}/inbox")), 200, page.clone()).await?;
+    let request = |request_id| Request::Peek { request_id, client: name(&client), after: Offset(0), limit: 9 };
+    episode.expect_native(request, json!({ "Peeked": page })).await.map(drop)
 }

@@ -60,6 +60,7 @@ const SCRIPTS: &[Script] = &[
     ("clients", |episode| Box::pin(catalog::clients(episode))),
     ("presence", |episode| Box::pin(catalog::presence(episode))),
     ("topics", |episode| Box::pin(catalog::topics(episode))),
+    ("wide names", |episode| Box::pin(catalog::wide_names(episode))),
     ("status", |episode| Box::pin(operations::status(episode))),
     ("common headers", |episode| Box::pin(operations::common_headers(episode))),
     ("internal commands", |episode| Box::pin(operations::internal_commands(episode))),

@@ -25,6 +25,20 @@ fn first_welcome_pins_the_cluster_id() {
 }
 
 #[test]
+fn client_needs_a_common_version_and_ignores_unknown_replies() {
+    let mut harness = Harness::new(settings());
+    harness.next_address();
+    harness.session.connected(harness.now);
+    let versions = restante_proto::VersionRange { min: 98, max: 99 };
+    harness.reply(&Reply::Welcome { versions, cluster: None, server: name("a"), servers: Vec::new() });
+    assert!(!harness.session.link.is_up());
+    harness.connect();
+    let unknown = frame::Frame { kind: REPLY_KIND, payload: frame::encode(&(1000u32, "fields")) };
+    assert_eq!(harness.session.received(harness.now, &unknown), None);
+    assert!(harness.session.link.is_up());
+}
+
+#[test]
 fn every_connection_failure_moves_to_the_next_server() {
     let mut harness = Harness::new(settings());
     assert_eq!(harness.connect(), "a:1");
