@@ -65,13 +65,15 @@ pub struct BadName {
     pub given: String,
     /// The size of the whole string, in bytes.
     pub bytes: usize,
+    /// The length of the whole string, in characters.
+    pub characters: usize,
     /// What the string was meant to name.
     pub kind: NameKind,
 }
 
 impl BadName {
     pub(crate) fn new(kind: NameKind, text: &str) -> Self {
-        Self { given: text.chars().take(80).collect(), bytes: text.len(), kind }
+        Self { given: text.chars().take(80).collect(), bytes: text.len(), characters: text.chars().count(), kind }
     }
 }
 

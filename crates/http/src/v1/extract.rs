@@ -31,8 +31,8 @@ macro_rules! path_extractor {
 }
 
 path_extractor!(ClientPath(Name), "name", parse_name);
-path_extractor!(TopicPath(Name), "topic", parse_name);
-path_extractor!(ServerPath(Name), "server", parse_name);
+path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));
+path_extractor!(ServerPath(Name), "server", |text| Name::server(text).map_err(invalid_name));
 path_extractor!(FilterPath(String), "filter", |text: &str| Ok(text.to_owned()));
 path_extractor!(OffsetPath(Offset), "offset", |text| parse_integer(text, "offset").map(Offset));
 path_extractor!(ProducerPath(ProducerId), "producer", |text| parse_integer(text, "producer id").map(Id));
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn invalid_path_parameters_are_rejected() {
-        assert_eq!(parse_name("no name").unwrap_err().status, 404);
+        assert_eq!(parse_name("no\tname").unwrap_err().status, 404);
         for invalid in ["", "+7", "0", "x", "9223372036854775808"] {
             assert_eq!(parse_sequence(invalid).unwrap_err().status, 400, "{invalid}");
         }

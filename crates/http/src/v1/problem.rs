@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::sharing::Recipients;
-use restante_proto::{ErrorCode, Name, SendRejection};
+use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -87,6 +87,14 @@ impl Problem {
     /// 400: the request is malformed.
     pub fn invalid(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
+    }
+
+    /// 400 for an invalid name, or 413 if only its size in bytes is wrong, which its schema cannot state.
+    pub fn bad_name(reason: &BadName, detail: impl ToString) -> Self {
+        let is_too_large = reason.kind != NameKind::Server
+            && reason.bytes > limits::NAME_BYTES_MAX
+            && reason.characters <= limits::NAME_BYTES_MAX;
+        if is_too_large { Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail) } else { Self::invalid(detail) }
     }
 
     /// 404: no route matches the path.
@@ -243,7 +251,10 @@ impl From<BodyError> for Problem {
 
 impl From<QueryError> for Problem {
     fn from(error: QueryError) -> Self {
-        Self::invalid(error)
+        match &error {
+            QueryError::Name { why, .. } => Self::bad_name(why, &error),
+            _ => Self::invalid(error),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::FromRequestParts;
 use axum::http::Uri;
 use axum::http::request::Parts;
+use percent_encoding::percent_decode_str;
 use restante_proto::limits;
 use restante_proto::{BadName, Epoch, Id, Name, Offset, RegistrationId};
 
@@ -36,7 +37,11 @@ pub(super) enum QueryError {
 
 /// The decoded parameters of a query string. Unknown parameters are ignored.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Query(Vec<(String, String)>);
+pub(super) struct Query {
+    pairs: Vec<(String, String)>,
+    /// Whether invalid UTF-8 was replaced while decoding.
+    is_lossy: bool,
+}
 
 impl<S: Send + Sync> FromRequestParts<S> for Query {
     type Rejection = Infallible;
@@ -49,18 +54,25 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
 impl Query {
     fn from_uri(uri: &Uri) -> Self {
         // Decoding into pairs of strings cannot fail: invalid escapes are kept, and invalid UTF-8 is replaced.
-        Self(axum::extract::Query::try_from_uri(uri).map(|pairs| pairs.0).unwrap_or_default())
+        let pairs = axum::extract::Query::try_from_uri(uri).map(|pairs| pairs.0).unwrap_or_default();
+        Self { pairs, is_lossy: percent_decode_str(uri.query().unwrap_or_default()).decode_utf8().is_err() }
     }
 
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {
-        let mut values = self.0.iter().filter(|(known, _)| known == name).map(|(_, value)| value.as_str());
+        let mut values = self.pairs.iter().filter(|(known, _)| known == name).map(|(_, value)| value.as_str());
         let first = values.next();
         if values.next().is_some() { Err(QueryError::Duplicate(name)) } else { Ok(first) }
     }
 
     pub fn name(&self, name: &'static str) -> Result<Option<Name>, QueryError> {
         let read = |text: &str| Name::new(text).map_err(|reason| QueryError::Name { name, why: reason });
-        self.text(name)?.map(read).transpose()
+        match self.text(name)? {
+            // Different names would be taken for one.
+            Some(text) if self.is_lossy && text.contains(char::REPLACEMENT_CHARACTER) => {
+                Err(QueryError::Value { name, what: "percent-encoded UTF-8" })
+            }
+            text => text.map(read).transpose(),
+        }
     }
 
     pub fn required_name(&self, name: &'static str) -> Result<Name, QueryError> {
@@ -164,7 +176,9 @@ mod tests {
         let query = |text: &str| Query::from_uri(&format!("/?{text}").parse().unwrap());
         assert_eq!(query("from=a%2Eb&x=1").required_name("from").unwrap().as_str(), "a.b");
         assert_eq!(query("").required_name("from"), Err(QueryError::Missing("from")));
-        assert!(matches!(query("from=a+b").name("from"), Err(QueryError::Name { .. })));
+        assert!(matches!(query("from=a%0Ab").name("from"), Err(QueryError::Name { .. })));
+        assert_eq!(query("from=a+%2B%C3%A9").required_name("from").unwrap().as_str(), "a +é");
+        assert!(query("from=%FF").name("from").is_err() && query("from=%EF%BF%BD").name("from").is_ok());
         assert_eq!(query("after=1&after=2").after(), Err(QueryError::Duplicate("after")));
         assert_eq!(query("after=1").after(), Err(QueryError::OffsetWithoutRegistration("after")));
         assert_eq!(query("after=1&registration=7").after(), Ok(Offset(1)));

@@ -17,7 +17,7 @@ use super::{DeliveryReceipt, integer, objects, optional_integer};
 #[serde(deny_unknown_fields)]
 pub struct RegisterRequest {
     /// The client's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
     pub name: String,
     /// The server to assign it to. Defaults to its current server, or for a new client to the server handling the
     /// request.

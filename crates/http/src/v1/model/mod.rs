@@ -9,7 +9,7 @@ mod topics;
 use std::fmt;
 use std::marker::PhantomData;
 
-use restante_proto::Name;
+use restante_proto::{Name, NameKind};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -25,9 +25,14 @@ use crate::transport::F64_EXACT_MAX;
 /// The message header that holds the payload's content type.
 pub(super) const CONTENT_TYPE: &str = "content-type";
 
-/// Parses the name in the JSON field `field`.
+/// Parses the client name in the JSON field `field`.
 pub(super) fn name(field: &str, text: &str) -> Result<Name, Problem> {
-    Name::new(text).map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")))
+    name_of(NameKind::Client, field, text)
+}
+
+/// Parses the name of this `kind` in the JSON field `field`.
+pub(super) fn name_of(kind: NameKind, field: &str, text: &str) -> Result<Name, Problem> {
+    kind.parse(text).map_err(|reason| Problem::bad_name(&reason, format!("`{field}`: {reason}")))
 }
 
 /// Deserializes a non-negative `int64`. Accepts `7.0`, because JSON has only one number type.

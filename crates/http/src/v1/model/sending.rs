@@ -35,7 +35,7 @@ pub enum MessageSchema {
 #[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub struct TextMessage {
     /// The sender's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
     from: String,
     /// The destination.
     to: Destination,
@@ -64,7 +64,7 @@ pub struct TextMessage {
 #[allow(dead_code, reason = "only describes the schema; requests are parsed as `SendRequest`")]
 pub struct Base64Message {
     /// The sender's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
     from: String,
     /// The destination.
     to: Destination,
@@ -287,7 +287,7 @@ impl From<Placement> for PublishAck {
 #[serde(deny_unknown_fields)]
 pub struct Batch {
     /// The sender's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
     pub from: String,
     /// The messages.
     #[serde(deserialize_with = "objects")]
@@ -330,7 +330,7 @@ pub struct PartOutcome {
 #[serde(deny_unknown_fields)]
 pub struct OpenProducerRequest {
     /// The sender's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "alice")]
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
     pub client: String,
     /// A hexadecimal id that makes retries idempotent: it returns the same producer while that is open.
     #[schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$")]

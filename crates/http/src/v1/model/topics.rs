@@ -1,11 +1,11 @@
 //! Destinations, topics and delivery receipts.
 
-use restante_proto::limits;
-use restante_proto::sharing::{self, Recipients, is_topic};
+use restante_proto::sharing::{self, Recipients};
+use restante_proto::{NameKind, limits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::name;
+use super::{name, name_of};
 use crate::v1::problem::Problem;
 
 /// Where a message goes: a client, a list of clients, a topic, or all clients.
@@ -24,7 +24,7 @@ pub enum Destination {
 
 /// A client's name.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
-#[schema(value_type = String, min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "bob")]
+#[schema(value_type = String, min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "bob")]
 pub struct ClientName(String);
 
 /// A list of client names.
@@ -39,8 +39,8 @@ pub struct ToTopic {
     /// The topic's name.
     #[schema(
         min_length = 1,
-        max_length = 64,
-        pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+){0,11}$",
+        max_length = 255,
+        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
         example = "orders.new"
     )]
     topic: String,
@@ -70,8 +70,7 @@ impl Destination {
             Self::Clients(clients) => {
                 Recipients::Clients(clients.0.iter().map(|client| name("to", client)).collect::<Result<_, _>>()?)
             }
-            Self::Topic(to) if is_topic(&to.topic) => Recipients::Topic(name("topic", &to.topic)?),
-            Self::Topic(_) => return Err(Problem::invalid("`topic` is not a valid topic name")),
+            Self::Topic(to) => Recipients::Topic(name_of(NameKind::Topic, "topic", &to.topic)?),
             Self::Broadcast(_) => Recipients::Broadcast,
         };
         if recipients.is_valid() {
@@ -86,11 +85,12 @@ impl Destination {
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicRequest {
-    /// The topic's name: up to 12 levels separated by `.`.
+    /// The topic's name: up to 12 levels separated by `.`. A level may be empty. Write `.`, `*` and `>` within a level
+    /// as `%2E`, `%2A` and `%3E`.
     #[schema(
         min_length = 1,
-        max_length = 64,
-        pattern = "^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+){0,11}$",
+        max_length = 255,
+        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
         example = "orders.new"
     )]
     pub name: String,

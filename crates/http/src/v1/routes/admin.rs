@@ -6,13 +6,14 @@ use axum::Extension;
 use axum::http::StatusCode;
 use futures::{StreamExt as _, stream};
 use restante_broker::{AdminRequest, BackupReader, Broker};
+use restante_proto::NameKind;
 use restante_proto::ServerAddress;
 use restante_runtime as runtime;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use crate::v1::extract::{Json, ServerPath};
-use crate::v1::model::{InboxQuota, name};
+use crate::v1::model::{InboxQuota, name_of};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -54,7 +55,7 @@ pub(super) async fn add_server(
     Extension(broker): Extension<Broker>,
     Json(body, _permit): Json<AddServerRequest>,
 ) -> Result<Reply, Problem> {
-    let server = ServerAddress { name: name("name", &body.name)?, address: body.address };
+    let server = ServerAddress { name: name_of(NameKind::Server, "name", &body.name)?, address: body.address };
     administer(&broker, AdminRequest::AddServer { server }).await
 }
 
@@ -140,7 +141,8 @@ pub(super) async fn transfer_leadership(
     Extension(broker): Extension<Broker>,
     Json(body, _permit): Json<TransferRequest>,
 ) -> Result<Reply, Problem> {
-    administer(&broker, AdminRequest::TransferLeadership { server: name("server", &body.server)? }).await
+    administer(&broker, AdminRequest::TransferLeadership { server: name_of(NameKind::Server, "server", &body.server)? })
+        .await
 }
 
 /// Changes the cluster's limits for inboxes. Lowering a limit removes no pending message by itself.

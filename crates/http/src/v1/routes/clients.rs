@@ -3,10 +3,11 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Broker;
+use restante_proto::NameKind;
 
 use crate::v1::extract::{ClientPath, Json};
 use crate::v1::model::status::Status;
-use crate::v1::model::{Client, Clients, RegisterRequest, name};
+use crate::v1::model::{Client, Clients, RegisterRequest, name, name_of};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -25,13 +26,14 @@ pub(super) async fn status(Extension(broker): Extension<Broker>) -> Reply {
 #[utoipa::path(
     get, path = "/v1/clients", tag = "clients", operation_id = "listClients",
     params(
-        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
         ("local" = Option<bool>, Query, description = "Read this server's replica without contacting the leader. Faster, but may be stale."),
     ),
     responses(
         (status = 200, description = "A page of clients.", body = Clients),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
@@ -67,7 +69,7 @@ pub(super) async fn register(
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
     let client = name("name", &body.name)?;
-    let server = body.server.as_deref().map(|server| name("server", server)).transpose()?;
+    let server = body.server.as_deref().map(|server| name_of(NameKind::Server, "server", server)).transpose()?;
     let (row, created) = session.ensure_registered(&client, server.as_ref()).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &Client::from(row)))
@@ -76,7 +78,7 @@ pub(super) async fn register(
 /// Returns one client.
 #[utoipa::path(
     get, path = "/v1/clients/{name}", tag = "clients", operation_id = "getClient",
-    params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The client.", body = Client),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
@@ -92,7 +94,7 @@ pub(super) async fn get(Extension(broker): Extension<Broker>, ClientPath(name): 
 #[utoipa::path(
     delete, path = "/v1/clients/{name}", tag = "clients", operation_id = "deregisterClient",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("registration" = Option<u64>, Query, description = "Deregister only this registration, so that a retry cannot remove a newer one.", minimum = 0),
     ),
     responses(

@@ -133,7 +133,7 @@ impl ClusterWatcher {
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/events", tag = "inbox", operation_id = "watchInbox",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration` or `consumer`.", minimum = 0),
         ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Fails with 409 after a restore or a new registration.", minimum = 0),
         ("consumer" = Option<String>, Query, description = "Read as this attached consumer, given as `registration:epoch`.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),

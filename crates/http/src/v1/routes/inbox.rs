@@ -3,6 +3,7 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderName};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use restante_broker::Broker;
 use restante_broker::{PeekOptions, Session};
 use restante_proto::command::decode_content;
@@ -16,6 +17,9 @@ use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
+/// The characters that are percent-encoded in a name: all but the unreserved ones of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
 /// Returns unacked messages without removing them.
 ///
 /// With `wait` this is a long poll. With `consumer` it reads as that consumer, and fails with 409 once another one has
@@ -23,7 +27,7 @@ use crate::v1::reply::Reply;
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox", tag = "inbox", operation_id = "getInbox",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration` or `consumer`.", minimum = 0),
         ("registration" = Option<u64>, Query, description = "The registration that `after` belongs to. Offsets are reused after a restore or a new \
              registration; the request then fails with 409 instead of skipping messages.", minimum = 0),
@@ -61,12 +65,12 @@ pub(super) async fn get(
 #[utoipa::path(
     get, path = "/v1/clients/{name}/messages/{offset}", tag = "inbox", operation_id = "getMessage",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("offset" = u64, Path, description = "The message's offset.", minimum = 0),
         ("registration" = u64, Query, description = "The registration that the offset belongs to.", minimum = 0),
     ),
     responses(
-        (status = 200, description = "The payload.", content_type = "application/octet-stream", headers(("Restante-From" = String, description = "The sender's name."))),
+        (status = 200, description = "The payload.", content_type = "application/octet-stream", headers(("Restante-From" = String, description = "The sender's name, percent-encoded."))),
         (status = 400, description = "Invalid offset or registration.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_message`: the message was acked or never existed.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`registration_ended`", body = Problem, content_type = "application/problem+json"),
@@ -95,14 +99,17 @@ pub(super) async fn message(
     // The payload is untrusted: a browser must not run it as a page of this origin.
     Ok(Reply::bytes(StatusCode::OK, content_type, body)
         .with_header(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'")
-        .with_header(HeaderName::from_static("restante-from"), delivery.from.as_str())
+        .with_header(
+            HeaderName::from_static("restante-from"),
+            &utf8_percent_encode(&delivery.from, RESERVED).to_string(),
+        )
         .with_permit(page.permit))
 }
 
 /// Attaches as the inbox's consumer. The previous consumer is fenced and can no longer ack.
 #[utoipa::path(
     post, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "attachConsumer",
-    params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = Option<AttachRequest>, content_type = "application/json"),
     responses(
         (status = 200, description = "The attached consumer.", body = AttachResponse),
@@ -143,7 +150,7 @@ pub(super) async fn attach(
 #[utoipa::path(
     delete, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "detachConsumer",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("consumer" = String, Query, description = "The consumer to detach, given as `registration:epoch`.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),
         ("delivered" = Option<u64>, Query, description = "The last offset that the consumer received.", minimum = 0),
     ),
@@ -176,7 +183,7 @@ pub(super) async fn detach(
 /// Acks messages, removing them from the inbox. Valid only for the given registration and epoch. Idempotent.
 #[utoipa::path(
     post, path = "/v1/clients/{name}/inbox/acks", tag = "inbox", operation_id = "ack",
-    params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = AckRequest, content_type = "application/json"),
     responses(
         (status = 200, description = "The messages were acked.", body = AckResponse),

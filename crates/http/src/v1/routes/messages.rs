@@ -34,8 +34,8 @@ use crate::v1::reply::Reply;
 #[utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
-        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Cannot be combined with an \
              `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
@@ -243,7 +243,7 @@ pub(super) async fn get_producer(
         ("sequence" = u64, Path, description = "The message's sequence: the next one, or an earlier one to retry it.", minimum = 1),
         ("confirmed" = Option<u64>, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. By default \
              it keeps at most 4096.", minimum = 0),
-        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{producer}/receipts`.", pattern = "^(accepted|delivered)$"),
     ),
     request_body(content = PartSchema, content_type = "application/json"),

@@ -14,7 +14,9 @@ use crate::v1::reply::Reply;
     info(
         title = "Restante",
         description = "A durable message broker. Clients register under a name and exchange messages through \
-             inboxes and topics. Any server can serve any client.",
+             inboxes and topics. Any server can serve any client. Client names, topic names and topic filters \
+             have at most 255 bytes of UTF-8, although their schemas can only count characters. Percent-encode them \
+             in paths and queries.",
     ),
     paths(
         messages::send,
@@ -118,7 +120,8 @@ mod tests {
     #[test]
     fn document_states_the_limits() {
         let document = serde_json::to_value(Document::openapi()).unwrap();
-        let topic = format!("^[A-Za-z0-9_-]+([.][A-Za-z0-9_-]+){{0,{}}}$", limits::TOPIC_LEVELS_MAX - 1);
+        let level = r"[^.*>\x00-\x1f\x7f-\x9f]*";
+        let topic = format!("^{level}([.]{level}){{0,{}}}$", limits::TOPIC_LEVELS_MAX - 1);
         for (keyword, expected) in [
             ("CreateTopicRequest/properties/name/pattern", json!(topic)),
             ("ToTopic/properties/topic/pattern", json!(topic)),

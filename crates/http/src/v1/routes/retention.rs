@@ -16,7 +16,7 @@ use crate::v1::reply::Reply;
 /// Returns an inbox's overflow and retention settings.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/settings", tag = "inbox", operation_id = "getInboxSettings",
-    params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The current settings.", body = InboxSettingsResponse),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
@@ -35,7 +35,7 @@ pub(super) async fn settings(
 /// Replaces an inbox's overflow and retention settings. Idempotent.
 #[utoipa::path(
     put, path = "/v1/clients/{name}/inbox/settings", tag = "inbox", operation_id = "setInbox",
-    params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = InboxSettingsRequest, content_type = "application/json"),
     responses(
         (status = 200, description = "The new settings.", body = InboxSettingsResponse),
@@ -62,7 +62,7 @@ pub(super) async fn set(
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/retained", tag = "inbox", operation_id = "getRetained",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("from" = Option<u64>, Query, description = "The first offset to return. Requires `registration`.", minimum = 0),
         ("registration" = Option<u64>, Query, description = "The registration that `from` belongs to.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),

@@ -3,12 +3,13 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Broker;
-use restante_proto::sharing::{ClientUpdate, is_filter, is_topic};
+use restante_proto::NameKind;
+use restante_proto::sharing::ClientUpdate;
 use restante_proto::{Id, Name};
 
 use crate::v1::extract::{ClientPath, FilterPath, Json, TopicPath};
 use crate::v1::model::{
-    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, Subscriptions, Topic, Topics, name,
+    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, Subscriptions, Topic, Topics, name_of,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -18,12 +19,13 @@ use crate::v1::reply::Reply;
 #[utoipa::path(
     get, path = "/v1/topics", tag = "topics", operation_id = "listTopics",
     params(
-        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
     responses(
         (status = 200, description = "A page of topics.", body = Topics),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
@@ -57,11 +59,7 @@ pub(super) async fn create(
     Json(body, _permit): Json<CreateTopicRequest>,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    if !is_topic(&body.name) {
-        let detail = "`name` must have 1 to 64 characters: up to 12 levels of A-Z a-z 0-9 _ - separated by dots";
-        return Err(Problem::invalid(detail));
-    }
-    let created = session.create_topic(&name("name", &body.name)?).await?;
+    let created = session.create_topic(&name_of(NameKind::Topic, "name", &body.name)?).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &CreateTopicResponse { name: body.name.clone(), created }))
 }
@@ -69,7 +67,7 @@ pub(super) async fn create(
 /// Deletes a topic. Messages already published stay in the subscribers' inboxes.
 #[utoipa::path(
     delete, path = "/v1/topics/{topic}", tag = "topics", operation_id = "deleteTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     responses(
         (status = 204, description = "The topic was deleted."),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
@@ -90,7 +88,7 @@ pub(super) async fn delete(
 #[utoipa::path(
     get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
         ("after" = Option<u64>, Query, description = "Continue after this registration, the last one of the previous page.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
@@ -127,8 +125,8 @@ pub(super) async fn subscribers(
 #[utoipa::path(
     put, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "addSubscriber",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
@@ -153,8 +151,8 @@ pub(super) async fn add_subscriber(
 #[utoipa::path(
     delete, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "removeSubscriber",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
         (status = 204, description = "The client is not subscribed."),
@@ -176,7 +174,7 @@ pub(super) async fn remove_subscriber(
 /// Lists the topics and filters that a client is subscribed to.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/subscriptions", tag = "topics", operation_id = "listSubscriptions",
-    params(("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The client's topics and filters.", body = Subscriptions),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
@@ -198,13 +196,14 @@ pub(super) async fn subscriptions(
 #[utoipa::path(
     put, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "subscribe",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_subscriptions`: the client's subscription limit is reached.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
@@ -224,13 +223,14 @@ pub(super) async fn subscribe(
 #[utoipa::path(
     delete, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "unsubscribe",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
-        ("filter" = String, Path, description = "The percent-encoded filter.", pattern = "^(([A-Za-z0-9_-]+|[*])([.]([A-Za-z0-9_-]+|[*]))*([.]>)?|>)$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "The percent-encoded filter.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
     ),
     responses(
         (status = 204, description = "The client is not subscribed."),
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
@@ -246,12 +246,5 @@ pub(super) async fn unsubscribe(
 }
 
 fn validate_filter(filter: &str) -> Result<&str, Problem> {
-    if is_filter(filter) {
-        return Ok(filter);
-    }
-    let shown: String = filter.chars().take(80).collect();
-    Err(Problem::invalid(format!(
-        "invalid filter {shown:?}: use levels separated by dots, * for any one level, and a final > \
-             for one or more"
-    )))
+    NameKind::Filter.check(filter).map(|()| filter).map_err(|reason| Problem::bad_name(&reason, &reason))
 }

@@ -108,7 +108,7 @@ pub struct SocketFrames {
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/socket", tag = "inbox", operation_id = "openSocket",
     params(
-        ("name" = String, Path, description = "The client's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("after" = Option<u64>, Query, description = "Return only messages after this offset. Requires `registration`.", minimum = 0),
         ("registration" = Option<u64>, Query, description = "The registration that `after` and acks of earlier messages belong to. If it has \
              ended, the socket sends the problem `registration_ended` and closes.", minimum = 0),
