@@ -9,7 +9,7 @@ use restante_broker::backup::{check, restore};
 use restante_proto::backup::{Encoder, Header};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::{ClusterId, Name, Origin, Time};
+use restante_proto::{ClusterId, Id, Name, Origin, Sequence, Time};
 use restante_runtime::{Disk as _, OpenMode};
 use restante_state::StateMachine;
 use restante_storage::{Checkpoint, DataDirectory};
@@ -133,17 +133,19 @@ fn valid_backup() -> &'static [Vec<u8>] {
         let mut commands = BytesMut::new();
         Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut commands, b"");
         Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut commands, b"");
+        let (producer, sequence, confirmed) = (Id::at(1, 1), Sequence(1), Sequence(0));
+        Command::SendBatch { producer, sequence, confirmed, to: "alice", sizes: vec![3, 3] }.put(&mut commands, b"onetwo");
         let header = BatchHeader {
             scope: Default::default(),
             origin: Origin { replica_id: 1, boot: 1 },
             sequence: 1,
             bytes: commands.len() as u32,
-            commands: 2,
+            commands: 4,
         };
         let entry = encode_entry(Time(5), &[Batch { header, frames: commands.freeze() }]);
         state.apply_entry(1, &entry, &mut |_| {}).expect("a good entry");
         let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).expect("a disk in memory");
-        checkpoint.flush(&state.take_changes(), b"").expect("a disk in memory");
+        checkpoint.flush(&state.take_changes().expect("a good state"), b"").expect("a disk in memory");
         let header = Header {
             cluster: ClusterId(1),
             server: Name::new("a").expect("a name"),

@@ -1,8 +1,8 @@
-//! Corrupts checkpoint records above the checksum layer. Loading must either fail with an error or yield a state that
-//! can apply entries and be stored again.
+//! Corrupts checkpoint records above the checksum layer. A start reads only the catalog, so queries and entries meet
+//! corrupt rows later: they may fail, but must not panic. A state that still verifies must survive a store and load.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
@@ -10,7 +10,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Origin, Sequence, Time};
-use restante_state::{Change, StateMachine};
+use restante_state::{ApplyError, MemoryStore, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 
@@ -63,33 +63,43 @@ pub fn records(data: &[u8]) {
         let Ok(edit) = input.arbitrary::<Edit>() else { break };
         apply(&mut records, edit);
     }
-    let Ok(mut state) = load(&records) else { return };
-    assert_eq!(
-        state.digest(),
-        load(&records).expect("the first load succeeded").digest(),
-        "loading is not deterministic"
-    );
+    let verified = StateMachine::verify(records.clone().into_iter());
+    let store = Arc::new(MemoryStore::from_iter(records));
+    let mut state = match (StateMachine::load(store.clone()), &verified) {
+        (Ok(state), _) => state,
+        (Err(_), Err(_)) => return,
+        (Err(error), Ok(_)) => panic!("verified records do not load: {error}"),
+    };
+    if let Ok(verified) = &verified {
+        assert_eq!(state.digest(), verified.digest(), "loading and verifying yield different states");
+    }
+    for client in state.list_clients(None, usize::MAX).0 {
+        let _ = state.backlog(client.registration, Offset(1), 100, 1 << 20);
+        let _ = state.unacked(client.registration, Offset(2), Offset(9));
+        let _ = state.retained(&client.name, Offset(1), 100, 1 << 20);
+    }
     // Real log indexes and times never come close to overflowing.
     if state.applied() > 1 << 40 || state.time().0 > 1 << 40 {
         return;
     }
-    let index = state.applied() + 1;
-    let time = state.time().0 + 1;
-    let mut effect_count = 0;
-    let entry = entry(time, state.last_sequence(ORIGIN).wrapping_add(1), &commands(index));
-    state.apply_entry(index, &entry, &mut |_| effect_count += 1).expect("a valid entry");
-    assert!(effect_count > 0);
-    store(&mut records, state.take_changes());
+    // The first entry uses the stored messages, and the second is late enough for all their timers.
+    for (delay_ms, commands) in [(1, commands_on_sample()), (20_000, commands(state.applied() + 2))] {
+        let entry = entry(state.time().0 + delay_ms, state.last_sequence(ORIGIN).wrapping_add(1), &commands);
+        match state.apply_entry(state.applied() + 1, &entry, &mut |_| {}) {
+            Ok(()) => {}
+            Err(ApplyError::Read(_)) => return assert!(state.has_failed() && state.take_changes().is_err()),
+            Err(error) => panic!("a valid entry was rejected: {error}"),
+        }
+    }
+    store.apply(&state.take_changes().expect("the state has not failed"));
     state.changes_durable();
-    let reloaded = load(&records).expect("a stored state loads");
-    assert_eq!(reloaded.digest(), state.digest(), "the state changed in a store and load");
+    if verified.is_ok() {
+        let reloaded = StateMachine::load(store).expect("a stored state loads");
+        assert_eq!(reloaded.digest(), state.digest(), "the state changed in a store and load");
+    }
 }
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
-
-fn load(records: &Records) -> Result<StateMachine, impl std::fmt::Debug> {
-    StateMachine::load(records.iter().map(|(key, value)| (key.clone(), value.clone())))
-}
 
 fn apply(records: &mut Records, edit: Edit) {
     let key = |records: &Records, n: u8| records.keys().nth(usize::from(n) % records.len().max(1)).cloned();
@@ -131,7 +141,7 @@ fn apply(records: &mut Records, edit: Edit) {
             records.insert(key, content);
         }
         Edit::New { kind, ids, value } => {
-            let mut key = vec![0, 0, kind % 17];
+            let mut key = vec![0, 0, kind % 65];
             ids.iter().for_each(|id| key.extend_from_slice(&u64::from(*id).to_be_bytes()));
             records.insert(key, value.into());
         }
@@ -139,22 +149,10 @@ fn apply(records: &mut Records, edit: Edit) {
     }
 }
 
-fn store(records: &mut Records, changes: Vec<Change>) {
-    for change in changes {
-        match change {
-            Change::Put { key, head, content } => {
-                records.insert(key, [&head[..], &content].concat().into());
-            }
-            Change::Remove { key } => drop(records.remove(&key)),
-            Change::RemoveRange { from, to } => records.retain(|key, _| *key < from || *key >= to),
-        }
-    }
-}
-
 fn entry(time: u64, sequence: u64, commands: &[(Command<'_>, &[u8])]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
-    let (bytes, commands) = (frames.len() as u32, commands.len() as u32);
+    let (bytes, commands) = (frames.len() as u32, commands.iter().map(|(command, _)| command.id_count()).sum());
     let header = BatchHeader { scope: Default::default(), origin: ORIGIN, sequence, bytes, commands };
     encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
 }
@@ -193,6 +191,8 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     let ack = Command::Ack { registration, epoch, up_to: Offset(1), ranges: vec![(Offset(3), Offset(3))] };
     let retention =
         InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000, max_bytes: Some(1 << 20) };
+    let sizes = vec![3, 3, 5];
+    let run = Command::SendBatch { producer, sequence: Sequence(12), confirmed: Sequence(4), to: "b", sizes };
     vec![
         (Command::Register { request_id, name: "a", server: "s" }, b""),
         (Command::Register { request_id, name: "b", server: "s" }, b""),
@@ -222,8 +222,18 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (send_with_options(9, Target::Client("b"), true), b"with another receipt"),
         (send_with_options(10, Target::Topic("x.y"), true), b"delayed 1"),
         (send_with_options(11, Target::Clients(vec!["a", "b"]), false), b"delayed message 2"),
+        (run, b"onetwothree"),
         (Command::Ack { registration, epoch, up_to: Offset(4), ranges: vec![] }, b""),
         (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![] }, b""),
+    ]
+}
+
+/// Returns commands that read and change the rows of [`sample_records`].
+fn commands_on_sample() -> Vec<(Command<'static>, &'static [u8])> {
+    let (registration, epoch) = (Id::at(1, 1), Epoch(1));
+    vec![
+        (Command::Ack { registration, epoch, up_to: Offset(6), ranges: vec![(Offset(8), Offset(8))] }, b""),
+        (Command::Deregister { request_id: 1, name: "a", registration: None }, b""),
     ]
 }
 
@@ -233,8 +243,8 @@ fn sample_records() -> &'static Records {
     WRITTEN.get_or_init(|| {
         let mut state = StateMachine::new();
         state.apply_entry(1, &entry(1000, 1, &commands(1)), &mut |_| {}).expect("a valid entry");
-        let mut records = Records::new();
-        store(&mut records, state.take_changes());
-        records
+        let store = MemoryStore::default();
+        store.apply(&state.take_changes().expect("the state has not failed"));
+        store.records()
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
-use restante_proto::client::{self, ClientInfo, Reply, SendFailure};
+use restante_proto::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress,
     Time, Timestamp,
@@ -140,13 +140,17 @@ impl ArbitraryReply {
             Self::PublishAcks { producer, first, outcomes } => Reply::PublishAcks {
                 producer: id(producer),
                 first: Sequence(first.into()),
-                outcomes: outcomes.into_iter().map(outcome).collect(),
+                // High values stand for runs, some of them empty.
+                outcomes: outcomes
+                    .into_iter()
+                    .map(|n| OutcomeRun { first: outcome(n), count: n.checked_sub(248).unwrap_or(1).into() })
+                    .collect(),
             },
             Self::NextPublishAcks { producer, count } => {
                 let producer = id(producer);
                 let next = (1..).find(|sequence| !settled.contains(&(producer.0, *sequence))).unwrap_or(1);
-                let offsets = (0..u64::from(count % 6)).map(|n| SendOutcome::Accepted(Offset(next + n)));
-                Reply::PublishAcks { producer, first: Sequence(next), outcomes: offsets.collect() }
+                let run = OutcomeRun { first: SendOutcome::Accepted(Offset(next)), count: (count % 6).into() };
+                Reply::PublishAcks { producer, first: Sequence(next), outcomes: vec![run] }
             }
             Self::Failed { producer, sequence, reason } => Reply::SendFailed {
                 producer: id(producer),
@@ -175,10 +179,11 @@ impl ArbitraryReply {
                     receipt: None,
                     ttl_ms: None,
                 });
-                let deliveries: Vec<_> = deliveries.collect();
+                let rest: Vec<u32> = (0..u32::from(content_bytes / 4 % 4)).collect();
+                let deliveries: Vec<_> = deliveries.map(|first| DeliveryRun { first, rest: rest.clone() }).collect();
                 if content_bytes < 200 {
                     // Make the content length match the delivery headers.
-                    contents.resize(deliveries.iter().map(|d| d.content_bytes as usize).sum(), 0);
+                    contents.resize(deliveries.iter().map(|run| run.content_bytes() as usize).sum(), 0);
                 }
                 Reply::Deliver { registration: id(registration), epoch: Epoch((epoch % 5).into()), deliveries }
             }

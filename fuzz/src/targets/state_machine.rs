@@ -2,6 +2,7 @@
 //! None may panic, and all must produce the same effects and state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
@@ -9,11 +10,12 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time, Timestamp};
-use restante_state::{Change, StateMachine};
+use restante_state::{MemoryStore, StateMachine};
 
 /// One input step. Names, ids and sequences come from small ranges so that commands interact.
 #[derive(Debug, Arbitrary)]
 enum Step {
+    /// A run of up to four messages if `to` is 128 or more.
     Send {
         producer: SmallId,
         sequence: u8,
@@ -177,7 +179,7 @@ pub fn state_machine(data: &[u8]) {
 struct Run {
     plain: [StateMachine; 2],
     restarting: StateMachine,
-    disk: BTreeMap<Vec<u8>, Bytes>,
+    disk: Arc<MemoryStore>,
     time: u64,
     frames: BytesMut,
     commands: u32,
@@ -187,10 +189,11 @@ struct Run {
 
 impl Default for Run {
     fn default() -> Self {
+        let disk = Arc::new(MemoryStore::default());
         Self {
             plain: [StateMachine::new(), StateMachine::new()],
-            restarting: StateMachine::new(),
-            disk: BTreeMap::new(),
+            restarting: StateMachine::load(disk.clone()).expect("an empty store loads"),
+            disk,
             time: 0,
             frames: BytesMut::new(),
             commands: 0,
@@ -207,12 +210,18 @@ impl Run {
         let name = |n: u8| names[usize::from(n) % names.len()].as_str();
         let mut put = |command: Command<'_>, content: &[u8]| {
             command.put(&mut self.frames, content);
-            self.commands += 1;
+            self.commands += command.id_count();
         };
         match step {
             Step::Send { producer, sequence, confirmed, to, content } => {
                 let (sequence, confirmed) = (Sequence(sequence.into()), Sequence(confirmed.into()));
-                put(Command::Send { producer: producer.id(), sequence, confirmed, to: name(to) }, &content);
+                let (producer, count) = (producer.id(), usize::from(to / 32).saturating_sub(3));
+                if count == 0 {
+                    return put(Command::Send { producer, sequence, confirmed, to: name(to) }, &content);
+                }
+                let end = |index: usize| (content.len() * index / count) as u32;
+                let sizes = (0..count).map(|index| end(index + 1) - end(index)).collect();
+                put(Command::SendBatch { producer, sequence, confirmed, to: name(to), sizes }, &content);
             }
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
@@ -409,27 +418,27 @@ impl Run {
     }
 
     fn restart(&mut self, flush_is_lost: bool) {
-        let changes = self.restarting.take_changes();
+        let changes = self.restarting.take_changes().expect("a store in memory");
         if flush_is_lost {
             return self.restarting.changes_lost();
         }
-        for change in changes {
-            match change {
-                Change::Put { key, head, content } => {
-                    self.disk.insert(key, [&head[..], &content].concat().into());
-                }
-                Change::Remove { key } => drop(self.disk.remove(&key)),
-                Change::RemoveRange { from, to } => self.disk.retain(|key, _| *key < from || *key >= to),
-            }
-        }
+        self.disk.apply(&changes);
         self.restarting.changes_durable();
-        let records = self.disk.iter().map(|(key, value)| (key.clone(), value.clone()));
-        self.restarting = StateMachine::load(records).expect("a stored state loads");
+        let verified = StateMachine::verify(self.disk.records().into_iter()).expect("a stored state is consistent");
+        assert_eq!(verified.digest(), self.restarting.digest(), "the stored state has a different digest");
+        self.restarting = StateMachine::load(self.disk.clone()).expect("a stored state loads");
         self.compare();
     }
 
     fn compare(&self) {
         assert_eq!(self.plain[0].digest(), self.plain[1].digest(), "two replicas have different digests");
         assert_eq!(self.plain[0].digest(), self.restarting.digest(), "the reloaded replica has a different digest");
+        for client in self.plain[0].list_clients(None, usize::MAX).0 {
+            let backlog = |state: &StateMachine| -> Vec<_> {
+                let runs = state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX);
+                runs.expect("a store in memory").into_iter().map(|run| run.deliveries).collect()
+            };
+            assert_eq!(backlog(&self.plain[0]), backlog(&self.restarting), "the stored backlog differs");
+        }
     }
 }

@@ -38,7 +38,8 @@ impl Held {
         for client in state.list_clients(None, usize::MAX).0 {
             let Some(inbox) = state.consumer(client.registration) else { continue };
             let backlog = state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX);
-            producers.extend(backlog.iter().map(|message| message.delivery.producer));
+            let backlog = backlog.expect("the state's records were verified");
+            producers.extend(backlog.iter().map(|run| run.deliveries.first.producer));
             cursors.push((client.name, client.registration, inbox.epoch, inbox.end));
         }
         producers.retain(|producer| state.producer(*producer).is_some());

@@ -22,6 +22,8 @@ pub struct Mix {
     pub inboxes: u64,
     /// Percentage of sends addressed to the first client.
     pub hotspot: u64,
+    /// Percentage of sends that are runs of several messages, and of consumers that receive in batches.
+    pub batches: u64,
     /// Percentage of producers that wait for each publish ack before the next send.
     pub closed_loop: u64,
     /// Percentage of sends whose publish ack is not awaited.
@@ -126,6 +128,7 @@ impl Default for Mix {
             producers: 1,
             inboxes: 1,
             hotspot: 0,
+            batches: 0,
             closed_loop: 0,
             fire_and_forget: 0,
             drop_producer: 0,
@@ -179,12 +182,13 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 49];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 50];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
     ("inboxes", |mix| &mut mix.inboxes, 1..=8),
     ("hotspot", |mix| &mut mix.hotspot, 0..=100),
+    ("batches", |mix| &mut mix.batches, 0..=100),
     ("closed-loop", |mix| &mut mix.closed_loop, 0..=100),
     ("fire-and-forget", |mix| &mut mix.fire_and_forget, 0..=100),
     ("drop-producer", |mix| &mut mix.drop_producer, 0..=100),
@@ -235,7 +239,8 @@ const NUMERIC_SETTINGS: NumericSettings = [
 ];
 
 /// Percentage settings that are drawn independently, with the probability that a plan enables each.
-const PERCENT_SETTINGS: [(&str, f64); 12] = [
+const PERCENT_SETTINGS: [(&str, f64); 13] = [
+    ("batches", 0.6),
     ("http", 0.35),
     ("fanout", 0.5),
     ("request-reply", 0.4),
@@ -258,6 +263,7 @@ fn rng_label(keyword: &str) -> &str {
         "request-reply" => "request",
         "http-v1" => "api",
         "http-batches" => "batches",
+        "batches" => "runs",
         "odd-settings" => "tuned",
         "selective-ack" => "picky",
         "fuzz" => "wild",

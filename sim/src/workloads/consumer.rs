@@ -164,8 +164,9 @@ impl ConsumerWorkload {
         };
         policy.selective = !policy.withholds_acks && chance(random, ctx.plan.mix.selective_ack);
         policy.lazy = !policy.withholds_acks && !policy.selective && chance(random, ctx.plan.mix.lazy_ack);
-        // Rare skips produce long acked ranges, and frequent skips produce many gaps.
-        policy.skip_probability = *[0.01, 0.1, 0.6].choose(random).unwrap_or(&0.1);
+        // Rare skips produce long acked ranges, and frequent skips produce many gaps. Without further skips, one
+        // old message stays while everything else passes.
+        policy.skip_probability = *[0.0, 0.01, 0.1, 0.6].choose(random).unwrap_or(&0.1);
         loop {
             let session = ctx.journal.next_session();
             let inbox = profile.name.to_string();

@@ -76,20 +76,35 @@ impl FrameInterpreter {
         self.requesters.get(&request_id).cloned().unwrap_or_default()
     }
 
+    /// Adds the send that `content` identifies to `sends`. Returns `, again` if its sequence was seen before.
+    fn record_send(
+        &mut self,
+        producer: ProducerId,
+        sequence: Sequence,
+        content: &Bytes,
+        sends: &mut Vec<SendKey>,
+    ) -> &'static str {
+        let send = decode_content(content).ok().and_then(|(_, payload)| SendKey::from_payload(&payload).0);
+        let Some(send) = send else { return "" };
+        sends.push(send.clone());
+        if self.sends.insert((producer, sequence), send).is_some() { ", again" } else { "" }
+    }
+
     fn command(&mut self, payload: &Bytes, sends: &mut Vec<SendKey>) -> Result<String, postcard::Error> {
         let (command, content) = Command::decode(payload)?;
         Ok(match command {
             Command::Send { producer, sequence, to, .. } => {
-                let mut again = "";
-                if let Some(send) =
-                    decode_content(&content).ok().and_then(|(_, payload_bytes)| SendKey::from_payload(&payload_bytes).0)
-                {
-                    if self.sends.insert((producer, sequence), send.clone()).is_some() {
-                        again = ", again";
-                    }
-                    sends.push(send);
-                }
+                let again = self.record_send(producer, sequence, &content, sends);
                 format!("Send #{sequence} to {to} ({} B){again}", content.len())
+            }
+            Command::SendBatch { producer, sequence, to, sizes, .. } => {
+                let (mut rest, mut again, mut last) = (content.clone(), "", sequence);
+                for (index, size) in (0..).zip(sizes) {
+                    last = Sequence(sequence.0.saturating_add(index));
+                    let one = rest.split_to(rest.len().min(size as usize));
+                    again = again.max(self.record_send(producer, last, &one, sends));
+                }
+                format!("Send #{sequence}..{last} to {to} ({} B){again}", content.len())
             }
             Command::Ack { registration, epoch, up_to, ranges } => {
                 let ranges: Vec<String> = ranges.iter().map(|(from, to)| format!("{from}..{to}")).collect();
@@ -260,7 +275,10 @@ impl FrameInterpreter {
                 client(format!("Producer {producer} of {} opened", self.owner(registration)))
             }
             Reply::ProducerClosed { .. } => client("Producer closed".to_owned()),
-            Reply::PublishAcks { producer, first, outcomes } => self.publish_acks(producer, first, &outcomes),
+            Reply::PublishAcks { producer, first, outcomes } => {
+                let outcomes: Vec<SendOutcome> = outcomes.into_iter().flat_map(|run| run.iter()).collect();
+                self.publish_acks(producer, first, &outcomes)
+            }
             Reply::SendFailed { producer, sequence, reason } => {
                 let sends = self.sends.get(&(producer, sequence)).cloned().into_iter().collect();
                 FrameSummary { traffic: Traffic::Client, text: format!("Send #{sequence} failed: {reason}"), sends }
@@ -272,6 +290,7 @@ impl FrameInterpreter {
             }
             Reply::Detached { .. } => client("Detached".to_owned()),
             Reply::Deliver { registration, epoch, deliveries } => {
+                let deliveries: Vec<Delivery> = deliveries.iter().flat_map(|run| run.iter()).collect();
                 self.deliver(registration, epoch.0, &deliveries, content)
             }
             Reply::Acked { registration, up_to, .. } => FrameSummary {

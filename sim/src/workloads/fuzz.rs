@@ -200,12 +200,12 @@ impl Observed {
             }
             Reply::PublishAcks { producer, first, outcomes } => {
                 if let Some((_, last)) = self.producers.iter_mut().find(|(id, _)| id == producer) {
-                    *last = first.0 + outcomes.len() as u64 - 1;
+                    *last = first.0 + outcomes.iter().map(|run| u64::from(run.count)).sum::<u64>() - 1;
                 }
             }
             Reply::Attached { registration, epoch, acked, .. } => self.advance(*registration, epoch.0, acked.0),
             Reply::Deliver { registration, epoch, deliveries } => {
-                let last = deliveries.last().map_or(0, |delivery| delivery.offset.0);
+                let last = deliveries.last().map_or(0, |run| run.last_offset().0);
                 self.advance(*registration, epoch.0, last);
             }
             Reply::Rejected { error_code: ErrorCode::RevisionMismatch { current }, .. } => self.changes = *current,
@@ -264,6 +264,7 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
     let sequence = if random.random_bool(0.9) { last + 1 } else { random.random_range(0..=last + 3) };
     let confirmed = Sequence(random.random_range(0..=last));
     let content = encode_content(&Vec::new(), &vec![b'w'; random.random_range(0..300)]);
+    let run;
     let mut sent = &[][..];
     let command = match random.random_range(0..20) {
         0 | 1 => Command::Register { request_id, name, server },
@@ -274,6 +275,15 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
         },
         2 | 3 => Command::OpenProducer { request_id, name },
         4 if random.random_bool(0.3) => Command::CloseProducer { request_id, producer },
+        4..=6 if random.random_bool(0.5) => {
+            // Starting early makes the run overlap earlier sends, whose contents differ.
+            let first = sequence.saturating_sub(u64::from(random.random_bool(0.2)));
+            let sizes = vec![content.len() as u32; random.random_range(1..=6)];
+            run = content.repeat(sizes.len());
+            sent = &run;
+            observed.sent(producer, first + sizes.len() as u64 - 1);
+            Command::SendBatch { producer, sequence: Sequence(first), confirmed, to: pick(random, &NAMES), sizes }
+        }
         4..=6 => {
             sent = &content;
             observed.sent(producer, sequence);

@@ -1,18 +1,21 @@
 //! Raw producer workload: speaks the native protocol without the client library. Each send is repeated with the same
-//! sequence on several servers, even after a response, so every server has to deduplicate it.
+//! sequence on several servers, even after a response, so every server has to deduplicate it. Runs are repeated
+//! with other boundaries, so that copies overlap.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use rand::{Rng, RngExt};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, encode_content};
+use restante_proto::limits::RUN_BYTES_MAX;
 use restante_proto::{ErrorCode, Id, ProducerId, SendOutcome, SendRejection, Sequence};
 use restante_runtime as runtime;
 
-use super::client::{IdleTracker, Profile, SERVICE_STAGES, sleep_in_faults};
+use super::client::{IdleTracker, Profile, SERVICE_STAGES, chance, sleep_in_faults};
 use super::raw_connection::RawConnection;
 use crate::history::{Observation, RejectReason, SendKey};
 use crate::scenario::{ClientContext, Stage};
@@ -22,19 +25,30 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Delay before trying the next server.
 const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 /// Number of sends during the fault stage.
-const SEND_COUNT: u32 = 40;
+const SEND_COUNT: usize = 40;
+/// Maximum number of messages in a run.
+const RUN_MESSAGES_MAX: usize = 8;
 
 pub(super) async fn run(mut ctx: ClientContext, profile: Arc<Profile>, idle: Arc<IdleTracker>) -> Result<(), String> {
     let stages = ctx.stages.clone();
     let next_server = ctx.rng.random_range(0..ctx.plan.servers.len());
     let mut workload = RawProducer { ctx, profile, producer: None, connection: None, next_server };
-    for _ in 0..SEND_COUNT {
+    let mut sent = 0;
+    while sent < SEND_COUNT {
         let pause = Duration::from_millis(workload.ctx.rng.random_range(0..300));
         sleep_in_faults(&stages, pause).await;
         if stages.have_reached(Stage::Core) {
             break;
         }
-        workload.send().await;
+        if chance(&mut workload.ctx.rng, workload.ctx.plan.mix.batches) {
+            let limit = workload.ctx.plan.mix.max_in_flight.min(RUN_MESSAGES_MAX as u64) as usize;
+            let count = workload.ctx.rng.random_range(2..=limit);
+            workload.send_run(count).await;
+            sent += count;
+        } else {
+            workload.send().await;
+            sent += 1;
+        }
     }
     for (healing, service) in SERVICE_STAGES {
         idle.wait_for_service(&stages, healing, service).await;
@@ -106,19 +120,7 @@ impl RawProducer {
                     runtime::sleep(RETRY_INTERVAL).await;
                     continue;
                 }
-                Some(SendResult::Outcome(SendOutcome::Accepted(offset))) => {
-                    self.write(Observation::Accepted { send: send.clone(), offset: offset.0 });
-                }
-                Some(SendResult::Outcome(SendOutcome::Rejected(SendRejection::NoSuchClient))) => {
-                    self.write(Observation::Rejected { send: send.clone(), reason: RejectReason::NoSuchClient });
-                }
-                Some(SendResult::Outcome(SendOutcome::Rejected(SendRejection::InboxFull))) => {
-                    self.write(Observation::Rejected { send: send.clone(), reason: RejectReason::InboxFull });
-                }
-                Some(SendResult::Outcome(other)) => {
-                    let why = RejectReason::Other(format!("unexpected outcome of a plain send: {other:?}"));
-                    self.write(Observation::Rejected { send: send.clone(), reason: why });
-                }
+                Some(SendResult::Outcome(outcome)) => self.write_outcome(send.clone(), outcome),
                 Some(SendResult::Failed(SendFailure::ProducerClosed)) => {
                     // An earlier copy may have been applied before the producer was closed.
                     if answers == 0 {
@@ -146,6 +148,101 @@ impl RawProducer {
         }
         self.producer = Some(OpenProducer { last: sequence, confirmed, ..producer });
         self.send_conflicting(producer, sequence, &to, &send, too_early).await;
+    }
+
+    /// Sends the next `count` sequences to one inbox as overlapping runs, until each has an outcome and for up to two
+    /// more responses.
+    async fn send_run(&mut self, count: usize) {
+        let producer = self.open().await;
+        let clients = self.ctx.plan.inbox_names();
+        let to = clients[self.ctx.rng.random_range(0..clients.len())].clone();
+        let sender = self.ctx.process.client.clone();
+        let sequence = |index: usize| producer.last + 1 + index as u64;
+        let key = |index| SendKey { sender: sender.clone(), producer: producer.journal_id, sequence: sequence(index) };
+        // The contents of the messages that were sent at least once. The first `answered` of them have an outcome.
+        let (mut contents, mut answered) = (Vec::<Bytes>::new(), 0);
+        let mut repeats = self.ctx.rng.random_range(0..=2);
+        while answered < count || repeats > 0 {
+            // A copy leaves no gap, and includes every message that is waiting for its outcome.
+            let start = self.ctx.rng.random_range(0..=answered.min(count - 1));
+            let shortest = if answered < count { contents.len().max(answered + 1) } else { start + 1 };
+            let end = self.ctx.rng.random_range(shortest..=count);
+            for index in start..end {
+                if index < contents.len() {
+                    self.write(Observation::Resent { send: key(index) });
+                    continue;
+                }
+                let bytes = self.ctx.rng.random_range(self.ctx.plan.payload.clone()) as usize;
+                let (payload, digest) = key(index).payload(bytes.min(RUN_BYTES_MAX / RUN_MESSAGES_MAX / 2));
+                contents.push(encode_content(&Vec::new(), &payload));
+                self.write(Observation::Invoked { send: key(index), to: to.clone(), digest });
+            }
+            let (outcomes, result) = self.send_run_once(producer, sequence(start), &to, &contents[start..end]).await;
+            repeats -= u32::from(answered == count && result.is_some());
+            for index in start..end {
+                let Some(outcome) = outcomes.get(&sequence(index)) else { break };
+                self.write_outcome(key(index), *outcome);
+                answered = answered.max(index + 1);
+            }
+            match result {
+                Some(Ok(())) if self.ctx.rng.random_bool(0.5) => {}
+                Some(Ok(())) => self.connection = None,
+                None => {
+                    self.connection = None;
+                    runtime::sleep(RETRY_INTERVAL).await;
+                }
+                Some(Err(failure)) => {
+                    if failure != SendFailure::ProducerClosed {
+                        let reason = RejectReason::Other(format!("{failure} (a run of {} messages)", end - start));
+                        self.write(Observation::Rejected { send: key(start), reason });
+                    }
+                    (answered..contents.len()).for_each(|index| self.write(Observation::Unknown { send: key(index) }));
+                    self.producer = None;
+                    return;
+                }
+            }
+        }
+        self.producer = Some(OpenProducer { last: sequence(count - 1), confirmed: producer.last, ..producer });
+    }
+
+    /// Sends one run. Returns the outcomes that arrived, by sequence, and whether all did. The latter is `None` if the
+    /// run should be retried on another server.
+    async fn send_run_once(
+        &mut self,
+        producer: OpenProducer,
+        sequence: u64,
+        to: &str,
+        contents: &[Bytes],
+    ) -> (BTreeMap<u64, SendOutcome>, Option<Result<(), SendFailure>>) {
+        let (mut frame, mut received) = (BytesMut::new(), BTreeMap::new());
+        let sequences = sequence..sequence + contents.len() as u64;
+        let (confirmed, sizes) = (Sequence(producer.last), contents.iter().map(|one| one.len() as u32).collect());
+        Command::SendBatch { producer: producer.id, sequence: Sequence(sequence), confirmed, to, sizes }
+            .put(&mut frame, &contents.concat());
+        let result = self.call::<_>(frame, |reply| match reply {
+            Reply::PublishAcks { producer: of, first, outcomes } if *of == producer.id => {
+                received.extend((first.0..).zip(outcomes.iter().flat_map(|run| run.iter())));
+                sequences.clone().all(|sequence| received.contains_key(&sequence)).then_some(Ok(()))
+            }
+            Reply::SendFailed { producer: of, sequence, reason }
+                if *of == producer.id && sequences.contains(&sequence.0) =>
+            {
+                Some(Err(reason.clone()))
+            }
+            _ => None,
+        });
+        let result = result.await.filter(|result| !matches!(result, Err(SendFailure::Unavailable(_))));
+        (received, result)
+    }
+
+    fn write_outcome(&self, send: SendKey, outcome: SendOutcome) {
+        let reason = match outcome {
+            SendOutcome::Accepted(offset) => return self.write(Observation::Accepted { send, offset: offset.0 }),
+            SendOutcome::Rejected(SendRejection::NoSuchClient) => RejectReason::NoSuchClient,
+            SendOutcome::Rejected(SendRejection::InboxFull) => RejectReason::InboxFull,
+            other => RejectReason::Other(format!("unexpected outcome of a plain send: {other:?}")),
+        };
+        self.write(Observation::Rejected { send, reason });
     }
 
     /// Sometimes sends a different payload under a sequence that is already used. The cluster must treat it neither as
@@ -234,7 +331,7 @@ impl RawProducer {
         let answer = self.call::<_>(frame, |reply| match reply {
             Reply::PublishAcks { producer: of, first, outcomes } if *of == producer => {
                 let index = sequence.checked_sub(first.0)?;
-                outcomes.get(usize::try_from(index).ok()?).map(|outcome| SendResult::Outcome(*outcome))
+                outcomes.iter().flat_map(|run| run.iter()).nth(usize::try_from(index).ok()?).map(SendResult::Outcome)
             }
             Reply::SendFailed { producer: of, sequence: n, reason } if *of == producer && n.0 == sequence => {
                 Some(SendResult::Failed(reason.clone()))
@@ -247,7 +344,7 @@ impl RawProducer {
 
     /// Sends a frame to some server and waits for the matching reply. Returns `None` on a timeout or connection
     /// failure.
-    async fn call<A>(&mut self, frame: BytesMut, answer: impl Fn(&Reply) -> Option<A>) -> Option<A> {
+    async fn call<A>(&mut self, frame: BytesMut, mut answer: impl FnMut(&Reply) -> Option<A>) -> Option<A> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {

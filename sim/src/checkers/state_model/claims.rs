@@ -19,6 +19,7 @@ const FUZZER_PREFIX: &str = "fuzz";
 pub(super) fn verify(model: &Model, command: &Command<'_>) -> Result<(), Violation> {
     let claim = match command {
         Command::Send { producer, confirmed, .. }
+        | Command::SendBatch { producer, confirmed, .. }
         | Command::SendWithOptions { producer, confirmed, .. }
         | Command::Confirm { producer, confirmed } => {
             let known = model.producers.iter().find(|known| known.id == *producer);

@@ -18,6 +18,7 @@ mod producers;
 #[path = "../../../../crates/state/tests/model/requests.rs"]
 #[allow(missing_docs, unreachable_pub, reason = "shared test code")]
 mod requests;
+mod runs;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -261,8 +262,9 @@ fn apply_to_model(
         while verdict == BatchOutcome::Applied && !frames.is_empty() {
             let next = frame::split_bytes(&mut frames).ok().flatten();
             let command = next.as_ref().and_then(|next| check_command(next.kind, &next.payload).ok());
+            let ids = command.as_ref().map_or(1, |(command, _)| command.id_count());
             match (command, u16::try_from(at)) {
-                (Some((command, content)), Ok(ordinal)) if at - place < header.commands => {
+                (Some((command, content)), Ok(ordinal)) if at - place + ids <= header.commands => {
                     before(model, &command);
                     model.command(origin, Id::at(index, ordinal), &command, content, &mut effects);
                 }
@@ -274,7 +276,7 @@ fn apply_to_model(
             if next.is_none() {
                 break;
             }
-            at += 1;
+            at += ids;
         }
         place += header.commands;
     }
@@ -282,16 +284,14 @@ fn apply_to_model(
 }
 
 /// Normalizes effects for comparison. Presence is checked separately ([`PresenceView`]), the reason for a skipped
-/// command is ignored, and producers closed by one tick may come in any order.
+/// command is ignored, a run counts as its single messages, and producers closed by one tick may come in any order.
 fn comparable<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
     let is_closed = |effect: &String| effect.starts_with("ProducerClosed");
     let effects = effects.filter(|effect| !effect.starts_with("Presence"));
-    let mut effects: Vec<String> = effects
-        .map(|effect| match effect.split_once(", reason: ") {
-            Some((skipped, _)) if effect.starts_with("Skipped") => skipped.to_owned(),
-            _ => effect.to_owned(),
-        })
-        .collect();
+    let mut effects = runs::expand(effects.map(|effect| match effect.split_once(", reason: ") {
+        Some((skipped, _)) if effect.starts_with("Skipped") => skipped,
+        _ => effect,
+    }));
     effects.chunk_by_mut(|a, b| is_closed(a) && is_closed(b)).for_each(|run| run.sort_unstable());
     effects
 }
@@ -344,13 +344,8 @@ mod tests {
         let one = |(n, (command, content)): (u64, &(Command<'_>, &[u8]))| {
             let mut frames = BytesMut::new();
             command.put(&mut frames, content);
-            let header = BatchHeader {
-                scope: Default::default(),
-                origin: ORIGIN,
-                sequence: n,
-                bytes: frames.len() as u32,
-                commands: 1,
-            };
+            let (bytes, commands) = (frames.len() as u32, command.id_count());
+            let header = BatchHeader { scope: Default::default(), origin: ORIGIN, sequence: n, bytes, commands };
             let entry = encode_entry(Time(n), &[Batch { header, frames: frames.freeze() }]);
             let mut effects = Vec::new();
             state.apply_entry(n, &entry, &mut |effect| effects.push(format!("{effect:?}"))).expect("an entry");
@@ -451,6 +446,26 @@ mod tests {
             let mut more = history.clone();
             more[4].effects.push(format!("{extra} {{ registration: Id(9), offset: Offset(1) }}"));
             assert_eq!(verify(&more).map_err(|violation| violation.guarantee), Err(guarantee));
+        }
+    }
+
+    #[test]
+    fn run_has_the_effects_of_its_single_sends() {
+        let run = |first, sizes: &[u32]| {
+            let (producer, sequence, confirmed) = (Id::at(2, 0), Sequence(first), Sequence(0));
+            (Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes: sizes.to_vec() }, &b"aaaa"[..sizes.len()])
+        };
+        let history = entry_events(&[
+            (Command::Register { request_id: 1, name: "bob", server: "a" }, b""),
+            (Command::OpenProducer { request_id: 2, name: "bob" }, b""),
+            run(1, &[1; 3]),
+            run(2, &[1; 4]),
+        ]);
+        assert_eq!(verify(&history), Ok(()));
+        for (at, from, to) in [(2, "count: 3", "count: 2"), (3, "count: 2", "count: 4"), (3, "Offset(4)", "Offset(5)")] {
+            let mut history = history.clone();
+            falsify(&mut history[at], from, to);
+            assert!(verify(&history).is_err(), "{from} became {to}");
         }
     }
 

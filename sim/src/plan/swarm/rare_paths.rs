@@ -29,7 +29,7 @@ impl Plan {
 
     /// The mix without the optional workloads and without limits that depend on them.
     fn basic_mix(&self) -> Mix {
-        let Mix { producers, inboxes, hotspot, slow_consumer, no_ack, takeover, port_change, .. } = self.mix;
+        let Mix { producers, inboxes, hotspot, slow_consumer, no_ack, takeover, port_change, batches, .. } = self.mix;
         let Mix { max_batch, snapshot_chunk, read_batch_bytes, checkpoint_sync_ms, mismatched_quotas, .. } = self.mix;
         let limits = Mix {
             max_batch,
@@ -39,7 +39,7 @@ impl Plan {
             mismatched_quotas,
             ..Mix::default()
         };
-        Mix { producers, inboxes, hotspot, slow_consumer, no_ack, takeover, port_change, ..limits }
+        Mix { producers, inboxes, hotspot, slow_consumer, no_ack, takeover, port_change, batches, ..limits }
     }
 
     /// Builds up a backlog whose payloads are evicted, and then damages one server's checkpoint. Sending ends early, or
