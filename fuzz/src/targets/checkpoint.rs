@@ -10,7 +10,7 @@ use std::sync::{Arc, Once, OnceLock};
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
 use restante_state::Change;
-use restante_storage::{Checkpoint, StorageError};
+use restante_storage::{Checkpoint, CheckpointSettings, StorageError};
 
 use restante_storage::testing::FaultDisk;
 
@@ -107,9 +107,10 @@ fn apply(file: &mut Vec<u8>, edit: Edit) {
     }
 }
 
-/// Opens a checkpoint on `disk` with a small cache.
+/// Opens a checkpoint on `disk` with a small cache and tiny message segments.
 pub fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
-    Checkpoint::open_with_cache(Arc::new(disk.clone()), CACHE_BYTES)
+    let settings = CheckpointSettings { cache_bytes: CACHE_BYTES, segment_bytes: 600, compaction_step_bytes: 250, open_segments: 2 };
+    Checkpoint::open_with(Arc::new(disk.clone()), settings)
 }
 
 /// Reads all records and the meta value.

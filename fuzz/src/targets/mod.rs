@@ -8,6 +8,7 @@ mod peer;
 mod plan;
 mod records;
 mod replies;
+mod segments;
 mod session;
 mod snapshot;
 mod state_machine;
@@ -21,6 +22,7 @@ pub use self::model::model;
 pub use self::peer::peer;
 pub use self::plan::plan;
 pub use self::records::records;
+pub use self::segments::segments;
 pub use self::session::session;
 pub use self::snapshot::snapshot;
 pub use self::state_machine::state_machine;
@@ -31,13 +33,14 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
     ("model", model),
     ("records", records),
     ("checkpoint", checkpoint),
+    ("segments", segments),
     ("snapshot", snapshot),
     ("backup", backup),
     ("wal", wal),

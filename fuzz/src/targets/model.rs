@@ -70,7 +70,7 @@ fn step(u: &mut Unstructured<'_>) -> Result<Step> {
             let durable = bool::arbitrary(u)?;
             Step::Finish { durable, effective: durable || bool::arbitrary(u)? }
         }
-        2 => Step::Release { max_bytes: u.int_in_range(0..=255)? },
+        2 => Step::FailReads { after: u.int_in_range(0..=15)? },
         3 => Step::Restart,
         _ => {
             let elapsed_ms = u.int_in_range(0..=60)?;
@@ -105,7 +105,14 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         return fanout(u);
     }
     Ok(match u.int_in_range(0..=25)? {
-        0..=7 => Operation::Send {
+        5..=7 => Operation::SendBatch {
+            producer: producer(u)?,
+            ahead: small_delta(u)?,
+            confirmed: small_delta(u)? - 1,
+            to: name(u)?,
+            run: u.int_in_range(0..=4)?,
+        },
+        0..=4 => Operation::Send {
             producer: producer(u)?,
             ahead: small_delta(u)?,
             confirmed: small_delta(u)? - 1,

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
+use restante_proto::records::CONTENT_KIND;
 use restante_state::Change;
 use restante_storage::{Checkpoint, SnapshotWriter};
 
@@ -206,7 +207,8 @@ fn sample_chunks() -> &'static [Bytes] {
     CHUNKS.get_or_init(|| {
         let checkpoint = open(&FaultDisk::new()).expect("an empty disk");
         let put = |i: u64| Change::Put {
-            key: i.to_be_bytes().to_vec(),
+            // The later values go to message segments.
+            key: [&[0, 0, if i < 12 { 0 } else { CONTENT_KIND }][..], &i.to_be_bytes()[3..]].concat(),
             head: b"head".to_vec(),
             content: vec![i as u8; (i * 31 % 70) as usize].into(),
         };

@@ -100,6 +100,8 @@ pub struct Mix {
     pub spare_clients: u64,
     /// Maximum backlog of an inbox, in bytes.
     pub inbox_bytes: u64,
+    /// Size of a message segment, in bytes. A small size also makes the compaction step and the file cache small.
+    pub message_segment_bytes: u64,
     /// Size of a snapshot chunk, in bytes.
     pub snapshot_chunk: u64,
     /// Bytes that a server delivers, peeks or scrubs in one step.
@@ -166,6 +168,7 @@ impl Default for Mix {
             producers_per_client: u64::from(limits::PRODUCERS_PER_CLIENT_DEFAULT),
             spare_clients: limits::CLIENTS_DEFAULT,
             inbox_bytes: limits::INBOX_BYTES_DEFAULT,
+            message_segment_bytes: 64 << 20,
             snapshot_chunk: limits::SNAPSHOT_CHUNK_BYTES as u64,
             read_batch_bytes: 1 << 20,
             scrub_ms: limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64,
@@ -182,7 +185,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 50];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 51];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -226,6 +229,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("producers-per-client", |mix| &mut mix.producers_per_client, 1..=u32::MAX as u64),
     ("spare-clients", |mix| &mut mix.spare_clients, 0..=limits::CLIENTS_DEFAULT),
     ("inbox-bytes", |mix| &mut mix.inbox_bytes, 1..=u64::MAX),
+    ("message-segment-bytes", |mix| &mut mix.message_segment_bytes, 1..=64 << 20),
     ("snapshot-chunk", |mix| &mut mix.snapshot_chunk, 1..=1 << 30),
     ("read-batch-bytes", |mix| &mut mix.read_batch_bytes, 1..=1 << 20),
     ("scrub-ms", |mix| &mut mix.scrub_ms, 1..=u64::MAX),

@@ -85,8 +85,8 @@ pub struct Plan {
     pub payload: RangeInclusive<u64>,
     /// Time between two sends of a client.
     pub send_interval: RangeInclusive<Millis>,
-    /// Bytes of payloads that a server keeps in memory. Beyond that it writes a checkpoint and reads payloads from
-    /// disk.
+    /// Bytes of payloads and index changes that a server keeps in memory. Beyond that it writes a checkpoint and reads
+    /// them from disk.
     pub payload_cache: u64,
     /// Number of log entries kept after a purge. A follower that is further behind needs a snapshot.
     pub retain_entries: u64,

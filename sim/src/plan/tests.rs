@@ -83,6 +83,7 @@ fn disk_fault() -> impl Strategy<Value = DiskFault> {
         name().prop_map(DiskFault::PutBack),
         (name(), millis()).prop_map(|(host, by)| DiskFault::SlowSync(host, by)),
         name().prop_map(DiskFault::StuckSync),
+        name().prop_map(DiskFault::LostWrite),
         (name(), rate(10_000)).prop_map(|(host, rate)| DiskFault::SyncErrors(host, rate)),
         (name(), prop::sample::select(Operation::ALL), rate(10_000))
             .prop_map(|(host, operation, rate)| DiskFault::IoErrors(host, operation, rate)),

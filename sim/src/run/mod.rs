@@ -74,8 +74,8 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, u32>,
     /// Coverage probe hits.
     pub coverage: Coverage,
-    /// Number of disk operations outside `restante_runtime::blocking`, each of which would block an async worker in
-    /// production.
+    /// Number of disk operations outside `restante_runtime::blocking`, such as the state machine's reads of its
+    /// checkpoint. They take no simulated time.
     pub operations_outside_blocking: u64,
 }
 
@@ -211,6 +211,7 @@ impl Runner<'_> {
             let members = runner.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
             runner.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())
         })?;
+        self.check_final_disk()?;
         match self.hosts.drives().find_map(Drive::leaked_temp_file) {
             None => Ok(()),
             Some(file) => {

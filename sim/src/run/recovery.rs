@@ -16,12 +16,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::seq::IndexedRandom;
 use rand::{Rng as _, RngExt};
 use restante_runtime::{Event as ServerEvent, Probe};
 
 use super::{Runner, Verdict};
 use crate::env::disk::Drive;
-use crate::plan::Plan;
+use crate::plan::{Files, Plan};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::scenario::Recovery;
 use crate::trace::Event;
@@ -200,6 +201,20 @@ impl Runner<'_> {
         result.map(drop).map_err(Verdict::Disagreement)
     }
 
+    /// Checks at the end of a run that one server's disk holds a consistent state.
+    pub(super) fn check_final_disk(&mut self) -> Result<(), Verdict> {
+        let mut servers = self.hosts.servers();
+        servers.retain(|at| self.is_operational(*at));
+        let Some(&at) = servers.choose(&mut self.restarts.rng) else { return Ok(()) };
+        let (name, drive) = (self.hosts.at(at).name.clone(), self.hosts.at(at).drive.clone());
+        let Some(drive) = drive.filter(|_| self.oracle.expect_recovery(&name, false)) else { return Ok(()) };
+        let describe = |reason| Verdict::Disagreement(format!("if {name} had been killed after the run: {reason}"));
+        match self.recover(&name, &drive.copy_now(self.plan.seed)).map_err(describe)? {
+            Some(recovered) => self.oracle.check_recovery(&name, &recovered).map_err(describe),
+            None => Ok(()),
+        }
+    }
+
     /// Runs the scenario's recovery on `drive` once. Returns `None` if the scenario has no recovery check.
     fn recover(&self, server: &str, drive: &Drive) -> Result<Option<Recovery>, String> {
         let is_committed = |index, term| self.oracle.is_committed(index, term);
@@ -219,11 +234,11 @@ impl Runner<'_> {
         } else {
             steps.push_str("been killed");
         }
-        // Pick the directory first, or the single checkpoint file would rarely be hit among the many WAL segments.
-        let prefix = ["log/", "checkpoint/", ""][rng.random_range(0..3)];
+        // Pick the class first, or the single index file would rarely be hit among the many segments.
+        let files = Files::ALL[rng.random_range(0..Files::ALL.len())];
         if !at_startup
             && rng.random_bool(0.5)
-            && let Some(bit) = drive.flip(|path| path.starts_with(prefix) && !path.starts_with("quarantine/"), rng)
+            && let Some(bit) = drive.flip(|path| files.include(path), rng)
         {
             let describe = |reason: String| format!("{steps}, and {bit} had flipped: {reason}");
             return match self.recover(&name, &drive).map_err(describe)? {

@@ -1,5 +1,6 @@
 //! Runs a server's recovery on a copy of its disk, to check what a restart would find.
 
+use std::io;
 use std::sync::Arc;
 
 use futures::stream;
@@ -14,7 +15,7 @@ use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_runtime::event::{Event, LogState};
-use restante_state::{Content, Effect, StateMachine, content_key, content_of};
+use restante_state::{Content, Effect, StateMachine, content_key};
 use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -102,6 +103,7 @@ async fn recover(
     is_committed: &dyn Fn(u64, u64) -> bool,
 ) -> Result<(LogState, Vec<StateDigest>, Vec<StoredMessage>), StartError> {
     let broker::RecoveredState { log, checkpoint, state_machine, .. } = stored;
+    verify(&checkpoint)?;
     let contents = contents(&state_machine, &checkpoint)?;
     let store = StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), settings.unflushed_bytes)?;
     let store = Arc::new(store);
@@ -109,7 +111,8 @@ async fn recover(
     if let Some(state) = states.first().copied()
         && runtime::rng().random_bool(SNAPSHOT_CHECK_PROBABILITY)
     {
-        states.push(StateDigest { digest: digest_after_snapshot_transfer(&store.checkpoint)?, ..state });
+        let digest = digest_after_snapshot_transfer(&store.checkpoint, settings)?;
+        states.push(StateDigest { digest, ..state });
     }
     let (mut log, mut state_machine) = (LogStore::new(log, store.failure.clone())?, StateMachineHandle(store.clone()));
     // Initialize storage the same way openraft does.
@@ -124,14 +127,28 @@ async fn recover(
     let committed: Vec<Entry> =
         entries.into_iter().take_while(|entry| is_committed(entry.log_id.index, entry.log_id.leader_id.term)).collect();
     state_machine.apply(stream::iter(committed.into_iter().map(|entry| Ok((entry, None))))).await?;
+    if let Some(reason) = store.damage() {
+        return Err(StartError::Damaged(reason));
+    }
     states.extend(state(&store));
     let Some(Event::LogOpened(opened)) = event else { unreachable!("opening the log emits an event") };
     Ok((opened, states, contents))
 }
 
+/// Reads all records of a checkpoint and checks that they are consistent.
+///
+/// Only a failed read counts as damage. Readable records that contradict each other are an error of their own, because
+/// a server would use them without noticing.
+pub(super) fn verify(checkpoint: &Checkpoint) -> io::Result<()> {
+    let records = checkpoint.snapshot()?.records(None)?.collect::<Result<Vec<_>, _>>()?;
+    let verified = StateMachine::verify(records.into_iter());
+    verified.map(drop).map_err(|error| io::Error::other(format!("the stored checkpoint fails verification: {error}")))
+}
+
 /// Transfers the checkpoint as a snapshot with a random chunk size and returns the receiver's state digest.
-fn digest_after_snapshot_transfer(checkpoint: &Checkpoint) -> std::io::Result<u64> {
-    let target = Checkpoint::open(Arc::new(Drive::new("another server", 0, 0..=0).attach()))?;
+fn digest_after_snapshot_transfer(checkpoint: &Checkpoint, settings: &Settings) -> io::Result<u64> {
+    let disk = Arc::new(Drive::new("another server", 0, 0..=0).attach());
+    let target = Checkpoint::open_with(disk, settings.checkpoint)?;
     let (snapshot, mut writer) = (checkpoint.snapshot()?, target.snapshot_writer()?);
     let bytes = 1 << runtime::rng().random_range(8..20);
     let mut after = None;
@@ -141,6 +158,7 @@ fn digest_after_snapshot_transfer(checkpoint: &Checkpoint) -> std::io::Result<u6
         after = chunk.last_key;
     }
     writer.seal(&snapshot.meta()?.unwrap_or_default())?.install()?;
+    verify(&target)?;
     Ok(raft::load(&target)?.digest())
 }
 
@@ -152,23 +170,21 @@ fn state(store: &StateStore) -> Option<StateDigest> {
 }
 
 /// Reads every pending message from the checkpoint, as delivery would.
-pub(super) fn contents(store: &StateMachine, checkpoint: &Checkpoint) -> std::io::Result<Vec<StoredMessage>> {
+pub(super) fn contents(state: &StateMachine, checkpoint: &Checkpoint) -> io::Result<Vec<StoredMessage>> {
     let mut found = Vec::new();
-    for client in store.list_clients(None, usize::MAX).0 {
-        for waiting in store.backlog(client.registration, Offset(1), usize::MAX, usize::MAX) {
-            let Content::Stored(message) = waiting.content else { continue };
-            let Some(value) = checkpoint.get(&content_key(message))? else {
-                return Err(std::io::Error::new(
-                    std::io::ErrorKind::InvalidData,
-                    "a pending message is missing from the checkpoint",
-                ));
+    for client in state.list_clients(None, usize::MAX).0 {
+        for pending in state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX)? {
+            let Content::Stored { run, range } = pending.content else { continue };
+            let value = checkpoint.get(&content_key(run))?;
+            let Some(mut rest) = value.as_ref().and_then(|value| value.get(range)) else {
+                return Err(io::Error::other(format!("the contents of run {run} are missing from the checkpoint")));
             };
-            let content = content_of(&value).map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidData, e))?;
-            found.push(StoredMessage {
-                registration: client.registration.0,
-                offset: waiting.delivery.offset.0,
-                digest: xxh3_64(&content),
-            });
+            for delivery in pending.deliveries.iter() {
+                let content;
+                (content, rest) = rest.split_at(delivery.content_bytes as usize);
+                let (registration, offset) = (client.registration.0, delivery.offset.0);
+                found.push(StoredMessage { registration, offset, digest: xxh3_64(content) });
+            }
         }
     }
     Ok(found)

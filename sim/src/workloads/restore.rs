@@ -8,15 +8,15 @@ use rand::RngExt as _;
 use restante_broker::backup::{check, restore};
 use restante_broker::{self as broker, Settings};
 use restante_proto::backup::{Header, Parser, Part};
-use restante_proto::client::ClientInfo;
+use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
 use restante_proto::{ClusterId, Id, Offset, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
-use restante_state::{ConsumerKind, PendingMessage, StateMachine};
+use restante_state::{ConsumerKind, MemoryStore, StateMachine};
 use restante_storage::{DataDirectory, Identity, Wal, WalSettings};
 
-use super::recovery::{contents, quarantine};
+use super::recovery::{contents, quarantine, verify};
 use crate::checkers::cursors::Held;
 use crate::env::disk::Drive;
 use crate::scenario::{Restored, StoredMessage};
@@ -32,30 +32,27 @@ const SECOND_RESTORE_PROBABILITY: f64 = 0.2;
 /// # Errors
 /// Returns a description of the first failed check.
 pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
-    let (header, mut before) = read(backup)?;
+    let (header, records) = read(backup)?;
+    let load = || StateMachine::load(records.clone()).map_err(to_message);
+    let before = load()?;
     check_corruption_is_detected(backup)?;
-    let (first, contents) = restore_cluster(backup, &before, settings).await?;
-    let mut clusters = vec![first];
+    let mut earlier = vec![Held::after_progress(&mut load()?)];
+    let contents = restore_cluster(backup, &before, settings, &mut earlier).await?;
     if runtime::rng().random_bool(SECOND_RESTORE_PROBABILITY) {
-        clusters.push(restore_cluster(backup, &before, settings).await?.0);
+        restore_cluster(backup, &before, settings, &mut earlier).await?;
     }
-    let restored = Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents };
-    let mut earlier = vec![Held::after_progress(&mut before)];
-    for mut state in clusters {
-        let held = Held::after_progress(&mut state);
-        earlier.iter().try_for_each(|held| held.check_rejected_by(&mut state))?;
-        earlier.push(held);
-    }
-    Ok(restored)
+    Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents })
 }
 
-/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with `before`. Returns
-/// that state, and its pending messages under their old registrations.
+/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with `before`. The
+/// cluster must reject the cursors in `earlier`, and adds its own. Returns its pending messages under their old
+/// registrations.
 async fn restore_cluster(
     backup: &[u8],
     before: &StateMachine,
     settings: &Settings,
-) -> Result<(StateMachine, Vec<StoredMessage>), String> {
+    earlier: &mut Vec<Held>,
+) -> Result<Vec<StoredMessage>, String> {
     let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
     restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
     drive.power_cut();
@@ -67,14 +64,18 @@ async fn restore_cluster(
     let identity = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
     let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), &identity).await;
     let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
-    let broker::RecoveredState { state_machine: after, checkpoint, log, .. } = stored;
+    let broker::RecoveredState { state_machine: mut after, checkpoint, log, .. } = stored;
+    verify(&checkpoint).map_err(to_message)?;
     compare(before, &after)?;
     let mut contents = contents(&after, &checkpoint).map_err(to_message)?;
     contents.iter_mut().for_each(|message| message.registration = renewed(Id(message.registration), &after, before).0);
+    let held = Held::after_progress(&mut after);
+    earlier.iter().try_for_each(|held| held.check_rejected_by(&mut after))?;
+    earlier.push(held);
     // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
-    drop((log, checkpoint));
+    drop((log, checkpoint, after));
     quarantine(directory, disk, "simulated corruption")?;
-    Ok((after, contents))
+    Ok(contents)
 }
 
 /// Translates a registration or producer id of the cluster `from` to the cluster `to`.
@@ -93,8 +94,8 @@ fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
     Ok(file)
 }
 
-/// Loads the old cluster's state directly from the backup.
-fn read(backup: &[u8]) -> Result<(Header, StateMachine), String> {
+/// Reads and verifies the old cluster's records directly from the backup.
+fn read(backup: &[u8]) -> Result<(Header, Arc<MemoryStore>), String> {
     let (mut parser, mut header, mut records) = (Parser::default(), None, Vec::<(Bytes, Bytes)>::new());
     parser.feed(backup);
     while let Some(part) = parser.next_part().map_err(to_message)? {
@@ -106,7 +107,8 @@ fn read(backup: &[u8]) -> Result<(Header, StateMachine), String> {
     }
     parser.finish().map_err(to_message)?;
     let records = records.into_iter().map(|(key, value)| (key.to_vec(), value));
-    Ok((header.ok_or("the backup has no header")?, StateMachine::load(records).map_err(to_message)?))
+    StateMachine::verify(records.clone()).map_err(to_message)?;
+    Ok((header.ok_or("the backup has no header")?, Arc::new(records.collect())))
 }
 
 /// Flips a bit in the backup or truncates it, and expects verification to fail.
@@ -144,7 +146,7 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     expect_equal("the last stamp", &before.stamp(), &after.stamp())?;
     expect_equal("next timer", &before.next_due(), &after.next_due())?;
     expect_equal("quotas", before.quotas(), after.quotas())?;
-    let totals = |state: &StateMachine| restante_state::Totals { content_bytes_in_memory: 0, ..state.totals() };
+    let totals = |state: &StateMachine| restante_state::Totals { unflushed_bytes: 0, ..state.totals() };
     expect_equal("state totals", &totals(before), &totals(after))?;
     expect_equal("topics", &before.list_topics(None, usize::MAX), &after.list_topics(None, usize::MAX))?;
     if after.applied() < before.applied() + ID_GAP {
@@ -190,18 +192,25 @@ fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMach
         &before.inbox_settings_of(name),
         &after.inbox_settings_of(name),
     )?;
-    let waiting = |state: &StateMachine| -> Vec<PendingMessage> {
-        let mut all = state.backlog(renewed(id, before, state), Offset(1), usize::MAX, usize::MAX);
-        all.iter_mut().for_each(|waiting| waiting.delivery.redelivered = false);
-        all
+    let waiting = |state: &StateMachine| -> Result<_, String> {
+        let all = state.backlog(renewed(id, before, state), Offset(1), usize::MAX, usize::MAX).map_err(to_message)?;
+        // Runs end where the redelivery flag changes, so compare single messages.
+        let messages = all.iter().flat_map(|run| {
+            let options = (run.wants_receipt, run.visible_since, run.expires_at);
+            run.deliveries.iter().map(move |delivery| (Delivery { redelivered: false, ..delivery }, options))
+        });
+        Ok(messages.collect::<Vec<_>>())
     };
-    expect_equal(&format!("backlog of {name}"), &waiting(before), &waiting(after))?;
-    for producer in waiting(before).iter().map(|message| message.delivery.producer) {
+    let backlog = waiting(before)?;
+    expect_equal(&format!("backlog of {name}"), &backlog, &waiting(after)?)?;
+    for producer in backlog.iter().map(|(delivery, _)| delivery.producer) {
         let last = |state: &StateMachine| state.producer(renewed(producer, before, state)).map(|open| open.last);
         expect_equal(&format!("last sequence of producer {producer}"), &last(before), &last(after))?;
     }
-    let retained = |state: &StateMachine| state.retained(name, Offset(1), usize::MAX, usize::MAX).map(|page| page.1);
-    expect_equal(&format!("retained messages of {name}"), &retained(before), &retained(after))
+    let retained = |state: &StateMachine| -> Result<_, String> {
+        Ok(state.retained(name, Offset(1), usize::MAX, usize::MAX).map_err(to_message)?.map(|page| page.1))
+    };
+    expect_equal(&format!("retained messages of {name}"), &retained(before)?, &retained(after)?)
 }
 
 fn expect_equal<T: PartialEq + std::fmt::Debug>(what: &str, before: &T, after: &T) -> Result<(), String> {

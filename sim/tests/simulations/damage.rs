@@ -154,10 +154,11 @@ fn damage_that_is_found_while_another_disk_is_replaced_stops_nothing() {
 
 /// The rows of the matrix. `WHO` stands for the victim.
 const DAMAGE: &[(&str, &[&str])] = &[
-    ("bit flip while running", &["flip WHO log", "flip WHO checkpoint", "flip WHO identity"]),
-    ("bit flip while down", &["rot WHO log", "rot WHO checkpoint", "rot WHO identity"]),
-    ("truncated file", &["truncate WHO log", "truncate WHO checkpoint", "truncate WHO identity"]),
-    ("missing file", &["remove-file WHO log", "remove-file WHO checkpoint", "remove-file WHO identity"]),
+    ("bit flip while running", &["flip WHO log", "flip WHO checkpoint", "flip WHO messages", "flip WHO identity"]),
+    ("bit flip while down", &["rot WHO log", "rot WHO checkpoint", "rot WHO messages", "rot WHO identity"]),
+    ("truncated file", &["truncate WHO log", "truncate WHO checkpoint", "truncate WHO messages", "truncate WHO identity"]),
+    ("missing file", &["remove-file WHO log", "remove-file WHO checkpoint", "remove-file WHO messages", "remove-file WHO identity"]),
+    ("lost write", &["lost-write WHO"]),
     ("missing directory", &["lost-directory WHO log", "lost-directory WHO checkpoint"]),
     ("lost disk", &["lost-disk WHO"]),
     ("syncs fail", &["sync-errors WHO 50%"]),
@@ -202,12 +203,19 @@ fn replica_id_of(outcome: &Outcome, server: &str) -> u64 {
 /// Runs one cell of the matrix, checks that it passes and describes how the victims recovered.
 fn cell(servers: &str, victims: &[String], damage: &str) -> String {
     let mut text = format!("servers {servers}\n{SMALL}\n");
+    let needs_segments = damage.ends_with("messages") || damage.starts_with("lost-write");
+    if needs_segments {
+        // Unacked messages stay in the segments.
+        text += "no-ack 100\nmessage-segment-bytes 4096\n";
+    }
     for victim in victims {
         text += &format!("at 1.2s for 400ms {}\n", damage.replace("WHO", victim));
     }
     // A final power cut also discards everything that was not synced.
     text += "at 2.8s for 200ms power-cut";
     let outcome = passes(&text);
+    let hit_nothing = events(&outcome, "disk.damaged").any(|(_, detail)| detail.contains("nothing"));
+    assert!(!(needs_segments && hit_nothing), "no message segment was damaged with the plan\n{text}");
     let initial_servers = servers.split(' ').count() as u64;
     let rejoined = victims.iter().filter(|victim| replica_id_of(&outcome, victim) > initial_servers).count();
     if rejoined == victims.len() { "rejoined".to_owned() } else { format!("{} continued", victims.len() - rejoined) }
@@ -228,7 +236,7 @@ fn matrix_of_damage_loses_nothing() {
         rows.iter().flat_map(|(_, line)| columns.iter().map(move |(servers, victims)| (servers, victims, line)));
     let cells = map_ordered(cells, all_cores(), |(servers, victims, line)| cell(servers, victims, line));
     for ((kind, line), cells) in rows.iter().zip(cells.chunks(columns.len())) {
-        let class = line.split(' ').nth(2).filter(|word| ["log", "checkpoint", "identity"].contains(word));
+        let class = line.split(' ').nth(2).filter(|word| ["log", "checkpoint", "messages", "identity"].contains(word));
         let what = class.map_or_else(|| (*kind).to_owned(), |class| format!("{kind}: {class}"));
         println!("| {what} | {} |", cells.join(" | "));
     }

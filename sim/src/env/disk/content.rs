@@ -275,6 +275,15 @@ impl Content {
         Some((offset, bit))
     }
 
+    /// Zeroes those of `sectors` that have no unsynced writes.
+    pub(super) fn zero_synced(&mut self, sectors: std::ops::Range<u64>) {
+        for sector in sectors {
+            if !self.unsynced.contains_key(&sector) {
+                self.restore(sector, None);
+            }
+        }
+    }
+
     fn restore(&mut self, sector: u64, durable: Option<&Sector>) {
         let offset = sector * SECTOR_BYTES;
         let (page, start) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);

@@ -1,10 +1,10 @@
-//! Media damage: bit flips, truncation and lost files. Unlike the effects of a power cut, it destroys synced data.
+//! Media damage: bit flips, lost writes, truncation and lost files. Unlike a power cut, it destroys synced data.
 
 use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::Drive;
+use super::{Drive, SECTOR_BYTES};
 use super::directory::{self, DirectoryNode, FileNode, Node, parent_of};
 use crate::rng::SeededRng;
 
@@ -18,6 +18,17 @@ impl Drive {
         let (offset, bit) = file.content.lock().flip(rng)?;
         self.mark_damaged();
         Some(format!("bit {bit} of byte {offset} of {path}"))
+    }
+
+    /// Zeroes up to 16 consecutive synced sectors in a random non-empty file whose path passes `filter`. Returns a
+    /// description, or `None` if no file matches.
+    pub fn lose_write(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
+        let (path, file) = self.choose_file(filter, rng)?;
+        let first = rng.random_range(0..file.content.lock().len()) / SECTOR_BYTES;
+        let sectors = first..first + rng.random_range(1..=16);
+        file.change(|content| content.zero_synced(sectors.clone()));
+        self.mark_damaged();
+        Some(format!("sectors {sectors:?} of {path}"))
     }
 
     /// Truncates a random non-empty file whose path passes `filter`. Returns a description, or `None` if no file
@@ -96,6 +107,11 @@ impl Drive {
     /// The paths of all files.
     pub fn files(&self) -> Vec<String> {
         self.all_files().into_iter().map(|(path, _)| path).collect()
+    }
+
+    /// The total length of the files whose path passes `filter`, in bytes.
+    pub fn file_bytes(&self, filter: impl Fn(&str) -> bool) -> u64 {
+        self.all_files().iter().filter(|(path, _)| filter(path)).map(|(_, file)| file.content.lock().len()).sum()
     }
 
     fn all_files(&self) -> Vec<(String, Arc<FileNode>)> {

@@ -150,6 +150,11 @@ impl Drive {
         self.0.state.lock().copy.take()
     }
 
+    /// Makes a copy like that of [`Drive::take_copy`] immediately.
+    pub fn copy_now(&self, seed: u64) -> Self {
+        self.0.state.lock().to_drive(&self.0.host, seed)
+    }
+
     /// Whether no damage occurred since the current process started.
     pub fn is_intact(&self) -> bool {
         let state = self.0.state.lock();
@@ -260,6 +265,15 @@ impl State {
         (self.failed, self.failed_reads, self.full) = (false, 0, false);
     }
 
+    fn to_drive(&self, host: &str, seed: u64) -> Drive {
+        let drive = Drive::new(host, seed, 0..=0);
+        {
+            let mut copy = drive.0.state.lock();
+            copy.root = directory::copy(&self.root, copy.used.clone());
+        }
+        drive
+    }
+
     fn free(&self) -> u64 {
         // An unlimited disk reports 1 PiB.
         self.limit.unwrap_or(1 << 50).saturating_sub(self.used.load(Ordering::Relaxed))
@@ -344,12 +358,7 @@ impl SimDisk {
         {
             state.copy_request = left.checked_sub(1).map(|left| (left, seed));
             if left == 0 {
-                let copy = Drive::new(&self.shared.host, seed, 0..=0);
-                {
-                    let mut copy = copy.0.state.lock();
-                    copy.root = directory::copy(&state.root, copy.used.clone());
-                }
-                state.copy = Some(copy);
+                state.copy = Some(state.to_drive(&self.shared.host, seed));
             }
         }
         let cut = changes && state.power_cut_countdown == Some(0);

@@ -9,8 +9,8 @@ use super::{FaultFamily, Rate};
 
 /// A fault in one server's disk.
 ///
-/// Faults that [destroy data](DiskFault::destroys_data) act once, when they begin. All except `flip` kill the process
-/// first and restart it when they end. `put-back` kills, restores and restarts at its end.
+/// Faults that [destroy data](DiskFault::destroys_data) act once, when they begin. All except `flip` and `lost-write`
+/// kill the process first and restart it when they end. `put-back` kills, restores and restarts at its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskFault {
     /// Every sync takes this much longer.
@@ -27,6 +27,8 @@ pub enum DiskFault {
     Flip(String, Files),
     /// One bit of a file flips while the process is down.
     Rot(String, Files),
+    /// Synced sectors of a message segment read as zeros, as if the disk had dropped a write. The process keeps running.
+    LostWrite(String),
     /// A file is truncated.
     Truncate(String, Files),
     /// A file is deleted.
@@ -56,8 +58,10 @@ pub enum Operation {
 pub enum Files {
     /// The write-ahead log's segments.
     Log,
-    /// The checkpoint files.
+    /// The checkpoint's index.
     Checkpoint,
+    /// The checkpoint's message segments.
+    Messages,
     /// The `identity` and `manifest` files.
     Identity,
     /// Any file of the other classes.
@@ -101,7 +105,7 @@ macro_rules! words {
 
 words! {
     Operation: Read = "read", Write = "write";
-    Files: Log = "log", Checkpoint = "checkpoint", Identity = "identity", Any = "any";
+    Files: Log = "log", Checkpoint = "checkpoint", Messages = "messages", Identity = "identity", Any = "any";
     Directory: Log = "log", Checkpoint = "checkpoint";
 }
 
@@ -110,9 +114,10 @@ impl Files {
     pub fn include(self, path: &str) -> bool {
         match self {
             Self::Log => path.starts_with("log/"),
-            Self::Checkpoint => path.starts_with("checkpoint/"),
+            Self::Checkpoint => path.starts_with("checkpoint/") && !Self::Messages.include(path),
+            Self::Messages => path.starts_with("checkpoint/") && path.ends_with(".msg"),
             Self::Identity => path == "identity" || path == "manifest",
-            Self::Any => [Self::Log, Self::Checkpoint, Self::Identity].into_iter().any(|files| files.include(path)),
+            Self::Any => [Self::Log, Self::Checkpoint, Self::Messages, Self::Identity].into_iter().any(|files| files.include(path)),
         }
     }
 }
@@ -131,6 +136,7 @@ impl DiskFault {
             | Self::Truncate(host, _)
             | Self::RemoveFile(host, _)
             | Self::LostDirectory(host, _)
+            | Self::LostWrite(host)
             | Self::LostDisk(host)
             | Self::PutBack(host)
             | Self::FlipSnapshot(host) => host,
@@ -156,6 +162,7 @@ impl DiskFault {
             | Self::Truncate(..)
             | Self::RemoveFile(..)
             | Self::LostDirectory(..)
+            | Self::LostWrite(_)
             | Self::LostDisk(_)
             | Self::PutBack(_) => true,
         }
@@ -175,6 +182,7 @@ impl FaultFamily for DiskFault {
             Self::Truncate(..) => "truncate",
             Self::RemoveFile(..) => "remove-file",
             Self::LostDirectory(..) => "lost-directory",
+            Self::LostWrite(_) => "lost-write",
             Self::LostDisk(_) => "lost-disk",
             Self::PutBack(_) => "put-back",
             Self::FlipSnapshot(_) => "flip-snapshot",
@@ -192,7 +200,7 @@ impl FaultFamily for DiskFault {
             | Self::Truncate(host, files)
             | Self::RemoveFile(host, files) => format!("{host} {files}"),
             Self::LostDirectory(host, directory) => format!("{host} {directory}"),
-            Self::StuckSync(host) | Self::LostDisk(host) | Self::PutBack(host) | Self::FlipSnapshot(host) => {
+            Self::StuckSync(host) | Self::LostWrite(host) | Self::LostDisk(host) | Self::PutBack(host) | Self::FlipSnapshot(host) => {
                 host.clone()
             }
         }
@@ -200,7 +208,7 @@ impl FaultFamily for DiskFault {
 
     fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
         let files = |make: fn(String, Files) -> Self| {
-            parse_host_and(args, kind, "log|checkpoint|identity|any", str::parse, make)
+            parse_host_and(args, kind, "log|checkpoint|messages|identity|any", str::parse, make)
         };
         Some(match kind {
             "slow-sync" => parse_host_and(args, kind, "TIME", millis, Self::SlowSync),
@@ -217,6 +225,7 @@ impl FaultFamily for DiskFault {
             "truncate" => files(Self::Truncate),
             "remove-file" => files(Self::RemoveFile),
             "lost-directory" => parse_host_and(args, kind, "log|checkpoint", str::parse, Self::LostDirectory),
+            "lost-write" => name(args).map(Self::LostWrite),
             "lost-disk" => name(args).map(Self::LostDisk),
             "put-back" => name(args).map(Self::PutBack),
             "flip-snapshot" => name(args).map(Self::FlipSnapshot),
@@ -236,6 +245,7 @@ impl FaultFamily for DiskFault {
             | Self::Truncate(host, _)
             | Self::RemoveFile(host, _)
             | Self::LostDirectory(host, _)
+            | Self::LostWrite(host)
             | Self::LostDisk(host)
             | Self::PutBack(host)
             | Self::FlipSnapshot(host) => f(host),

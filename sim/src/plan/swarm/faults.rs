@@ -92,6 +92,7 @@ const FAULT_GENERATORS: &[(&str, FaultGenerator)] = &[
         generated(DiskFault::LostDirectory(victim(r, plan)?, directory), 1500)
     }),
     ("lost-disk", |r, plan| generated(DiskFault::LostDisk(victim(r, plan)?), 1500)),
+    ("lost-write", |r, plan| generated(DiskFault::LostWrite(victim(r, plan)?), 1)),
     ("flip-snapshot", |r, plan| generated(DiskFault::FlipSnapshot(server(r, plan)), 6000)),
     ("clock-jump", |r, plan| {
         let by = Millis(skewed(r, [1_000, 60_000, 100_000_000]));

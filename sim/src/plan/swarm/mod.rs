@@ -86,6 +86,7 @@ impl Plan {
         }
         plan.draw_rare_path(&mut seeded_rng(seed, "plan: rare path"));
         plan.draw_api_tour(&mut seeded_rng(seed, "plan: tour"));
+        plan.draw_message_segments(&mut seeded_rng(seed, "plan: message segments"));
         plan.limit_majority_clock_jumps();
         plan
     }
@@ -144,6 +145,13 @@ impl Plan {
             let frames = u64::from(self.clients) * (self.mix.producers + 4) * (largest + 500);
             let in_flight = self.server_hosts().len() as u64 * self.mix.max_pending_bytes + frames;
             self.segment_bytes = (in_flight * 2).next_power_of_two().clamp(32 << 10, 16 << 20);
+        }
+    }
+
+    /// Usually makes a message segment hold only a few messages, so that segments are filled, compacted and deleted.
+    fn draw_message_segments(&mut self, rng: &mut SeededRng) {
+        if rng.random_bool(0.85) {
+            self.mix.message_segment_bytes = (self.payload.end() + 100) * rng.random_range(1..=8);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Generates plans for paths that need several settings at once, which independent draws almost never combine.
 //!
-//! Both kinds of plan replace the workload mix, so they are drawn last.
+//! These plans replace the workload mix, so they are drawn last.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -13,7 +13,8 @@ use crate::rng::SeededRng;
 const FLIP_COUNT: u64 = 12;
 
 impl Plan {
-    /// Sometimes turns the plan into one that reads payloads from a damaged disk, or one that reaches every quota.
+    /// Sometimes turns the plan into one that reads messages from a damaged disk, reaches every quota, or keeps old
+    /// messages while many others pass.
     pub(super) fn draw_rare_path(&mut self, rng: &mut SeededRng) {
         // These plans depend on their mix.
         let is_slow = self.latency.end().0 >= 50 || self.mix.client_bandwidth.min(self.mix.peer_bandwidth) < u64::MAX;
@@ -23,6 +24,7 @@ impl Plan {
         match rng.random_range(0..100) {
             0..16 if self.servers.len() >= 3 => self.draw_damaged_cold_reads(rng),
             16..28 => self.draw_tight_quotas(rng),
+            28..40 => self.draw_old_messages(),
             _ => {}
         }
     }
@@ -65,8 +67,8 @@ impl Plan {
             self.faults.push(Interval { at: Millis(at), duration: Millis(duration), fault });
         };
         if rng.random_bool(0.85) {
-            (0..FLIP_COUNT)
-                .for_each(|n| push(at + n, 1, Fault::Disk(DiskFault::Flip(victim.clone(), Files::Checkpoint))));
+            let files = if rng.random_bool(0.5) { Files::Checkpoint } else { Files::Messages };
+            (0..FLIP_COUNT).for_each(|n| push(at + n, 1, Fault::Disk(DiskFault::Flip(victim.clone(), files))));
         } else {
             let rate = Rate(rng.random_range(500..=5000));
             push(at, 3000, Fault::Disk(DiskFault::IoErrors(victim.clone(), Operation::Read, rate)));
@@ -83,6 +85,14 @@ impl Plan {
         if self.viable_core().is_none() {
             self.core.clear();
         }
+    }
+
+    /// Makes slow consumers skip some acks, so that messages reach the segments and a few of them stay there.
+    fn draw_old_messages(&mut self) {
+        let consumer_pause = Millis(300)..=Millis(1500);
+        let backup = self.mix.backup;
+        self.mix = Mix { selective_ack: 100, slow_consumer: 100, no_ack: 0, consumer_pause, backup, ..self.basic_mix() };
+        (self.payload, self.payload_cache) = (*self.payload.start()..=(*self.payload.end()).min(4000), 0);
     }
 
     /// Makes every quota so small that the protocol fuzzer runs into it. The other optional workloads are off, because

@@ -6,7 +6,7 @@ use super::super::Runner;
 use super::super::hosts::Termination;
 use super::Edge;
 use crate::env::disk::{DiskFaults, Drive};
-use crate::plan::{Directory, DiskFault, Fault, Interval, Operation};
+use crate::plan::{Directory, DiskFault, Fault, Files, Interval, Operation};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::trace::Event;
 
@@ -27,8 +27,8 @@ impl Runner<'_> {
                     drive.set_limit(None);
                 }
             }
-            (DiskFault::Flip(..), Edge::Begin) => self.damage(fault, planned, &drive),
-            (DiskFault::Flip(..), Edge::End) => {}
+            (DiskFault::Flip(..) | DiskFault::LostWrite(_), Edge::Begin) => self.damage(fault, planned, &drive),
+            (DiskFault::Flip(..) | DiskFault::LostWrite(_), Edge::End) => {}
             (DiskFault::PutBack(_), Edge::Begin) => {
                 drive.save_image(&mut seeded_rng(self.plan.seed, &planned.to_string()))
             }
@@ -118,6 +118,7 @@ impl Runner<'_> {
 fn apply_damage(fault: &DiskFault, drive: &Drive, rng: &mut SeededRng) -> Option<String> {
     match fault {
         DiskFault::Flip(_, files) | DiskFault::Rot(_, files) => drive.flip(|path| files.include(path), rng),
+        DiskFault::LostWrite(_) => drive.lose_write(|path| Files::Messages.include(path), rng),
         DiskFault::Truncate(_, files) => drive.truncate(|path| files.include(path), rng),
         DiskFault::RemoveFile(_, files) => drive.remove_file(|path| files.include(path), rng),
         DiskFault::LostDirectory(_, directory) => {
