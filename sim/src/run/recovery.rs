@@ -144,7 +144,8 @@ impl Runner<'_> {
     fn request_startup_copy(&mut self) -> bool {
         for at in self.hosts.servers() {
             let generation = (at, self.hosts.at(at).generation());
-            if !self.is_up(at)
+            if self.restarts.started.contains(&generation)
+                || !self.is_up(at)
                 || !self.restarts.started.insert(generation)
                 || !self.restarts.rng.random_bool(COPY_CHANCE_AT_STARTUP)
             {

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use restante_client::{Client, Consumer, Delivery, Error};
+use restante_client::{Client, Consumer, Delivery, DeliveryBatch, Error};
 use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
@@ -145,6 +145,21 @@ struct AckPolicy {
     lazy: bool,
     /// Probability that a selective consumer skips an ack.
     skip_probability: f64,
+    /// Takes up to this many deliveries at a time, instead of one by one.
+    batch_max: Option<usize>,
+}
+
+/// What a consumer takes at a time.
+enum Received {
+    One(Box<Delivery>),
+    Batch(DeliveryBatch),
+}
+
+async fn receive(inbox: &mut Consumer, batch_max: Option<usize>) -> Option<Result<Received, Error>> {
+    Some(match batch_max {
+        None => inbox.next().await?.map(|delivery| Received::One(Box::new(delivery))),
+        Some(max) => inbox.next_batch(max).await?.map(Received::Batch),
+    })
 }
 
 impl ConsumerWorkload {
@@ -161,6 +176,7 @@ impl ConsumerWorkload {
             selective: false,
             lazy: false,
             skip_probability: 0.1,
+            batch_max: chance(random, ctx.plan.mix.batches).then(|| [1, 3, 1000][random.random_range(0..3)]),
         };
         policy.selective = !policy.withholds_acks && chance(random, ctx.plan.mix.selective_ack);
         policy.lazy = !policy.withholds_acks && !policy.selective && chance(random, ctx.plan.mix.lazy_ack);
@@ -215,7 +231,7 @@ impl ConsumerWorkload {
         let mut over = std::pin::pin!(stages.reached(Stage::Core).fuse());
         loop {
             let next = {
-                let wakes = select(over.as_mut(), Box::pin(self.inbox.next()));
+                let wakes = select(over.as_mut(), Box::pin(receive(&mut self.inbox, self.policy.batch_max)));
                 match select(leaving.as_mut(), wakes).await {
                     Either::Left(_) => break,
                     Either::Right((Either::Left(_), _)) => None,
@@ -224,7 +240,12 @@ impl ConsumerWorkload {
             };
             match next {
                 None => {}
-                Some(Some(Ok(delivery))) => self.take(delivery),
+                Some(Some(Ok(Received::One(delivery)))) => self.take(*delivery),
+                Some(Some(Ok(Received::Batch(batch)))) => {
+                    if self.take_batch(&batch)? {
+                        continue;
+                    }
+                }
                 Some(Some(Err(error))) => {
                     self.ended();
                     return self.expected(error);
@@ -289,6 +310,32 @@ impl ConsumerWorkload {
             self.inbox.ack_up_to(Offset(to));
             self.acked = to;
         }
+    }
+
+    /// Takes the deliveries of a batch, and sometimes acks exactly those. Returns whether it did.
+    fn take_batch(&mut self, batch: &DeliveryBatch) -> Result<bool, String> {
+        let AckPolicy { withholds_acks, selective, lazy, ack_one_probability, batch_max, .. } = self.policy;
+        let Some(first) = batch.first().filter(|_| Some(batch.len()) <= batch_max) else {
+            return Err(format!("a batch has {} deliveries, but at most {batch_max:?} were requested", batch.len()));
+        };
+        let mut may_skip_all = true;
+        for delivery in batch {
+            self.take(delivery.clone());
+            may_skip_all &= self.may_skip_ack;
+            if selective {
+                self.ack_or_skip(self.last_offset);
+            }
+        }
+        self.may_skip_ack &= may_skip_all;
+        let is_free = !(withholds_acks || selective || lazy || self.ctx.stages.have_reached(Stage::Core));
+        if !is_free || !self.ctx.rng.random_bool(2.0 * ack_one_probability) {
+            return Ok(false);
+        }
+        let (from, to) = (first.offset.0, self.last_offset);
+        self.write(Observation::Acked { session: self.session, inbox: self.name(), from, to });
+        batch.ack();
+        self.unacked -= batch.len() as u32;
+        Ok(true)
     }
 
     fn take(&mut self, delivery: Delivery) {

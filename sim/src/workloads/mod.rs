@@ -241,6 +241,12 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.unflushed_bytes = plan.payload_cache;
     settings.log_cache_bytes = plan.cache_bytes;
     settings.checkpoint.cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
+    if plan.mix.message_segment_bytes < settings.checkpoint.segment_bytes {
+        settings.checkpoint.segment_bytes = plan.mix.message_segment_bytes;
+        // Compacting a segment takes several steps, and segments are closed and opened again.
+        settings.checkpoint.compaction_step_bytes = plan.mix.message_segment_bytes.div_ceil(2);
+        settings.checkpoint.open_segments = 2;
+    }
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
     settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);
     settings.quotas = plan.quotas();

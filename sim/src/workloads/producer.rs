@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::{Either, select};
 use rand::RngExt;
-use restante_client::{AbortReason, Client, Error, Message, Producer, PublishAckFuture, SendError};
+use restante_client::{AbortReason, BatchError, Client, Error, Message, Producer, PublishAck, SendError};
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
 use restante_proto::{Name, SendRejection};
@@ -22,6 +23,8 @@ use crate::scenario::{ClientContext, Stage};
 const UNREGISTERED_NAME: &str = "absent";
 /// Maximum wait for a publish ack that the workload is going to abandon.
 const MAX_ABANDON_WAIT_MS: u64 = 40;
+/// Maximum number of messages in one `send_batch` call.
+const BATCH_MESSAGES_MAX: u64 = 8;
 /// A TTL that outlasts any run.
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -34,17 +37,21 @@ pub(super) async fn run(
 ) -> Result<(), String> {
     let stages = ctx.stages.clone();
     let mut program = Program { ctx, client, profile, open: None };
-    for _ in 0..messages {
-        if !program.send(Stage::Faults).await? {
+    let mut left = messages;
+    while left > 0 {
+        let is_batch = chance(&mut program.ctx.rng, program.ctx.plan.mix.batches);
+        let count = if is_batch { program.ctx.rng.random_range(1..=left.min(BATCH_MESSAGES_MAX)) } else { 1 };
+        if !program.send(Stage::Faults, is_batch.then_some(count)).await? {
             break;
         }
+        left -= count;
     }
     for (healing, service) in SERVICE_STAGES {
         idle.wait_for_service(&stages, healing, service).await;
         // Reuse the producer from the fault stage, to check that it still works afterwards.
         if stages.current() == service {
             for _ in 0..1 + program.ctx.rng.random_range(0..3) {
-                program.send(service).await?;
+                program.send(service, None).await?;
             }
         }
         idle.mark_idle(service);
@@ -68,20 +75,20 @@ struct Program {
 }
 
 impl Program {
-    /// Sends one message. Returns `false` without sending if the run has left `stage`.
-    async fn send(&mut self, stage: Stage) -> Result<bool, String> {
+    /// Sends one message, or a `batch` of that many. Returns `false` without sending if the run has left `stage`.
+    async fn send(&mut self, stage: Stage, batch: Option<u64>) -> Result<bool, String> {
         let mut producer = match self.open.take() {
             Some(producer) => producer,
             None => OpenProducer::new(&mut self.ctx, &self.client, &self.profile).await?,
         };
         let pace =
             self.ctx.rng.random_range(self.ctx.plan.send_interval.start().0..=self.ctx.plan.send_interval.end().0);
-        runtime::sleep(Duration::from_millis(pace)).await;
+        runtime::sleep(Duration::from_millis(pace * batch.unwrap_or(1))).await;
         if self.ctx.stages.current() != stage {
             self.open = Some(producer);
             return Ok(false);
         }
-        producer.send(&mut self.ctx, &self.profile).await?;
+        producer.send(&mut self.ctx, &self.profile, batch).await?;
         // Occasionally switch to a new producer, as if the program had restarted.
         if producer.lost || self.ctx.rng.random_bool(0.03) {
             self.leave(producer).await?;
@@ -111,8 +118,11 @@ impl Program {
     }
 }
 
-/// A send that awaits its outcome. It holds an in-flight permit until then.
-type Sent = (SendKey, PublishAckFuture, OwnedSemaphorePermit);
+/// The outcome of each message of one call.
+type Outcomes = Vec<Result<PublishAck, SendError>>;
+
+/// The messages of one call that await their outcomes. They hold an in-flight permit until then.
+type Sent = (Vec<SendKey>, BoxFuture<'static, Outcomes>, OwnedSemaphorePermit);
 
 /// A producer and the task that records the outcomes of its sends.
 struct OpenProducer {
@@ -165,34 +175,52 @@ impl OpenProducer {
         })
     }
 
-    async fn send(&mut self, ctx: &mut ClientContext, profile: &Profile) -> Result<(), String> {
+    async fn send(&mut self, ctx: &mut ClientContext, profile: &Profile, batch: Option<u64>) -> Result<(), String> {
         let permit = self.permits.clone().acquire_owned().await.map_err(|error| error.to_string())?;
         let to = recipient(ctx);
         let name = Name::new(&to).map_err(|error| error.to_string())?;
-        let bytes = size(ctx);
-        let send = SendKey { sender: ctx.process.client.clone(), producer: self.id, sequence: self.sequence + 1 };
-        let (payload, digest) = send.payload(bytes);
-        ctx.journal.write(&ctx.process, Observation::Invoked { send: send.clone(), to, digest });
-        let message = match chance(&mut ctx.rng, ctx.plan.mix.long_ttl) {
-            true => Message::new(payload).ttl(LONG_TTL),
-            false => Message::new(payload),
-        };
-        match self.producer.send(&name, message).await {
-            Ok(pending) if pending.sequence().0 == send.sequence || profile.producers_expire => {
-                self.sequence += 1;
-                // The recorder only stops early on an error, which `close` reports.
-                let _ = self.sent.send((send, pending, permit));
-                Ok(())
-            }
-            Ok(pending) => Err(format!("{send} was assigned the unexpected sequence {}", pending.sequence())),
-            Err(error) if profile.expects(&error) => {
-                // The message was not sent.
-                ctx.journal.write(&ctx.process, Observation::Rejected { send, reason: RejectReason::NotSent });
-                self.lost = true;
-                Ok(())
-            }
-            Err(error) => Err(format!("sending {send}: {error}")),
+        let (mut sends, mut messages) = (Vec::new(), Vec::new());
+        // A message with a TTL splits a run, so few batches have one.
+        let may_expire = batch.is_none() || ctx.rng.random_bool(0.3);
+        for sequence in self.sequence + 1..=self.sequence + batch.unwrap_or(1) {
+            let send = SendKey { sender: ctx.process.client.clone(), producer: self.id, sequence };
+            let (payload, digest) = send.payload(size(ctx));
+            ctx.journal.write(&ctx.process, Observation::Invoked { send: send.clone(), to: to.clone(), digest });
+            messages.push(match may_expire && chance(&mut ctx.rng, ctx.plan.mix.long_ttl) {
+                true => Message::new(payload).ttl(LONG_TTL),
+                false => Message::new(payload),
+            });
+            sends.push(send);
         }
+        let queued = if batch.is_some() {
+            let to_outcomes = |acks: Result<Vec<PublishAck>, BatchError>| match acks {
+                Ok(acks) => acks.into_iter().map(Ok).collect(),
+                Err(error) => error.outcomes,
+            };
+            self.producer.send_batch(&name, messages).await.map(|acks| acks.map(to_outcomes).boxed())
+        } else {
+            match self.producer.send(&name, messages.remove(0)).await {
+                Ok(ack) if ack.sequence().0 != self.sequence + 1 && !profile.producers_expire => {
+                    return Err(format!("{} was assigned the unexpected sequence {}", sends[0], ack.sequence()));
+                }
+                queued => queued.map(|ack| ack.map(|outcome| vec![outcome]).boxed()),
+            }
+        };
+        match queued {
+            Ok(outcomes) => {
+                self.sequence += sends.len() as u64;
+                // The recorder only stops early on an error, which `close` reports.
+                let _ = self.sent.send((sends, outcomes, permit));
+            }
+            Err(error) if profile.expects(&error) => {
+                for send in sends {
+                    ctx.journal.write(&ctx.process, Observation::Rejected { send, reason: RejectReason::NotSent });
+                }
+                self.lost = true;
+            }
+            Err(error) => return Err(format!("sending {}: {error}", sends[0])),
+        }
+        Ok(())
     }
 
     /// Waits for all outcomes, then closes the producer.
@@ -242,27 +270,26 @@ async fn record_outcomes(
     mut forget: Option<(SeededRng, u64)>,
     renumbered: bool,
 ) -> Result<(), String> {
-    while let Some((send, publish_ack, _permit)) = pending.recv().await {
-        let mut publish_ack = publish_ack;
-        if let Some((random, share)) = &mut forget
+    while let Some((sends, outcomes, _permit)) = pending.recv().await {
+        let outcomes = if let Some((random, share)) = &mut forget
             && chance(random, *share)
         {
-            // Stop waiting for the publish ack. Dropping the future does not cancel the send.
+            // Stop waiting for the publish acks. Dropping the future does not cancel the sends.
             let deadline = runtime::sleep(Duration::from_millis(random.random_range(0..MAX_ABANDON_WAIT_MS)));
-            match select(publish_ack, std::pin::pin!(deadline)).await {
-                Either::Left((outcome, _)) => {
-                    write_outcome(&journal, &process, send, outcome, renumbered)?;
-                    continue;
-                }
-                Either::Right(((), dropped)) => {
-                    drop(dropped);
-                    journal.write(&process, Observation::Unknown { send });
-                    continue;
-                }
-            }
+            let Either::Left((outcomes, _)) = select(outcomes, std::pin::pin!(deadline)).await else {
+                sends.into_iter().for_each(|send| journal.write(&process, Observation::Unknown { send }));
+                continue;
+            };
+            outcomes
+        } else {
+            outcomes.await
+        };
+        if outcomes.len() != sends.len() {
+            return Err(format!("{} messages from {} on got {} outcomes", sends.len(), sends[0], outcomes.len()));
         }
-        let outcome = (&mut publish_ack).await;
-        write_outcome(&journal, &process, send, outcome, renumbered)?;
+        for (send, outcome) in sends.into_iter().zip(outcomes) {
+            write_outcome(&journal, &process, send, outcome, renumbered)?;
+        }
     }
     Ok(())
 }
@@ -271,7 +298,7 @@ fn write_outcome(
     journal: &Journal,
     process: &Process,
     send: SendKey,
-    outcome: Result<restante_client::PublishAck, SendError>,
+    outcome: Result<PublishAck, SendError>,
     renumbered: bool,
 ) -> Result<(), String> {
     let what = match outcome {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::{Drive, SECTOR_BYTES};
+use super::{CHECKPOINT_DIR, Drive, SECTOR_BYTES};
 use super::directory::{self, DirectoryNode, FileNode, Node, parent_of};
 use crate::rng::SeededRng;
 
@@ -16,7 +16,7 @@ impl Drive {
     pub fn flip(&self, filter: impl Fn(&str) -> bool, rng: &mut SeededRng) -> Option<String> {
         let (path, file) = self.choose_file(filter, rng)?;
         let (offset, bit) = file.content.lock().flip(rng)?;
-        self.mark_damaged();
+        self.mark_corrupted(&file);
         Some(format!("bit {bit} of byte {offset} of {path}"))
     }
 
@@ -27,7 +27,7 @@ impl Drive {
         let first = rng.random_range(0..file.content.lock().len()) / SECTOR_BYTES;
         let sectors = first..first + rng.random_range(1..=16);
         file.change(|content| content.zero_synced(sectors.clone()));
-        self.mark_damaged();
+        self.mark_corrupted(&file);
         Some(format!("sectors {sectors:?} of {path}"))
     }
 
@@ -97,6 +97,20 @@ impl Drive {
         if failed_reads >= READ_ATTEMPTS {
             self.mark_damaged();
         }
+    }
+
+    /// Whether a file of the checkpoint was corrupted in place. A start does not read all of it, so such damage can
+    /// outlast any number of restarts.
+    pub(super) fn has_corrupted_checkpoint(&self) -> bool {
+        let corrupted = self.0.state.lock().corrupted.clone();
+        let is_corrupted = |file: &Arc<FileNode>| corrupted.iter().any(|other| other.as_ptr() == Arc::as_ptr(file));
+        !corrupted.is_empty()
+            && self.all_files().iter().any(|(path, file)| path.starts_with(CHECKPOINT_DIR) && is_corrupted(file))
+    }
+
+    fn mark_corrupted(&self, file: &Arc<FileNode>) {
+        self.0.state.lock().corrupted.push(Arc::downgrade(file));
+        self.mark_damaged();
     }
 
     fn mark_damaged(&self) {

@@ -20,7 +20,7 @@ mod tests;
 use std::any::Any;
 use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -95,6 +95,8 @@ struct State {
     saved_image: Option<DirectoryNode>,
     /// The process during which synced data was last damaged or lost.
     damaged_in: Option<u64>,
+    /// The files whose synced contents were changed in place.
+    corrupted: Vec<Weak<FileNode>>,
     /// A temporary file that was created while too many unfinished ones were in its directory.
     leaked_temp_file: Option<String>,
 }
@@ -130,6 +132,7 @@ impl Drive {
             copy: None,
             saved_image: None,
             damaged_in: None,
+            corrupted: Vec::new(),
             leaked_temp_file: None,
         };
         Self(Arc::new(Shared { host: host.to_owned(), state: Mutex::new(state) }))
@@ -155,10 +158,13 @@ impl Drive {
         self.0.state.lock().to_drive(&self.0.host, seed)
     }
 
-    /// Whether no damage occurred since the current process started.
+    /// Whether no damage occurred since the current process started, and none is left that its start may have missed.
     pub fn is_intact(&self) -> bool {
-        let state = self.0.state.lock();
-        state.damaged_in.is_none_or(|during| during < state.process)
+        let is_old = {
+            let state = self.0.state.lock();
+            state.damaged_in.is_none_or(|during| during < state.process)
+        };
+        is_old && !self.has_corrupted_checkpoint()
     }
 
     /// Whether the disk was never damaged.
