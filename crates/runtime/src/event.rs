@@ -220,6 +220,10 @@ pub struct Resources {
     pub removed_servers_with_clients: usize,
     /// Whether the server rejects clients because it cannot reach the leader.
     pub lost_leader_contact: bool,
+    /// Stored messages. A fan-out counts once.
+    pub messages: u64,
+    /// Size of their contents, in bytes.
+    pub content_bytes: u64,
     /// Other named counters. All must return to zero once `clients` is zero.
     pub others: Vec<(&'static str, u64)>,
 }

@@ -37,6 +37,7 @@ mod raft;
 mod request_reply;
 mod stable_leader;
 mod state_model;
+pub(crate) mod storage;
 mod timing;
 mod tolerance;
 

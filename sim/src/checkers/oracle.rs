@@ -15,6 +15,7 @@ use super::quarantine::QuarantineChecker;
 use super::raft::{ExpectedDisk, RaftChecker};
 use super::stable_leader::StableLeaderChecker;
 use super::state_model::ModelChecker;
+use super::storage::MemoryChecker;
 use super::tolerance::Tolerance;
 use super::{bounded, protocol, quotas};
 use crate::guarantee::{Guarantee, Violation};
@@ -43,6 +44,7 @@ struct Checkers {
     tolerance: Tolerance,
     backups: BackupChecker,
     model: ModelChecker,
+    memory: MemoryChecker,
     idle: IdleChecker,
     stable_leader: StableLeaderChecker,
     /// What the current disk copy must recover; `None` if its server was still starting.
@@ -80,6 +82,7 @@ impl Oracle for Checkers {
             self.promotions.read(&self.raft, host, event, observed.local_ms).map_err(unavailable)?;
             self.quarantines.read(&self.raft, host, event).map_err(unavailable)?;
             quotas::read(&self.plan, host, event).map_err(|text| violation(Guarantee::Bounded, text))?;
+            self.memory.read(observed, context.has_undamaged_disk).map_err(|text| violation(Guarantee::Bounded, text))?;
             protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
             self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
             self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;

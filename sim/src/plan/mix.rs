@@ -102,6 +102,8 @@ pub struct Mix {
     pub inbox_bytes: u64,
     /// Size of a message segment, in bytes. A small size also makes the compaction step and the file cache small.
     pub message_segment_bytes: u64,
+    /// Time without entries after which a server writes a checkpoint, and between its checks for compaction.
+    pub idle_delay_ms: u64,
     /// Size of a snapshot chunk, in bytes.
     pub snapshot_chunk: u64,
     /// Bytes that a server delivers, peeks or scrubs in one step.
@@ -169,6 +171,7 @@ impl Default for Mix {
             spare_clients: limits::CLIENTS_DEFAULT,
             inbox_bytes: limits::INBOX_BYTES_DEFAULT,
             message_segment_bytes: 64 << 20,
+            idle_delay_ms: 2000,
             snapshot_chunk: limits::SNAPSHOT_CHUNK_BYTES as u64,
             read_batch_bytes: 1 << 20,
             scrub_ms: limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64,
@@ -185,7 +188,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 51];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 52];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -230,6 +233,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("spare-clients", |mix| &mut mix.spare_clients, 0..=limits::CLIENTS_DEFAULT),
     ("inbox-bytes", |mix| &mut mix.inbox_bytes, 1..=u64::MAX),
     ("message-segment-bytes", |mix| &mut mix.message_segment_bytes, 1..=64 << 20),
+    ("idle-delay-ms", |mix| &mut mix.idle_delay_ms, 1..=60_000),
     ("snapshot-chunk", |mix| &mut mix.snapshot_chunk, 1..=1 << 30),
     ("read-batch-bytes", |mix| &mut mix.read_batch_bytes, 1..=1 << 20),
     ("scrub-ms", |mix| &mut mix.scrub_ms, 1..=u64::MAX),

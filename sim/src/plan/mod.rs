@@ -92,7 +92,7 @@ pub struct Plan {
     pub retain_entries: u64,
     /// Size of a WAL segment. A server writes a checkpoint and purges the log after two segments.
     pub segment_bytes: u64,
-    /// Size of each server's log entry cache and of its checkpoint cache.
+    /// Size of each of a server's caches: for log entries, index pages and runs.
     pub cache_bytes: u64,
     /// Raft election timeout. Leaders send three heartbeats per timeout. `None`, written `default`, leaves all
     /// timeouts at the server's defaults.

@@ -54,6 +54,8 @@ const CLEANUP_TIMEOUT: Millis = Millis(3000);
 /// Extends [`CLEANUP_TIMEOUT`] by this many checkpoint syncs. Payloads leave memory at the next checkpoint, which may
 /// have to wait for a compaction.
 const CLEANUP_SYNCS: u64 = 30;
+/// Time limit for idle servers to compact their message segments, in addition to that for the cleanup.
+const RECLAIM_TIMEOUT: Millis = Millis(30_000);
 
 /// The verdict and statistics of a run.
 #[derive(Debug)]
@@ -210,6 +212,12 @@ impl Runner<'_> {
             runner.scenario.check_released(&runner.view(&all))?;
             let members = runner.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
             runner.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())
+        })?;
+        let reclaim_timeout = Millis(RECLAIM_TIMEOUT.0 + cleanup_timeout.0 + 2 * self.plan.mix.idle_delay_ms);
+        self.step_until(reclaim_timeout, "the servers have become idle", |runner| {
+            let view = runner.view(&all);
+            let mut drives = runner.hosts.running().filter_map(|host| Some((&host.name, host.drive.as_ref()?)));
+            drives.try_for_each(|(name, drive)| runner.scenario.check_space(&view, name, drive))
         })?;
         self.check_final_disk()?;
         match self.hosts.drives().find_map(Drive::leaked_temp_file) {

@@ -144,8 +144,7 @@ impl Runner<'_> {
     fn request_startup_copy(&mut self) -> bool {
         for at in self.hosts.servers() {
             let generation = (at, self.hosts.at(at).generation());
-            if self.restarts.started.contains(&generation)
-                || !self.is_up(at)
+            if !self.is_running(at)
                 || !self.restarts.started.insert(generation)
                 || !self.restarts.rng.random_bool(COPY_CHANCE_AT_STARTUP)
             {
@@ -170,9 +169,12 @@ impl Runner<'_> {
 
     /// Whether a server is running on an intact disk.
     fn is_up(&mut self, at: usize) -> bool {
+        self.is_running(at) && self.hosts.at(at).drive.as_ref().is_some_and(Drive::is_intact)
+    }
+
+    fn is_running(&mut self, at: usize) -> bool {
         let host = self.hosts.at(at);
-        let is_intact = host.drive.as_ref().is_some_and(Drive::is_intact);
-        host.down == 0 && host.ended.borrow().is_none() && !host.has_retired() && is_intact
+        host.down == 0 && host.ended.borrow().is_none() && !host.has_retired()
     }
 
     /// Takes the copy made in the last step. Must run before that step's server events are read, since some may be

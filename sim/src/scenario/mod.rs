@@ -14,6 +14,7 @@ use restante_runtime::{BoxFuture, Disk, Host};
 
 pub use self::decoder::{FrameDecoder, FrameSummary, SizeDecoder, Traffic};
 pub use self::oracle::{EventContext, Oracle};
+use crate::env::disk::Drive;
 pub use crate::env::signal::Signal;
 pub use crate::history::Stage;
 use crate::history::{Journal, Process};
@@ -117,6 +118,15 @@ pub trait Scenario {
     /// What is still held.
     fn check_released(&self, view: &ClusterView) -> Result<(), String> {
         let _ = view;
+        Ok(())
+    }
+
+    /// Checks that `server`, which is idle, has given back the disk space of removed messages.
+    ///
+    /// # Errors
+    /// How much space is still in use.
+    fn check_space(&self, view: &ClusterView, server: &str, drive: &Drive) -> Result<(), String> {
+        let _ = (view, server, drive);
         Ok(())
     }
 }

@@ -44,10 +44,11 @@ use restante_broker::{BatchLimits, PoolSizes, ServerError, Settings};
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
-use restante_storage::OpenError;
+use restante_storage::{OpenError, is_message_segment};
 
 use crate::checkers;
 use crate::env::context;
+use crate::env::disk::Drive;
 use crate::env::offline::OfflineRuntime;
 use crate::options;
 use crate::plan::Plan;
@@ -171,6 +172,16 @@ impl Scenario for Cluster {
         }
         Ok(())
     }
+
+    /// Skips servers that are not voters, or that may have stopped compacting because of damage.
+    fn check_space(&self, view: &ClusterView, server: &str, drive: &Drive) -> Result<(), String> {
+        let is_voter = latest_servers(view).is_some_and(|servers| servers.voters.iter().any(|voter| voter == server));
+        let resources = view.observed.get(server).and_then(|state| state.resources.as_ref());
+        let Some(resources) = resources.filter(|_| is_voter && drive.is_intact()) else { return Ok(()) };
+        let on_disk = drive.file_bytes(is_message_segment);
+        checkers::storage::check_space(on_disk, resources, view.plan.mix.message_segment_bytes)
+            .map_err(|reason| format!("{server} does not give back disk space: {reason}"))
+    }
 }
 
 /// Returns the first non-zero resource counter of a server that has no clients. While it has a session or a request,
@@ -239,6 +250,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
     settings.log_entries_kept = plan.retain_entries;
     settings.unflushed_bytes = plan.payload_cache;
+    settings.log_bytes_kept = plan.segment_bytes / 2;
+    settings.idle_delay = Duration::from_millis(plan.mix.idle_delay_ms);
+    settings.run_cache_bytes = plan.cache_bytes;
     settings.log_cache_bytes = plan.cache_bytes;
     settings.checkpoint.cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
     if plan.mix.message_segment_bytes < settings.checkpoint.segment_bytes {

@@ -31,6 +31,8 @@ impl SessionRegistry {
             backups: 0,
             removed_servers_with_clients: state.assigned_servers().filter(|name| state.server(name).is_none()).count(),
             lost_leader_contact: registry.unavailable == Some(restante_proto::ErrorCode::NoLeader),
+            messages: state.totals().messages,
+            content_bytes: state.totals().content_bytes,
             others: counts.map(|(name, count)| (name, count as u64)).to_vec(),
         }
     }

@@ -9,6 +9,7 @@ use restante_runtime::File;
 use super::content::{self, SECTOR_BYTES};
 use super::directory::{FileNode, Node};
 use super::{Access, SimDisk, digest, injected_error, power_loss_error};
+use crate::plan::Files;
 
 #[derive(Debug)]
 pub(super) struct SimFile {
@@ -94,7 +95,7 @@ impl File for SimFile {
                 return Err(injected_error());
             }
             state.sync(Node::File(self.node.clone()));
-            if self.path.starts_with("checkpoint/") {
+            if Files::Checkpoint.include(&self.path) {
                 state.add_checkpoint_delay();
             }
             Ok(())

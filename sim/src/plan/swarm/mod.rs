@@ -152,6 +152,7 @@ impl Plan {
     fn draw_message_segments(&mut self, rng: &mut SeededRng) {
         if rng.random_bool(0.85) {
             self.mix.message_segment_bytes = (self.payload.end() + 100) * rng.random_range(1..=8);
+            self.mix.idle_delay_ms = rng.random_range(200..=800);
         }
     }
 
