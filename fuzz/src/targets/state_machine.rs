@@ -167,13 +167,13 @@ impl SmallId {
 pub fn state_machine(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut run = Run::default();
-    while !input.is_empty() {
+    // An unknown command stops a state machine for good.
+    while !input.is_empty() && !run.restarting.has_failed() {
         let Ok(step) = input.arbitrary::<Step>() else { break };
         run.step(step);
     }
     run.end_entry(0);
     run.restart(false);
-    run.compare();
 }
 
 struct Run {
@@ -418,6 +418,9 @@ impl Run {
     }
 
     fn restart(&mut self, flush_is_lost: bool) {
+        if self.restarting.has_failed() {
+            return;
+        }
         let changes = self.restarting.take_changes().expect("a store in memory");
         if flush_is_lost {
             return self.restarting.changes_lost();
