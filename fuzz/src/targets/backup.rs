@@ -134,7 +134,8 @@ fn valid_backup() -> &'static [Vec<u8>] {
         Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut commands, b"");
         Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut commands, b"");
         let (producer, sequence, confirmed) = (Id::at(1, 1), Sequence(1), Sequence(0));
-        Command::SendBatch { producer, sequence, confirmed, to: "alice", sizes: vec![3, 3] }.put(&mut commands, b"onetwo");
+        Command::SendBatch { producer, sequence, confirmed, to: "alice", sizes: vec![3, 3] }
+            .put(&mut commands, b"onetwo");
         let header = BatchHeader {
             scope: Default::default(),
             origin: Origin { replica_id: 1, boot: 1 },

@@ -109,7 +109,12 @@ fn apply(file: &mut Vec<u8>, edit: Edit) {
 
 /// Opens a checkpoint on `disk` with a small cache and tiny message segments.
 pub fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
-    let settings = CheckpointSettings { cache_bytes: CACHE_BYTES, segment_bytes: 600, compaction_step_bytes: 250, open_segments: 2 };
+    let settings = CheckpointSettings {
+        cache_bytes: CACHE_BYTES,
+        segment_bytes: 600,
+        compaction_step_bytes: 250,
+        open_segments: 2,
+    };
     Checkpoint::open_with(Arc::new(disk.clone()), settings)
 }
 

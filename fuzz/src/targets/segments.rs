@@ -19,13 +19,21 @@ type Records = BTreeMap<Vec<u8>, Bytes>;
 #[derive(Debug, Arbitrary)]
 enum Step {
     /// Flushes up to seven new values, and removes each of the first 16 whose bit is set in `remove`.
-    Flush { count: u8, bytes: u8, remove: u16 },
+    Flush {
+        count: u8,
+        bytes: u8,
+        remove: u16,
+    },
     Compact,
     /// Opens a snapshot, or checks and closes the open one.
     Snapshot,
     Restart,
     /// Changes a segment while the process is down.
-    Damage { segment: u8, at: u16, edit: Edit },
+    Damage {
+        segment: u8,
+        at: u16,
+        edit: Edit,
+    },
 }
 
 #[derive(Debug, Arbitrary)]

@@ -156,8 +156,14 @@ fn damage_that_is_found_while_another_disk_is_replaced_stops_nothing() {
 const DAMAGE: &[(&str, &[&str])] = &[
     ("bit flip while running", &["flip WHO log", "flip WHO checkpoint", "flip WHO messages", "flip WHO identity"]),
     ("bit flip while down", &["rot WHO log", "rot WHO checkpoint", "rot WHO messages", "rot WHO identity"]),
-    ("truncated file", &["truncate WHO log", "truncate WHO checkpoint", "truncate WHO messages", "truncate WHO identity"]),
-    ("missing file", &["remove-file WHO log", "remove-file WHO checkpoint", "remove-file WHO messages", "remove-file WHO identity"]),
+    (
+        "truncated file",
+        &["truncate WHO log", "truncate WHO checkpoint", "truncate WHO messages", "truncate WHO identity"],
+    ),
+    (
+        "missing file",
+        &["remove-file WHO log", "remove-file WHO checkpoint", "remove-file WHO messages", "remove-file WHO identity"],
+    ),
     ("lost write", &["lost-write WHO"]),
     ("missing directory", &["lost-directory WHO log", "lost-directory WHO checkpoint"]),
     ("lost disk", &["lost-disk WHO"]),

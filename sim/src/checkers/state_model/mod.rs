@@ -453,7 +453,10 @@ mod tests {
     fn run_has_the_effects_of_its_single_sends() {
         let run = |first, sizes: &[u32]| {
             let (producer, sequence, confirmed) = (Id::at(2, 0), Sequence(first), Sequence(0));
-            (Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes: sizes.to_vec() }, &b"aaaa"[..sizes.len()])
+            (
+                Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes: sizes.to_vec() },
+                &b"aaaa"[..sizes.len()],
+            )
         };
         let history = entry_events(&[
             (Command::Register { request_id: 1, name: "bob", server: "a" }, b""),
@@ -462,7 +465,8 @@ mod tests {
             run(2, &[1; 4]),
         ]);
         assert_eq!(verify(&history), Ok(()));
-        for (at, from, to) in [(2, "count: 3", "count: 2"), (3, "count: 2", "count: 4"), (3, "Offset(4)", "Offset(5)")] {
+        for (at, from, to) in [(2, "count: 3", "count: 2"), (3, "count: 2", "count: 4"), (3, "Offset(4)", "Offset(5)")]
+        {
             let mut history = history.clone();
             falsify(&mut history[at], from, to);
             assert!(verify(&history).is_err(), "{from} became {to}");

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::{CHECKPOINT_DIR, Drive, SECTOR_BYTES};
 use super::directory::{self, DirectoryNode, FileNode, Node, parent_of};
+use super::{CHECKPOINT_DIR, Drive, SECTOR_BYTES};
 use crate::rng::SeededRng;
 
 impl Drive {

@@ -20,8 +20,8 @@ mod tests;
 use std::any::Any;
 use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Weak};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};

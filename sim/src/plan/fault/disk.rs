@@ -117,7 +117,9 @@ impl Files {
             Self::Checkpoint => path.starts_with("checkpoint/") && !Self::Messages.include(path),
             Self::Messages => path.starts_with("checkpoint/") && path.ends_with(".msg"),
             Self::Identity => path == "identity" || path == "manifest",
-            Self::Any => [Self::Log, Self::Checkpoint, Self::Messages, Self::Identity].into_iter().any(|files| files.include(path)),
+            Self::Any => [Self::Log, Self::Checkpoint, Self::Messages, Self::Identity]
+                .into_iter()
+                .any(|files| files.include(path)),
         }
     }
 }
@@ -200,9 +202,11 @@ impl FaultFamily for DiskFault {
             | Self::Truncate(host, files)
             | Self::RemoveFile(host, files) => format!("{host} {files}"),
             Self::LostDirectory(host, directory) => format!("{host} {directory}"),
-            Self::StuckSync(host) | Self::LostWrite(host) | Self::LostDisk(host) | Self::PutBack(host) | Self::FlipSnapshot(host) => {
-                host.clone()
-            }
+            Self::StuckSync(host)
+            | Self::LostWrite(host)
+            | Self::LostDisk(host)
+            | Self::PutBack(host)
+            | Self::FlipSnapshot(host) => host.clone(),
         }
     }
 

@@ -91,7 +91,8 @@ impl Plan {
     fn draw_old_messages(&mut self) {
         let consumer_pause = Millis(300)..=Millis(1500);
         let backup = self.mix.backup;
-        self.mix = Mix { selective_ack: 100, slow_consumer: 100, no_ack: 0, consumer_pause, backup, ..self.basic_mix() };
+        self.mix =
+            Mix { selective_ack: 100, slow_consumer: 100, no_ack: 0, consumer_pause, backup, ..self.basic_mix() };
         (self.payload, self.payload_cache) = (*self.payload.start()..=(*self.payload.end()).min(4000), 0);
     }
 
