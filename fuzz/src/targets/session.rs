@@ -330,7 +330,10 @@ impl Run {
         if let (REPLY_KIND, Ok((reply, _))) = (frame.kind, frame::take::<Reply>(&frame.payload)) {
             match reply {
                 Reply::PublishAcks { producer, first, outcomes } => {
-                    for (sequence, outcome) in (first.0..).zip(&outcomes) {
+                    // A run may claim billions of outcomes, far more than the steps can send.
+                    for (sequence, outcome) in
+                        (first.0..=4 * STEPS_MAX as u64).zip(outcomes.iter().flat_map(|run| run.iter()))
+                    {
                         self.settled.insert((producer.0, sequence));
                         if let SendOutcome::Accepted(offset) = outcome {
                             self.acked_by_server.insert((sequence, offset.0));
