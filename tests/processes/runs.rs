@@ -145,7 +145,8 @@ fn runs_are_delivered_from_the_checkpoint_over_every_protocol() {
     }
     restart_cold(&mut cluster);
 
-    let page = peek(&address, "after=590&limit=20");
+    let registration = &expect_status(&call(&address, "GET", "/clients/bob", None), 200)["registration"];
+    let page = peek(&address, &format!("after=590&limit=20&registration={registration}"));
     assert_eq!(payloads(&page), texts(591..=610), "a page that starts and ends within runs");
     let legacy = ask(&address, "GET", "/inbox/bob", None).expect_status(200).to_string();
     assert!(legacy.contains(&format!("\"{}\"", text(7))), "{legacy}");
