@@ -427,6 +427,7 @@ mod tests {
             let row = Row { name: Some("d".to_owned()), ..row };
             let view = View {
                 feature_level: None,
+                inbox_quota: None,
                 cluster: None,
                 leader: Some("a".to_owned()),
                 term: 1,
@@ -452,6 +453,7 @@ mod tests {
         let warning = |servers: Vec<Row>| {
             let view = View {
                 feature_level: None,
+                inbox_quota: None,
                 cluster: None,
                 leader: None,
                 term: 1,
