@@ -396,7 +396,7 @@ mod tests {
             r#"{"to": "bob"}"#,
             r#"{"to": "bob", "payload": "x", "payload_base64": "eA=="}"#,
             r#"{"to": "bob", "payload_base64": "?"}"#,
-            r#"{"to": "no name", "payload": "x"}"#,
+            r#"{"to": "no\tname", "payload": "x"}"#,
             r#"{"to": "bob", "payload": 1}"#,
             r#"{"to": "bob", "payload": "x", "deliver_at": "2030-01-01"}"#,
             r#"{"to": "bob", "payload": "x", "deliver_at": "2030-01-01T00:00:00Z", "delay_ms": 1}"#,

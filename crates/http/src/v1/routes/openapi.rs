@@ -113,7 +113,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 41, "the number of documented operations changed");
+        assert_eq!(operations, 42, "the number of documented operations changed");
     }
 
     /// The schema attributes take only literals, so a changed limit does not reach the document by itself.
