@@ -397,6 +397,12 @@ impl Matrix {
 
     /// Checks the traffic and prints the table.
     async fn finish(self) {
+        let client = client(&self.cluster.addresses(), None).await;
+        let mut consumer = client.consume(&name("patient"), 1).await.expect("attach consumer");
+        let delivery = within("the waiting message", consumer.next()).await.expect("a delivery").expect("a consumer");
+        assert!(delivery.payload[..] == *WAITING_PAYLOAD);
+        consumer.ack_up_to(delivery.offset);
+        consumer.flush().await.expect("acks become durable");
         self.traffic.finish().await;
         self.cluster.wait_until_equal();
         eprintln!("\n| file | damage | who | what happened |\n|---|---|---|---|\n{}", self.rows.join("\n"));

@@ -131,7 +131,7 @@ impl Checkpoint {
             return Ok(false);
         }
         let rewritten = inner.rewrite_index(version, &|| !inner.segments.is_released() && should_continue());
-        // A released checkpoint's successor is waiting for the lock on `writing`, so the file is still this one's.
+        // This is safe even after a release, which does not return until `writing` is unlocked.
         let removed = match rewritten {
             Ok(true) => Ok(()),
             _ => remove_if_present(&*inner.disk, REWRITTEN_PATH),
@@ -176,7 +176,7 @@ impl Inner {
         due.min_by_key(|(_, size)| (size.live << 16) / size.bytes).map(|(number, _)| *number)
     }
 
-    /// Reads one step's part of segment `number`. Returns its live records in key order, and where the next part starts.
+    /// Reads one step's part of segment `number`. Returns its live records in key order, and the next offset.
     fn live_records(&self, version: &Version, number: u64, offset: u64) -> Result<(Vec<Change>, u64), StorageError> {
         let end = version.inventory.segments[&number].bytes;
         if offset >= end {
